@@ -32,7 +32,7 @@ from holdfast._shared.documents.patches import dumps
 from holdfast._shared.revised import ending_with
 from holdfast.v1.cache_pb2 import Operation
 from holdfast_chaos.cluster import releases
-from holdfast_cli.devices.fleet import SETTINGS
+from holdfast_cli.tools.fleet.fleet import SETTINGS
 
 from bench import driving, go_driver, holdfast_side, percentiles, spread
 from bench.bench import exit_on_sigterm

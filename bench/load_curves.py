@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from holdfast_node.heap_trim import TRIM_EVERY_S
+from holdfast_node.monitoring.heap_trim import TRIM_EVERY_S
 
 from bench.bench import Bench
 from bench.cuts import cuts

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from holdfast_node.heap_trim import TRIM_EVERY_S
+from holdfast_node.monitoring.heap_trim import TRIM_EVERY_S
 
 from bench import exposition, stalls
 from bench.bench import Bench

@@ -25,7 +25,7 @@ import uvloop
 from holdfast._shared import logs
 from holdfast_node.__main__ import _settled
 from holdfast_node.config import load
-from holdfast_node.server import run
+from holdfast_node.process.server import run
 
 LOOK_S = 0.001
 TOLD_MIN_S = 0.003  # timers have a precision of a millisecond, and a busy machine adds some

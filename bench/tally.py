@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 
 import holdfast
-from holdfast_cli.bench.loops import Loops, clock
+from holdfast_cli.tools.bench.loops import Loops, clock
 
 Call = Callable[[int], Awaitable[object]]
 OPEN_S = 0.25

@@ -29,7 +29,7 @@ import holdfast
 import uvloop
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
-from holdfast_node.tenants.tenants import ACTIVE_S
+from holdfast_node.quotas.tenants.tenants import ACTIVE_S
 
 from bench import holdfast_side, percentiles
 from bench.driving import Generator

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Iterator
 
 import holdfast
 from holdfast import Level
-from holdfast_cli.bench.zipf import Zipf
+from holdfast_cli.tools.bench.zipf import Zipf
 
 from bench.load import CALLER_STRIDE, STRIDE, Load
 from bench.tally import Call

@@ -15,7 +15,7 @@ from holdfast.v1 import types_pb2 as types
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_node.config import Config, from_mapping
-from holdfast_node.server import run
+from holdfast_node.process.server import run
 
 _NOT_YET = {Reason.NOT_LEADER, Reason.BUSY, Reason.NO_QUORUM}
 SESSION = bytes(range(16))

@@ -1,7 +1,7 @@
 // Goload is the compiled client of the benchmarks: unary calls to Holdfast and etcd, commands to Redis, and devices.
 // In Python, the client would take as much CPU as the servers.
 //
-// It works like bench/generator.py: closed loop, the same keys in the same order, and the same protocol.
+// It works like tools/bench/generator.py: closed loop, the same keys in the same order, and the same protocol.
 // On stdout it prints one JSON object a line:
 //
 //	{"event":"warm"}          the keys exist and the warm-up is over; it now waits for a line on stdin

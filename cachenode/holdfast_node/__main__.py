@@ -57,10 +57,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # Imported after the handlers are installed, because it takes a large part of a second.
     from holdfast._shared import logs
 
-    from holdfast_node import heap_trim, host
     from holdfast_node.config import ConfigError, load, processes
-    from holdfast_node.monitoring import memory
-    from holdfast_node.server import StartRefusedError
+    from holdfast_node.monitoring import heap_trim, memory
+    from holdfast_node.process import host
+    from holdfast_node.process.server import StartRefusedError
 
     heap_trim.make_threads_small()
     gc.freeze()
@@ -96,7 +96,7 @@ def _stop_starting(_number: int, _frame: object) -> None:
 
 
 def _run(config: Config) -> None:
-    from holdfast_node.server import run
+    from holdfast_node.process.server import run
 
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(ValueError):  # the usual 1024 are too few for the connections of a fleet

@@ -232,7 +232,7 @@ SIFTED_AN_ENTRY: Final = 2048
 # A single large value may exceed it.
 CHUNK_BYTES_MAX: Final = 256 * KIB
 
-# ---- a node's memory (memory/division.py) --------------------------------------------------------------
+# ---- a node's memory (quotas/memory.py) --------------------------------------------------------------
 
 # The memory that a key and a deadline take besides what counts against the budget.
 KEY_MEMORY_BYTES: Final = 112

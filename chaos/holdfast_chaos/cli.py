@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn
 
 import click
 import uvloop
-from holdfast_cli.server import mosquitto
+from holdfast_cli.tools.dev import mosquitto
 
 from holdfast_chaos.campaign import line_of, lines, next_seed, options_of, summary, table
 from holdfast_chaos.cluster import host_network, releases

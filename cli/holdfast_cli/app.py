@@ -23,7 +23,6 @@ from holdfast_cli import completion, context, failures
 from holdfast_cli.access import auth, history, role, token, user
 from holdfast_cli.admin import cluster, namespace, node, op, plan, shard
 from holdfast_cli.backup import command as backup
-from holdfast_cli.bench import command as bench
 from holdfast_cli.certs import command as certs
 from holdfast_cli.commands import (
     EXIT_ERROR,
@@ -37,14 +36,16 @@ from holdfast_cli.commands import (
 from holdfast_cli.consumers import command as consumer
 from holdfast_cli.data import delete, get, keys, load, sample_settings, scan, txn, watch
 from holdfast_cli.devices import command as device
-from holdfast_cli.devices import simulate
 from holdfast_cli.jobs import job, worker
 from holdfast_cli.mirror import command as mirror
 from holdfast_cli.mqtt import command as mqtt
 from holdfast_cli.recovery import command as recover
 from holdfast_cli.rollouts import command as rollout
-from holdfast_cli.server import dev, serve, wal
+from holdfast_cli.server import serve, wal
 from holdfast_cli.shell import command as shell
+from holdfast_cli.tools.bench import command as bench
+from holdfast_cli.tools.dev import command as dev
+from holdfast_cli.tools.fleet import simulate
 from holdfast_cli.warm import command as warm
 from holdfast_cli.write_behind import command as write_behind
 

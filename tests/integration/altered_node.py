@@ -10,7 +10,7 @@ import signal
 import sys
 
 from holdfast_node.__main__ import main
-from holdfast_node.node_parts import NodeParts
+from holdfast_node.process.node_parts import NodeParts
 
 KEY = b"altered"
 serve = NodeParts.serve

@@ -21,7 +21,7 @@ import uvloop
 from holdfast._shared import logs
 from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
 from holdfast_node.config import load
-from holdfast_node.server import run
+from holdfast_node.process.server import run
 
 POWER_FAILED = 137
 

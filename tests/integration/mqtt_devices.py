@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import queue
 
-from holdfast_cli.server.mosquitto import HOST, Mosquitto
+from holdfast_cli.tools.dev.mosquitto import HOST, Mosquitto
 from paho.mqtt import client as paho
 
 from tests.certificates import Certificates

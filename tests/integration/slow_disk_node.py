@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import runpy
 
-from holdfast_node import data_directory
+from holdfast_node.node import data_directory
 from holdfast_node.rpc.placement import upgrade
 
 from tests.integration.process_cluster import eventually

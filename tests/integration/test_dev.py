@@ -10,8 +10,8 @@ import subprocess
 import httpx
 import pytest
 from holdfast_chaos.cluster import layout
-from holdfast_cli.server import dev as dev_command
-from holdfast_cli.server import mosquitto
+from holdfast_cli.tools.dev import command as dev_command
+from holdfast_cli.tools.dev import mosquitto
 
 from tests.integration.dev_cluster import CLI, HTTP_ABOVE, START_WITHIN_S, dev, free_base_port
 

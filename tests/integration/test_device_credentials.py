@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast_cli.app import root
-from holdfast_cli.server.mosquitto import HOST, PROGRAM
+from holdfast_cli.tools.dev.mosquitto import HOST, PROGRAM
 from holdfast_worker.mqtt.topics import spelling
 from paho.mqtt import client as paho
 

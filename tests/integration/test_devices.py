@@ -25,7 +25,7 @@ from holdfast.testing import FakeBlockingClient
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.rollouts_pb2 import RolloutPlan
-from holdfast_node.devices.rollouts.change import Change
+from holdfast_node.rollouts.change import Change
 
 from tests.certificates import variables
 from tests.integration import example_programs as programs

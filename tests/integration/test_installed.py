@@ -62,7 +62,7 @@ class Environment:
     def install(self, package: str) -> None:
         """Installs a package with what it needs. Compiles only modules that are used, and only once."""
         self.pip("install", "--no-compile", package)
-        run(self.python, "-c", "import holdfast_node.server", cwd=self.folder)
+        run(self.python, "-c", "import holdfast_node.process.server", cwd=self.folder)
 
     def does_the_job(self) -> None:
         """Starts a cluster, writes and reads with the SDK, kills a node, and reads in the other ways."""

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 from holdfast_chaos.cluster.host_network import obstacle
-from holdfast_cli.server import mosquitto
+from holdfast_cli.tools.dev import mosquitto
 
 from examples.settings_service import postgres
 from tests.repo.sources import ROOT

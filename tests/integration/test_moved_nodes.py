@@ -9,8 +9,8 @@ import grpc
 import pytest
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_chaos.cluster.layout import free_ports
-from holdfast_node import node_messages
-from holdfast_node.data_directory import DataDirectory
+from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.placement import node_messages
 
 from tests.integration.direct import Node, error_of
 from tests.integration.process_cluster import ProcessCluster, eventually, running, verified

@@ -11,7 +11,7 @@ import pytest
 from awscrt.mqtt import QoS
 from awsiot import iotshadow, mqtt_connection_builder
 from holdfast_chaos.cluster.worker_process import WorkerProcess
-from holdfast_cli.server.mosquitto import HOST, PROGRAM
+from holdfast_cli.tools.dev.mosquitto import HOST, PROGRAM
 
 from tests.certificates import variables
 from tests.integration.mqtt_devices import WITHIN_S, Device, shipped_broker

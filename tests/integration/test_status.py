@@ -16,8 +16,9 @@ from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
 from holdfast_cli.app import root
-from holdfast_node.rpc.status import gathering, jobs
-from holdfast_node.rpc.status.gathering import Gatherer
+from holdfast_node.jobs import listing as jobs
+from holdfast_node.status import gathering
+from holdfast_node.status.gathering import Gatherer
 
 from tests.certificates import variables
 from tests.integration.process_cluster import FIRST_GROUP, eventually

@@ -16,8 +16,8 @@ from pathlib import Path
 from tests.planted.planting import Bug, Edit
 
 _JOB, _STAGES = "holdfast_worker.rollout.job", "holdfast_worker.rollout.stages"
-_CHANGE, _FLEET = "holdfast_node.devices.rollouts.change", "holdfast_node.devices.rollouts.fleet"
-_LAYERS, _MARKS = "holdfast_node.devices.rollouts.layers", "holdfast._shared.documents.marks"
+_CHANGE, _FLEET = "holdfast_node.rollouts.change", "holdfast_node.rollouts.fleet"
+_LAYERS, _MARKS = "holdfast_node.rollouts.layers", "holdfast._shared.documents.marks"
 _DESIGN = "docs/design/rollouts.md"
 
 _IN_ANY_RUN = (

@@ -30,7 +30,7 @@ from holdfast_node import limits
 from holdfast_node.cache.keyspace import buckets
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Role
 from holdfast_node.cache.results import ChangePage
-from holdfast_node.rpc.mirrors.roles import UNSEEN_REVISIONS
+from holdfast_node.mirror.roles import UNSEEN_REVISIONS
 
 from tests.property.shard_row import KEYS, ShardRow
 

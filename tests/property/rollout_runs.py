@@ -26,8 +26,8 @@ from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
-from holdfast_node.devices.rollouts.methods import Methods
-from holdfast_node.devices.rollouts.records import Records
+from holdfast_node.rollouts.methods import Methods
+from holdfast_node.rollouts.records import Records
 from holdfast_worker.rollout.job import Rollout
 from holdfast_worker.run import Run
 

@@ -17,7 +17,7 @@ from holdfast._shared.documents import marks, methods, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.store import SCHEMA_KEY
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
-from holdfast_node.devices.rollouts.change import Change
+from holdfast_node.rollouts.change import Change
 
 from tests import counted_time
 from tests.planted.rollout_bugs import ROLLOUT_BUGS

@@ -21,9 +21,10 @@ Described = dict[str, Any]
 
 def describe() -> Described:
     """The highest feature level, and everything that a program of that level may write."""
-    from holdfast_node import data_directory, feature_levels
+    from holdfast_node import feature_levels
     from holdfast_node.cache.encoding import commands, snapshot
     from holdfast_node.cache.keyspace import bucket
+    from holdfast_node.node import data_directory
     from holdfast_node.placement import commands as placement_commands
     from holdfast_node.placement import image
     from holdfast_raft.snapshots import files

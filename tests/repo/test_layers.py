@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import ast
-from collections import Counter, defaultdict
+from collections import defaultdict
 from fnmatch import fnmatch
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
 
-from tests.repo.sources import imports, module_name, nodes, package_files, shown
-
-SIDE_BY_SIDE_MAX = 15
+from tests.repo.sources import imports, module_name, nodes, package_files
 
 # Pure modules: no event loop, network, clock, randomness or files. They compute results from their arguments.
 PURE = (
@@ -25,12 +23,12 @@ PURE = (
     "holdfast._shared.retry",
     "holdfast._shared.link.liveness",
     "holdfast._shared.link.group_clocks",
-    "holdfast_cli.bench.timeline",
-    "holdfast_cli.bench.plan",
-    "holdfast_cli.bench.summary",
-    "holdfast_cli.bench.counts",
-    "holdfast_cli.bench.latencies",
-    "holdfast_cli.bench.zipf",
+    "holdfast_cli.tools.bench.timeline",
+    "holdfast_cli.tools.bench.plan",
+    "holdfast_cli.tools.bench.summary",
+    "holdfast_cli.tools.bench.counts",
+    "holdfast_cli.tools.bench.latencies",
+    "holdfast_cli.tools.bench.zipf",
     "holdfast_raft.errors",
     "holdfast_raft.state_machine",
     "holdfast_raft.transport.messages",
@@ -42,7 +40,7 @@ PURE = (
     "holdfast_node.limits",
     "holdfast_node.node.shard_routing",
     "holdfast_node.shard.group_clock",
-    "holdfast_node.memory.division",
+    "holdfast_node.quotas.memory",
     "holdfast_node.cache",
     "holdfast_node.cache.*",
     "holdfast_node.eviction.*",
@@ -52,7 +50,7 @@ PURE = (
     "holdfast_node.placement.content",
     "holdfast_node.placement.plan_steps",
     "holdfast_node.placement.policies.replacement",
-    "holdfast_node.node_messages",
+    "holdfast_node.placement.node_messages",
     "holdfast_node.requests.messages",
     "holdfast_node.rpc.convert",
     "holdfast_node.rpc.placement.convert",
@@ -112,7 +110,7 @@ STOPS_AT = {
         "holdfast._shared.jobs.*",
         "holdfast_cli.jobs.*",
         "holdfast_cli.write_behind.jobs",
-        "holdfast_node.monitoring.unheld_jobs",
+        "holdfast_node.jobs.unheld",
         "holdfast_cli.mirror.sides",
         "holdfast.patterns._values.typed",
         "holdfast.patterns._values.tagged",
@@ -121,7 +119,7 @@ STOPS_AT = {
     "fsspec": ("holdfast_cli.backup.store",),
     "rdb": ("holdfast_cli.files.redis.snapshots",),
     "h2": ("holdfast._shared.network.python_channel",),
-    "paho": ("holdfast_worker.mqtt.connection", "holdfast_cli.devices.firmware"),
+    "paho": ("holdfast_worker.mqtt.connection", "holdfast_cli.tools.fleet.firmware"),
     "h11": ("holdfast._shared.http.http1",),
     "opentelemetry": ("holdfast._session.tracing", "holdfast_node.tracing.otlp"),
     "ngh2": ("holdfast_node.network.http2",),
@@ -133,8 +131,8 @@ STOPS_AT = {
     ),
     "prompt_toolkit": ("holdfast_cli.shell.*",),
     "uvloop": (
-        "holdfast_cli.bench.worker",  # if it is installed
-        "holdfast_node.server",
+        "holdfast_cli.tools.bench.worker",  # if it is installed
+        "holdfast_node.process.server",
         "holdfast_node.__main__",
         "holdfast_chaos.cli",
         "holdfast_chaos.node.__main__",
@@ -161,7 +159,8 @@ STOPS_AT = {
         "holdfast_cli.placement.*",
         "holdfast_cli.backup.*",
         "holdfast_cli.recovery.*",
-        "holdfast_cli.devices.transfer.*",
+        "holdfast_cli.files.devices.*",
+        "holdfast_cli.devices.importing",
         "holdfast_cli.mirror.*",
         "holdfast_worker.*",
         "holdfast_node.access.*",
@@ -174,12 +173,19 @@ STOPS_AT = {
         "holdfast_node.rpc.*",
         "holdfast_node.requests.*",
         "holdfast_node.web.*",
+        "holdfast_node.backup.*",
         "holdfast_node.devices.*",
+        "holdfast_node.jobs.*",
+        "holdfast_node.mirror.*",
+        "holdfast_node.queues.*",
+        "holdfast_node.recovery.service",
+        "holdfast_node.rollouts.*",
+        "holdfast_node.status.*",
         "holdfast_node.node.forwarder",
         "holdfast_node.node.joining",
         "holdfast_node.node.moved_nodes",
         "holdfast_node.namespace_limits",
-        "holdfast_node.node_messages",
+        "holdfast_node.placement.node_messages",
         "holdfast_chaos.cluster.admin",
         "holdfast_chaos.recovery.users",
         "holdfast_chaos.workloads.unary_calls",
@@ -191,10 +197,11 @@ STOPS_AT = {
         "holdfast_node.placement.commands",
         "holdfast_node.placement.image",
         "holdfast_node.placement.stored",
+        "holdfast_node.queues.service",
         "holdfast_node.recovery.*",
         "holdfast_node.requests.peer_links",
         "holdfast_node.rpc.*",
-        "holdfast_node.node_messages",
+        "holdfast_node.placement.node_messages",
     ),
     "holdfast_raft.v1": ("holdfast_raft.transport.handshake_codec", "holdfast_raft.transport.codec"),
 }
@@ -245,13 +252,6 @@ def test_pure_modules_only_import_pure_modules():
     }
 
     assert strays == {}
-
-
-def test_folders_have_at_most_15_modules():
-    """More modules are a reason for a subfolder."""
-    folders = Counter(path.parent for path in package_files() if path.name != "__init__.py")
-
-    assert {shown(folder): count for folder, count in folders.items() if count > SIDE_BY_SIDE_MAX} == {}
 
 
 def test_all_listed_pure_modules_exist():

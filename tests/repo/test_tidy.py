@@ -38,7 +38,7 @@ MACHINE = re.compile(
 NEVER_CALLED = {("time", "sleep"), ("os", "fork"), ("os", "forkpty")}
 # file -> why it may make a forbidden call.
 MAY_CALL = {
-    "cli/holdfast_cli/server/mosquitto.py": "waits for the port of a child process",
+    "cli/holdfast_cli/tools/dev/mosquitto.py": "waits for the port of a child process",
     "raft/holdfast_raft/platform/file_removal.py": "gives blocks back at a bounded rate, in its own thread",
     "bench/quiet.py": "a measurement lasts its time",
     "tests/integration/process_cluster.py": "looks at another process until a deadline",

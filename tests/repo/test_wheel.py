@@ -26,7 +26,7 @@ SHIPPED = sorted(set(PACKAGES.values()) - {"holdfast_chaos"})
 ENVIRONMENT = {
     "holdfast_node/__main__.py": "hands it to config.load, which knows the settings below and no others",
     "holdfast_node/tracing/otlp.py": "the standard OTEL_* variables, which turn tracing on",
-    "holdfast_cli/server/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
+    "holdfast_cli/tools/dev/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
     "holdfast_cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
     "holdfast_cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast_cli/context_file.py": "where the contexts of the command line are",

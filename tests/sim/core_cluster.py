@@ -23,9 +23,9 @@ from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import LocalReplica, ReplicaState
-from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
+from holdfast_node.placement.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.simulation import SimClock

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from holdfast_node.node_messages import Order, SealOrder
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.placement.controller import MERGE_SEALED_MAX
+from holdfast_node.placement.node_messages import Order, SealOrder
 from holdfast_node.placement.plan import Kind, Phase, Plan, Shape
 from holdfast_node.placement.state import PlacementState
 from holdfast_raft.transport.messages import PeerMessage, RaftMessage

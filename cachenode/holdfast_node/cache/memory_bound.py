@@ -1,4 +1,4 @@
-"""What the memory of its nodes allows a shard. memory/keeper.py decides it."""
+"""What the memory of its nodes allows a shard. process/memory_keeper.py decides it."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What the service Devices needs of a node. The rules of documents are in holdfast/_shared/documents."""
+"""The service holdfast.v1.Devices. The rules of documents are in holdfast/_shared/documents."""

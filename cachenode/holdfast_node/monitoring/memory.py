@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from holdfast_node import heap_trim
+from holdfast_node.monitoring import heap_trim
 from holdfast_node.monitoring.spare_cpu import control_groups
 
 log = logging.getLogger(__name__)

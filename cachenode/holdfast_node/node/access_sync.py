@@ -15,13 +15,13 @@ import logging
 import time
 import zlib
 
-from holdfast_node import node_messages
 from holdfast_node.access.gate import STALE_S, Gate
 from holdfast_node.access.table import AccessTable
-from holdfast_node.data_directory import DataDirectory
 from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
-from holdfast_node.node_messages import AccessPoll, AccessUpdate
+from holdfast_node.placement import node_messages
+from holdfast_node.placement.node_messages import AccessPoll, AccessUpdate
 
 log = logging.getLogger(__name__)
 

@@ -22,10 +22,10 @@ from typing import NamedTuple
 
 from holdfast.shardmap import Replica, ShardMap
 
-from holdfast_node import node_messages
 from holdfast_node.config import Config, ConfigError, check_grpc_address, peer_address, split_address
-from holdfast_node.data_directory import DataDirectory
-from holdfast_node.node_messages import ClusterMetadata, NodeMetadata
+from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.placement import node_messages
+from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 
 log = logging.getLogger(__name__)
 

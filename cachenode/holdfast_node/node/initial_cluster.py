@@ -13,9 +13,9 @@ from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import REPLICAS_PER_SHARD, Config, first_map, placement_nodes
 from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL, VERSIONS_LEVEL
-from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
+from holdfast_node.placement.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 
 
 @dataclass(frozen=True, slots=True)

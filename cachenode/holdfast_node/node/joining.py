@@ -25,17 +25,17 @@ from holdfast._shared.retry import Policy, may_pass
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node import node_messages
 from holdfast_node.config import Config
-from holdfast_node.data_directory import (
+from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.node.data_directory import (
     DataDirectory,
     DirectoryRefusedError,
     check_new,
     new_incarnation,
 )
-from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.forwarder import Forwarder
-from holdfast_node.node_messages import ClusterMetadata, NodeMetadata
+from holdfast_node.placement import node_messages
+from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 
 log = logging.getLogger(__name__)
 

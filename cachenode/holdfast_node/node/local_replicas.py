@@ -35,14 +35,14 @@ from holdfast_raft.node.copy_receiver import Copy
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.state_machine import CorruptImage
 
-from holdfast_node import node_messages
 from holdfast_node.cache.seal import OtherSource, Sealed, Target
 from holdfast_node.cache.state import State
 from holdfast_node.free_in_steps import free_in_steps
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.replica import LocalReplica, ReplicaState, empty_state
-from holdfast_node.node_messages import ReplicaDescriptor
+from holdfast_node.placement import node_messages
+from holdfast_node.placement.node_messages import ReplicaDescriptor
 from holdfast_node.shard.shard import Shard
 from holdfast_node.snapshot_adapter import BuilderAdapter
 
@@ -90,7 +90,7 @@ class LocalReplicas:
         self.copies: dict[int, Copy] = {}
         self.waiting: dict[int, ReplicaDescriptor] = {}
         self.bound_memory: Callable[[Shard], None] = lambda _: None
-        """Is given each new shard before its first turn. Set by memory/keeper.py."""
+        """Is given each new shard before its first turn. Set by process/memory_keeper.py."""
         # Created by this process; the creation record is not on disk yet.
         self._unsynced: set[int] = set()
 

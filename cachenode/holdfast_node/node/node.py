@@ -27,7 +27,6 @@ from holdfast_raft.consensus.group import Group
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.clock import Clock
 
-from holdfast_node import node_messages
 from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
 from holdfast_node.limits import BUDGET_BYTES_MAX
@@ -38,13 +37,14 @@ from holdfast_node.node.placement_agent import Figures, LevelStore, PlacementAge
 from holdfast_node.node.placement_succession import Succession
 from holdfast_node.node.replica import LocalReplica, ReplicaState
 from holdfast_node.node.shard_routing import Routing
-from holdfast_node.node_messages import AccessPoll, AccessUpdate, ClusterMetadata, Report
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, PLACEMENT_NAMESPACE
 from holdfast_node.placement.controller import PlacementController
+from holdfast_node.placement.node_messages import AccessPoll, AccessUpdate, ClusterMetadata, Report
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.placement.state import PlacementState
+from holdfast_node.quotas.slices.ledger import SliceLedger
 from holdfast_node.shard.shard import Shard
-from holdfast_node.slices.ledger import SliceLedger
 
 CONTROL_BYTES_MAX = 64 << 10
 """Larger messages take the bulk lane."""
@@ -112,7 +112,7 @@ class NodeCore:
         self.receive_access: Callable[[int, AccessPoll | AccessUpdate], None] = lambda *_: None
         """Set by access_sync.py."""
         self.receive_memory: Callable[[int, node_messages.MemoryReport], None] = lambda *_: None
-        """Set by memory/keeper.py."""
+        """Set by process/memory_keeper.py."""
         self.addresses = AddressBook(known.nodes, known.placement, known.placement_group)
         self.routing: Routing[Shard] = Routing(known.map)
         self.namespaces = {space.name: space for space in known.namespaces}

@@ -20,12 +20,19 @@ from holdfast_raft.node.driver import Driver
 from holdfast_raft.node.nap_cache import NapCache
 from holdfast_raft.platform.clock import Clock
 
-from holdfast_node import node_messages
 from holdfast_node.cache.seal import Abort, Seal, SealCommand, Unseal
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.local_replicas import LocalReplicas
-from holdfast_node.node_messages import ClusterMetadata, CopyReport, NodeMessage, Order, ReplicaReport, Report
+from holdfast_node.placement import node_messages
+from holdfast_node.placement.node_messages import (
+    ClusterMetadata,
+    CopyReport,
+    NodeMessage,
+    Order,
+    ReplicaReport,
+    Report,
+)
 from holdfast_node.placement.plan_steps import MERGE_STALE_MS_MAX
 from holdfast_node.shard.shard import Shard
 
@@ -106,7 +113,7 @@ class PlacementAgent:
         self._receiver = receiver
         self._levels = levels
         self.memory = node_messages.MemoryReport()
-        """Kept up to date by memory/keeper.py."""
+        """Kept up to date by process/memory_keeper.py."""
         self.usage: Callable[[], tuple[node_messages.Usage, ...]] = tuple
         self.take_slices: Callable[[node_messages.RateSlices], None] = lambda _: None
         """These two are set by a process that has clients."""

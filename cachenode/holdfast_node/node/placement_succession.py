@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from holdfast_node import node_messages
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.replica import PlacementReplica
 
 REPEAT_EVERY = 0.5

@@ -33,14 +33,19 @@ from holdfast.shardmap import ShardMap
 from holdfast_raft.errors import RaftError
 from holdfast_raft.platform.clock import Clock
 
-from holdfast_node import node_messages
 from holdfast_node.cache.seal import Target
 from holdfast_node.namespace_limits import NO_LIMITS
-from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata, Order, Report
-from holdfast_node.placement import plan_steps
+from holdfast_node.placement import node_messages, plan_steps
 from holdfast_node.placement.cluster import Refusal
 from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, StartPlan
 from holdfast_node.placement.content import Content
+from holdfast_node.placement.node_messages import (
+    ClusterMetadata,
+    NamespaceMetadata,
+    NodeMetadata,
+    Order,
+    Report,
+)
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
 from holdfast_node.placement.policies.planner import propose

@@ -22,10 +22,10 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome as CallOutcome
 from holdfast_raft.platform.disk_errors import explain
 
-from holdfast_node import node_messages
-from holdfast_node.data_directory import DataDirectory
 from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.controller import metadata_of
 from holdfast_node.placement.nodes import NODE_ID_MAX

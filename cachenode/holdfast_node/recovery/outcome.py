@@ -24,11 +24,11 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.shardmap import ShardMap
 
-from holdfast_node import node_messages
-from holdfast_node.node_messages import ClusterMetadata
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.image import Builder
+from holdfast_node.placement.node_messages import ClusterMetadata
 from holdfast_node.v1 import recovery_pb2 as pb
 
 Surveys = Mapping[int, pb.RecoverySurvey]

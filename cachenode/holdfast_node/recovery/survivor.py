@@ -25,7 +25,6 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.consensus.group import Group
 
-from holdfast_node import node_messages
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import RECOVERED
 from holdfast_node.cache.encoding.commands import (
@@ -38,13 +37,14 @@ from holdfast_node.cache.encoding.commands import (
 from holdfast_node.cache.keyspace.bucket import RECORD_OVERHEAD
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
-from holdfast_node.data_directory import RECOVERY, RESTORE_OR_RESET, DataDirectory, DirectoryRefusedError
 from holdfast_node.feature_levels import RECOVERY_LEVEL
 from holdfast_node.free_in_steps import free_in_steps
 from holdfast_node.node.access_sync import store_table
+from holdfast_node.node.data_directory import RECOVERY, RESTORE_OR_RESET, DataDirectory, DirectoryRefusedError
 from holdfast_node.node.local_replicas import FIRST_POSITION
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import LocalReplica, ReplicaState
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Node
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.placement.state import PlacementState

@@ -18,9 +18,9 @@ from typing import Final
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
+from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.tenants.tenants import Tenant
 
 BATCH_MAX: Final = 64
 FEW: Final = 8

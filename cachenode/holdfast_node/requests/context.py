@@ -17,11 +17,11 @@ from holdfast_node.access.table import AccessTable
 from holdfast_node.monitoring.metrics import Traffic
 from holdfast_node.node.shard_routing import Routing
 from holdfast_node.placement.cluster import START_OR_RECOVER
+from holdfast_node.quotas.tenants.tenants import Tenant, Tenants
+from holdfast_node.quotas.tenants.watches import Watches
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.unsent import Unsent
 from holdfast_node.shard.shard import Shard
-from holdfast_node.tenants.tenants import Tenant, Tenants
-from holdfast_node.tenants.watches import Watches
 from holdfast_node.tracing.slow import SlowOperations
 from holdfast_node.tracing.spans import Tracer
 

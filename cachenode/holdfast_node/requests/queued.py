@@ -8,7 +8,7 @@ from typing import Final
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.tenants.rates import Upkeep
+from holdfast_node.quotas.tenants.rates import Upkeep
 
 UPKEEP_COMPARES_MAX: Final = 4
 _UPKEEP: Final = {"delete": Upkeep.DELETE, "touch": Upkeep.RENEWAL}

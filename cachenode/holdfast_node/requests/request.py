@@ -12,12 +12,12 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node.cache.op import Op
+from holdfast_node.quotas.tenants.queue import CALL_COST, Piece, Work
+from holdfast_node.quotas.tenants.rates import Upkeep
+from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.executor import Batch
 from holdfast_node.requests.queued import upkeep_of
-from holdfast_node.tenants.queue import CALL_COST, Piece, Work
-from holdfast_node.tenants.rates import Upkeep
-from holdfast_node.tenants.tenants import Tenant
 from holdfast_node.tracing import slow
 
 

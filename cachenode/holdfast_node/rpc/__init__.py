@@ -1,1 +1,1 @@
-"""The gRPC services: protobuf on one side, plain values on the other."""
+"""The services of the core (Cache, Watch, Placement, Access), and what the handlers of all services share."""

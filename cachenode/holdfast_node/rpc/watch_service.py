@@ -26,6 +26,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.op import SCAN, Op
 from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.quotas.tenants.watches import Watches
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call, Stream
 from holdfast_node.requests.caller import Caller
@@ -39,7 +40,6 @@ from holdfast_node.rpc.text import events_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
 from holdfast_node.shard.watcher import ReplayRoom, Watcher, WatchSlice
-from holdfast_node.tenants.watches import Watches
 
 # Unsent responses. Above this limit, no further requests of the client are read.
 ANSWERS_WAITING_MAX = 1000

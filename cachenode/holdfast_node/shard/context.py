@@ -11,8 +11,8 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_node.cache.memory_bound import MemoryBound
 from holdfast_node.cache.state import State
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
+from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver, RaftGroup
-from holdfast_node.slices.holder import SliceHolder
 
 
 class ShardContext(Protocol):

@@ -52,6 +52,7 @@ from holdfast_node.cache.seal import SealCommand, Sealed, Target
 from holdfast_node.cache.state import State
 from holdfast_node.free_in_steps import STEP_ITEMS, free_in_steps
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
+from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver, RaftGroup
 from holdfast_node.shard.errors import CircuitBreaker, stopped
 from holdfast_node.shard.figures import ShardFigures
@@ -62,7 +63,6 @@ from holdfast_node.shard.reads import Read, ReadAnswer, Reads
 from holdfast_node.shard.watch_hub import MARK_TICK, Encode, WatchHub
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.shard.writes import Outcomes, Write, Writes
-from holdfast_node.slices.holder import SliceHolder
 from holdfast_node.snapshot_adapter import BuilderAdapter
 
 RETRY_AFTER_MS = 20

@@ -41,11 +41,11 @@ from holdfast_node.cache.encoding.commands import Run, encode_batch
 from holdfast_node.cache.op import DELETE, MIRROR_STEP, PUT_MANY, TXN, Op
 from holdfast_node.cache.results import OpResult, Successes
 from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, QUEUES_LEVEL
+from holdfast_node.quotas.slices import passing
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
 from holdfast_node.shard.leader_tasks import LeaderTasks
-from holdfast_node.slices import passing
 
 logger = logging.getLogger(__name__)
 

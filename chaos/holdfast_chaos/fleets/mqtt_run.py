@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from holdfast.devices import Changes
-from holdfast_cli.devices.firmware import Firmware
-from holdfast_cli.server.mosquitto import HOST, Mosquitto
+from holdfast_cli.tools.dev.mosquitto import HOST, Mosquitto
+from holdfast_cli.tools.fleet.firmware import Firmware
 
 from holdfast_chaos.fleets.mqtt_judge import FAULTS, QUIET, Change, Observed, Taken
 from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until

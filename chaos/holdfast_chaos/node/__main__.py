@@ -17,7 +17,7 @@ from pathlib import Path
 import uvloop
 from holdfast._shared import logs
 from holdfast_node.config import Config, ConfigError, load, split_address
-from holdfast_node.server import StartRefusedError, run
+from holdfast_node.process.server import StartRefusedError, run
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.file_disk import FileDisk
 

@@ -13,7 +13,7 @@ import click
 from holdfast_cli.commands import CommandError, Options, dry_run_option, note, output_option, verb
 from holdfast_cli.output import print_json
 
-# Defined in holdfast_node.data_directory, which is not installed without the server.
+# Defined in holdfast_node.node.data_directory, which is not installed without the server.
 LOCK_FILE = "LOCK"
 IDENTITY_FILE = "node.json"
 MEMBERS_FILE = "members.json"

@@ -1,7 +1,7 @@
-"""`holdfast device ...` and `holdfast simulate-devices`."""
+"""`holdfast device ...`."""
 
 from __future__ import annotations
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "assignments", "changes", "command", "fleet", "habits", "mqtt_fleet", "simulate")
+load_on_use(__name__, "assignments", "changes", "command", "exporting", "habits", "importing")

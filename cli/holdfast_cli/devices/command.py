@@ -25,7 +25,7 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes, finding, habits, showing
-from holdfast_cli.devices.transfer import command as transfer
+from holdfast_cli.devices import transfer_commands as transfer
 from holdfast_cli.output import print_json, print_table
 from holdfast_cli.parameters import LABEL
 

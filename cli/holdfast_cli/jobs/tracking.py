@@ -23,7 +23,7 @@ from holdfast._shared.network.endpoints import parse_endpoints
 from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import CommandError, Options, note
-from holdfast_cli.server import dev_worker
+from holdfast_cli.tools.dev import worker as dev_worker
 
 START_S: Final = 30.0
 NOTICE_S: Final = 2.5

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 from functools import partial
 
-from holdfast_node import node_messages as m
+from holdfast_node.placement import node_messages as m
 from holdfast_node.v1 import node_messages_pb2 as pb
 
 from tests.fuzz.protobufs import filled

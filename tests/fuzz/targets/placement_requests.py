@@ -14,9 +14,9 @@ from typing import Any
 from google.protobuf.message import DecodeError
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_node.node_messages import ClusterMetadata
 from holdfast_node.placement import commands
 from holdfast_node.placement.cluster import Namespace, Refusal
+from holdfast_node.placement.node_messages import ClusterMetadata
 from holdfast_node.placement.plan import Part
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY
 from holdfast_node.placement.state import PlacementState

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from holdfast_cli.bench.counts import Counts, Failure
-from holdfast_cli.bench.plan import Plan
+from holdfast_cli.tools.bench.counts import Counts, Failure
+from holdfast_cli.tools.bench.plan import Plan
 
 
 def plan(**fields: Any) -> Plan:

@@ -10,15 +10,15 @@ from typing import Any
 
 from holdfast.errors import HoldfastError
 from holdfast.types import Level
-from holdfast_node import node_messages
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.seal import Target
 from holdfast_node.cache.state import State
 from holdfast_node.config import from_mapping
 from holdfast_node.node import initial_cluster
 from holdfast_node.node.node import NodeCore
-from holdfast_node.node_messages import ClusterMetadata, CopyOrder, SealOrder
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.commands import Command
+from holdfast_node.placement.node_messages import ClusterMetadata, CopyOrder, SealOrder
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.simulation import SimClock
 

@@ -9,8 +9,8 @@ from holdfast.token import FIRST_INCARNATION
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
-from holdfast_node.data_directory import DataDirectory, DirectoryRefusedError
 from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.node.data_directory import DataDirectory, DirectoryRefusedError
 from holdfast_node.placement import commands as placement
 from holdfast_node.placement.state import PlacementState
 

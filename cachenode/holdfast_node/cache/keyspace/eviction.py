@@ -77,7 +77,7 @@ def _refusal_by_budget(space: Keyspace, written_bytes: int) -> OpResult | None:
 
 
 def _refusal_by_limit(space: Keyspace, unit: int, written: int) -> OpResult | None:
-    """The state knows only its own use. In a namespace of several shards, slices/holder.py adds the rest."""
+    """The state knows only its own use. With several shards, quotas/slices/holder.py adds the rest."""
     policy, name, used = space.policy, Size._fields[unit], space.used()[unit]
     limit, granted = policy.limit[unit], policy.slice[unit]
     if written > limit:

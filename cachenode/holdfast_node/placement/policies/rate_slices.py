@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from holdfast_node.namespace_limits import Limits
-from holdfast_node.node_messages import RateSlice, RateSlices, Usage
+from holdfast_node.placement.node_messages import RateSlice, RateSlices, Usage
 from holdfast_node.placement.policies.shares import divide
 
 PARTS: Final = 1000

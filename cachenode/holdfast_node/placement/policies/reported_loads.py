@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from holdfast_node.cache.results import QueueFigures
-from holdfast_node.node_messages import MemoryReport
+from holdfast_node.placement.node_messages import MemoryReport
 
 Key = bytes
 

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from holdfast.keys import DEFAULT_NAMESPACE
 
 from holdfast_node import limits
+from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.executor import Batch, Reply
-from holdfast_node.tenants.tenants import Tenant
 from holdfast_node.v1 import frame_pb2 as private
 
 

@@ -24,6 +24,7 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.network.pacer import Pacer
+from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import admission
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -32,7 +33,6 @@ from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import Answered, Request
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache.unary import Rows
-from holdfast_node.tenants.tenants import Tenant
 
 PASS_S: Final = 0.005
 SHARED_PASS_PARTS: Final = 10

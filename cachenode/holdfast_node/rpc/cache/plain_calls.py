@@ -33,13 +33,13 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.access.rights import KeyRights
 from holdfast_node.feature_levels import COLUMNS_LEVEL
+from holdfast_node.quotas.tenants.queue import CALL_COST, PIECE_COST
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import General
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
-from holdfast_node.tenants.queue import CALL_COST, PIECE_COST
 
 ROWS_MIN: Final = 3
 """Fewer are cheaper as operations of their own."""

@@ -24,14 +24,14 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each, decode_operations
 from holdfast_node.cache.op import Op, row_count
+from holdfast_node.quotas.tenants.queue import KEY_COST_BYTES, PIECE_COST, Piece, Queue, Work
+from holdfast_node.quotas.tenants.rates import Upkeep
 from holdfast_node.requests import messages, rows
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Reply
 from holdfast_node.requests.queued import keys_of, upkeep_of
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache.frame import Frame
-from holdfast_node.tenants.queue import KEY_COST_BYTES, PIECE_COST, Piece, Queue, Work
-from holdfast_node.tenants.rates import Upkeep
 
 COLUMNS_PIECES_MAX: Final = 4
 """Columns that are larger than this many pieces of a low limit are divided."""

@@ -33,6 +33,8 @@ from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import Op, row_count
 from holdfast_node.feature_levels import QUEUES_LEVEL
+from holdfast_node.quotas.tenants.queue import REST_FACTOR, WAITING_COST_MAX
+from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
@@ -43,8 +45,6 @@ from holdfast_node.requests.rows import take_apart
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache.frame import Frame
 from holdfast_node.rpc.cache.queued_frame import QueuedFrame
-from holdfast_node.tenants.queue import REST_FACTOR, WAITING_COST_MAX
-from holdfast_node.tenants.tenants import Tenant
 from holdfast_node.tracing.spans import Tracer
 from holdfast_node.v1 import frame_pb2 as private
 

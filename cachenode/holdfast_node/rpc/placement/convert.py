@@ -24,7 +24,6 @@ from holdfast_node.config import ConfigError, check_grpc_address
 from holdfast_node.eviction.policies import DEFAULT, POLICIES
 from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.namespace_limits import Limits, limits_message, present_limits
-from holdfast_node.node_messages import NamespaceMetadata
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
     PLANNING_BOUNDS,
@@ -36,6 +35,7 @@ from holdfast_node.placement.cluster import (
     ShardRow,
 )
 from holdfast_node.placement.content import Content
+from holdfast_node.placement.node_messages import NamespaceMetadata
 from holdfast_node.placement.plan import Plan, Shape
 from holdfast_node.placement.plans import as_plan
 from holdfast_node.placement.policies.projection import Proposal

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from holdfast._shared.protocol.shard_messages import map_message, shard_message
@@ -26,7 +26,6 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
-from holdfast_node.rpc.cache.queues import Queues
 from holdfast_node.rpc.placement.admin import PlacementAdmin
 from holdfast_node.rpc.placement.digests import DigestComputer, PolledDigests, set_digest
 from holdfast_node.rpc.placement.leader import LeaderCalls
@@ -66,10 +65,7 @@ class Cluster(Protocol):
 class PlacementService:
     """Handlers of Placement."""
 
-    def __init__(
-        self, context: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder, queues: Queues
-    ) -> None:
-        self._queues = queues
+    def __init__(self, context: NodeContext, cluster: Cluster, core: NodeCore, forwarder: Forwarder) -> None:
         self._context = context
         self._cluster = cluster
         self._core = core
@@ -82,8 +78,8 @@ class PlacementService:
         self._background_digests = DigestComputer(background=True)
         self._polled_digests = PolledDigests(self._digests)
 
-    def methods(self) -> list[Method]:
-        """What the ports serve."""
+    def methods(self, guarding: Callable[[Handler], Handler]) -> list[Method]:
+        """What the ports serve. guarding: adds the steps of features to SetNamespace."""
         own: dict[str, Handler] = {
             "GetMap": self.get_map,
             "WatchMap": self.watch_map,
@@ -93,7 +89,7 @@ class PlacementService:
             "TransferLeader": self.transfer_leader,
         }
         others = self.admin.handlers() | self._upgrade.handlers() | self._usage.handlers()
-        others["SetNamespace"] = self._queues.guarding(others["SetNamespace"])
+        others["SetNamespace"] = guarding(others["SetNamespace"])
         return methods_of(pb, "Placement", own | others)
 
     async def create_namespace(self, request: pb.CreateNamespaceRequest, call: Call) -> Any:

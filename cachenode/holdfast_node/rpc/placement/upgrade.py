@@ -20,9 +20,9 @@ from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.feature_levels import FEATURES, LEVEL_MAX
 from holdfast_node.node.node import NodeCore
-from holdfast_node.node_messages import StoreLevelOrder
 from holdfast_node.placement.cluster import ids
 from holdfast_node.placement.commands import RaiseLevel
+from holdfast_node.placement.node_messages import StoreLevelOrder
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler

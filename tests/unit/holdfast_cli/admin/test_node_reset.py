@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fcntl
 
-from holdfast_node.data_directory import check_new
+from holdfast_node.node.data_directory import check_new
 
 from tests.unit.holdfast_cli.console import Console
 

@@ -7,7 +7,7 @@ from collections import Counter
 from itertools import islice
 
 from holdfast_cli.data.sample_settings import settings_of_fleet
-from holdfast_cli.server.dev_layout import even_splits
+from holdfast_cli.tools.dev.layout import even_splits
 
 from tests.unit.holdfast_cli.console import Console
 from tests.unit.holdfast_cli.files.reading import Read

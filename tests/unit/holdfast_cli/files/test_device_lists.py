@@ -8,8 +8,8 @@ import json
 
 import pytest
 from holdfast_cli.commands import CommandError
-from holdfast_cli.devices.transfer.cells import cell_of
 from holdfast_cli.files.device_lists import names_in
+from holdfast_cli.files.devices.cells import cell_of
 
 from tests.device_names import NAMES
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast_node.node.addresses import AddressBook, Move
-from holdfast_node.node_messages import NodeMetadata
+from holdfast_node.placement.node_messages import NodeMetadata
 
 ONE, TWO = NodeMetadata(1, "127.0.0.1:1", "127.0.0.1:2", "x"), NodeMetadata(2, "127.0.0.2:1", "", "")
 

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 from holdfast.errors import Reason, error
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_node import node_messages
 from holdfast_node.config import Config, from_mapping
-from holdfast_node.data_directory import LOCK, DataDirectory, DirectoryRefusedError
 from holdfast_node.node import joining
+from holdfast_node.node.data_directory import LOCK, DataDirectory, DirectoryRefusedError
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.joining import JoinRefusedError
+from holdfast_node.placement import node_messages
 
 from tests.unit.holdfast_node.rpc.joinable import Cluster
 

@@ -13,8 +13,8 @@ from holdfast.units import Units
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.seal import OtherSource, Target
 from holdfast_node.node.learner import LearnerStateMachine
-from holdfast_node.node_messages import CopyOrder, CreateOrder, SealOrder, UnsealOrder
 from holdfast_node.placement.cluster import PLACEMENT_GROUP
+from holdfast_node.placement.node_messages import CopyOrder, CreateOrder, SealOrder, UnsealOrder
 from holdfast_node.placement.state import PlacementState
 from holdfast_raft.state_machine import CorruptImage
 

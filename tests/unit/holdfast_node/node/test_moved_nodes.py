@@ -14,7 +14,7 @@ from holdfast_node.node import moved_nodes
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.moved_nodes import AddressUpdates
-from holdfast_node.node_messages import NodeMetadata
+from holdfast_node.placement.node_messages import NodeMetadata
 
 from tests.unit.holdfast_node.rpc.joinable import Cluster
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 
 import pytest
-from holdfast_node import node_messages
 from holdfast_node.cache.seal import Target
 from holdfast_node.node.placement_agent import REPORT_EVERY, STALENESS_MS_MAX
-from holdfast_node.node_messages import (
+from holdfast_node.placement import node_messages
+from holdfast_node.placement.node_messages import (
     AbortOrder,
     ClusterMetadata,
     CopyReport,

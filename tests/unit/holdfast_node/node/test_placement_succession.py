@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from holdfast_node.cache.seal import Seal
 from holdfast_node.node.placement_succession import Succession
-from holdfast_node.node_messages import CopyOrder, NodeMessage
 from holdfast_node.placement.commands import Advance, JoinNode, StartPlan
+from holdfast_node.placement.node_messages import CopyOrder, NodeMessage
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 
 from tests.unit.holdfast_node.placement.test_replica import led

@@ -7,22 +7,8 @@ from typing import Any
 
 import pytest
 from holdfast.units import Units
-from holdfast_node import node_messages
 from holdfast_node.cache.seal import Target
-from holdfast_node.node_messages import (
-    AbortOrder,
-    ClusterMetadata,
-    CopyOrder,
-    CopyReport,
-    CreateOrder,
-    DropCopyOrder,
-    ReplicaReport,
-    Report,
-    RetireOrder,
-    SealOrder,
-    SnapshotOrder,
-    UnsealOrder,
-)
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import Namespace, Planning, Policy
 from holdfast_node.placement.commands import (
     CreateNamespace,
@@ -36,6 +22,20 @@ from holdfast_node.placement.controller import (
     MERGE_SEALED_MAX,
     REPEAT_ORDER,
     PlacementController,
+)
+from holdfast_node.placement.node_messages import (
+    AbortOrder,
+    ClusterMetadata,
+    CopyOrder,
+    CopyReport,
+    CreateOrder,
+    DropCopyOrder,
+    ReplicaReport,
+    Report,
+    RetireOrder,
+    SealOrder,
+    SnapshotOrder,
+    UnsealOrder,
 )
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.replica import PlacementReplica

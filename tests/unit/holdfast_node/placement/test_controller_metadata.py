@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from holdfast_node import node_messages
-from holdfast_node.node_messages import (
-    ClusterMetadata,
-    ReplicaReport,
-)
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.commands import (
     AddNode,
     JoinNode,
 )
 from holdfast_node.placement.controller import (
     REPEAT_METADATA,
+)
+from holdfast_node.placement.node_messages import (
+    ClusterMetadata,
+    ReplicaReport,
 )
 
 from tests.unit.holdfast_node.placement.test_controller import (

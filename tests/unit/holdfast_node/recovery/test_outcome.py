@@ -9,15 +9,15 @@ from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
-from holdfast_node import node_messages
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import policy_message
 from holdfast_node.cache.policy import Eviction, Mirror, Policy, Role
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.namespace_limits import Limits
-from holdfast_node.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
+from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
+from holdfast_node.placement.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.recovery.new_cluster import JUMP, new_cluster
 from holdfast_node.recovery.outcome import decide

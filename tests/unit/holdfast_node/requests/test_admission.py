@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from holdfast.errors import BusyError, Reason
 from holdfast_node.monitoring.metrics import Traffic
+from holdfast_node.quotas.tenants.light_traffic import LightTraffic
+from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import admission
 from holdfast_node.requests.admission import BATCH_MAX, Queue, Ticket
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.tenants.light_traffic import LightTraffic
-from holdfast_node.tenants.tenants import Tenant
 
 
 def enter(queue, *, group=0, timeout_s=120):

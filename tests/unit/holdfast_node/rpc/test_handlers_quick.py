@@ -13,11 +13,11 @@ from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import devices_pb2
 from holdfast.v1 import types_pb2 as types
+from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import DEVICES_LEVEL
 from holdfast_node.requests.call import Call, Code
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.rpc.cache.service import CacheService
-from holdfast_node.rpc.devices_service import DevicesService
 from holdfast_node.rpc.errors import ERROR_KEY
 from holdfast_node.rpc.handlers import Handlers
 

@@ -13,8 +13,8 @@ from holdfast_node.cache.keyspace.bucket import pack_record
 from holdfast_node.cache.memory_bound import MemoryBound
 from holdfast_node.cache.policy import KEYS, Eviction, Policy, Size
 from holdfast_node.cache.state import State
-from holdfast_node.node_messages import SliceOrder
-from holdfast_node.slices.holder import PATIENCE
+from holdfast_node.placement.node_messages import SliceOrder
+from holdfast_node.quotas.slices.holder import PATIENCE
 
 from tests.unit.holdfast_node.scripted import ENTRY, WALL_MS, Replica1, delete_range, put
 

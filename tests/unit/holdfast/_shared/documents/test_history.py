@@ -4,7 +4,7 @@ from holdfast._shared.documents import history
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.edits import Edit
 from holdfast.v1.rollouts_pb2 import RolloutPlan
-from holdfast_node.devices.rollouts.change import Change
+from holdfast_node.rollouts.change import Change
 
 
 def by_hand(**desired):

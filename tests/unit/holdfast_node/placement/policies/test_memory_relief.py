@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.limits import MIB
-from holdfast_node.node_messages import MemoryReport
+from holdfast_node.placement.node_messages import MemoryReport
 from holdfast_node.placement.plan import Kind
 from holdfast_node.placement.policies.reported_loads import NodeLoad
 

@@ -14,12 +14,12 @@ from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
+from holdfast_node.devices.reads import DeviceReads
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.executor import Executor
 from holdfast_node.rpc.cache import plain_calls
 from holdfast_node.rpc.cache.service import CacheService
-from holdfast_node.rpc.device_reads import DeviceReads
 from holdfast_node.rpc.handlers import Handlers
 
 from tests import counted_time

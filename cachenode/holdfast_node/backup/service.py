@@ -1,0 +1,147 @@
+"""Reads and writes the keys of shards for backups. catalog.py has the methods of the placement leader."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from typing import Any
+
+from holdfast._shared.protocol.shard_messages import shard_message
+from holdfast.errors import Reason, error
+from holdfast.v1 import backup_pb2 as pb
+from holdfast_raft.errors import RaftError
+
+from holdfast_node.backup.catalog import CatalogCalls, formed_for, own_restore
+from holdfast_node.backup.times import BackupTimes
+from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
+from holdfast_node.cache.keyspace.bucket import counted_bytes
+from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler, Method, methods_of
+from holdfast_node.rpc.callbacks import caught_up, result_of
+from holdfast_node.rpc.placement.access_service import AccessWriter
+from holdfast_node.rpc.rights import authorize
+from holdfast_node.shard.errors import from_raft, stopped
+from holdfast_node.shard.shard import Shard
+
+LOAD_PERCENT_DEFAULT = 20
+READERS_MAX = 4
+STALLED_S = 120.0
+"""Timeout for a stalled reader, whose image keeps old values in memory."""
+PROPOSAL_S = 10.0
+
+
+class BackupService:
+    """Handlers of Backup."""
+
+    def __init__(
+        self, context: NodeContext, core: NodeCore, writer: AccessWriter, times: BackupTimes
+    ) -> None:
+        self._times = times
+        self._context = context
+        self._core = core
+        self._catalog = CatalogCalls(context, core, writer)
+        self._readers = asyncio.Semaphore(READERS_MAX)
+
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        own: dict[str, Handler] = {
+            "ReadShard": self._read_shard,
+            "RecordBackup": self._record,
+            "WriteRecords": self._write_records,
+        }
+        return methods_of(pb, "Backup", self._catalog.handlers() | own)
+
+    def _shard(self, group: int) -> Shard:
+        shard = self._context.routing.group(group)
+        if shard is None:
+            raise error(Reason.WRONG_SHARD, f"group {group} has no replica on this node")
+        return shard
+
+    async def _read_shard(self, request: pb.ReadShardRequest, call: Call) -> None:
+        await formed_for(call, self._context)
+        shard = self._shard(request.group)
+        if self._readers.locked():
+            raise error(Reason.BUSY, f"this node is sending {READERS_MAX} shards", retry_after_ms=1000)
+        async with self._readers:
+            is_stale = request.or_stale and not shard.group.has_quorum()
+            if not is_stale:
+                await caught_up(shard)
+            if shard.group.stopped:  # its state may be half applied, or emptied
+                raise stopped(shard.group)
+            if closed := self._context.gate.closed(shard.entry.namespace, call.caller.name, for_backup=True):
+                raise closed
+            try:
+                await self._send_image(shard, request, call, is_stale)
+            except TimeoutError:
+                raise error(Reason.DEADLINE, f"the backup took no keys for {STALLED_S:g} s") from None
+
+    async def _send_image(self, shard: Shard, request: pb.ReadShardRequest, call: Call, stale: bool) -> None:
+        rest = 100 / min(request.load_percent or LOAD_PERCENT_DEFAULT, 100) - 1
+        image = shard.state.freeze()
+        try:
+            head = pb.ReadShardResponse(
+                shard=shard_message(shard.entry),
+                index=shard.group.applied_index,
+                revision=image.revision,
+                stamp_ms=shard.time_ms(),
+                keys=image.key_count,
+                stale=stale,
+            )
+            await asyncio.wait_for(call.send(head), STALLED_S)
+            began = time.thread_time()
+            for places, records in image.records():
+                authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
+                response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
+                await asyncio.sleep(rest * (time.thread_time() - began))
+                await asyncio.wait_for(call.send(response), STALLED_S)
+                began = time.thread_time()
+        finally:
+            image.release()
+
+    async def _record(self, request: pb.RecordBackupRequest, _: Call) -> pb.RecordBackupResponse:
+        self._times.record(self._context.wall_ms() // 1000, is_partial=request.partial)
+        return pb.RecordBackupResponse()
+
+    async def _write_records(self, request: pb.WriteRecordsRequest, _: Call) -> Any:
+        shard = self._shard(request.group)
+        keys = RestoredKeys(
+            list(request.records.places), list(request.records.records), request.stamp_ms, request.revision
+        )
+        self._check_write(shard, request, keys)
+        deadline = self._context.now() + PROPOSAL_S
+        outcome = await result_of(partial(shard.propose, partial(encode_restored, keys=keys), deadline))
+        if isinstance(outcome, RaftError):
+            raise from_raft(outcome, shard.entry)
+        if not outcome.result:
+            raise error(Reason.WRONG_SHARD, f"group {request.group} has ended")
+        return pb.WriteRecordsResponse(keys=outcome.result[0][0].number)
+
+    def _check_write(self, shard: Shard, request: pb.WriteRecordsRequest, keys: RestoredKeys) -> None:
+        entry, state = shard.entry, shard.state
+        restore = own_restore(self._context.gate.table, request.id)
+        if entry.namespace not in (restore.staged if request.revision else restore.namespaces):
+            raise messages.invalid("group", f"is of namespace {entry.namespace}, which is not being restored")
+        try:
+            keys.checked()
+        except ValueError as problem:
+            raise messages.invalid("records", str(problem)) from None
+        if keys.places and not (min(keys.places) in entry.range and max(keys.places) in entry.range):
+            raise messages.invalid("records", "has keys of another shard")
+        if not shard.is_leader:
+            leader = self._context.address_of(shard.leader or 0)
+            raise error(Reason.NOT_LEADER, f"this node does not lead group {entry.group}", leader=leader)
+        # With another budget the shard could evict the keys. Writes in the queue would not be counted.
+        bound = shard.memory_bound
+        has_policy = self._core.epoch >= request.epoch and shard.has_wanted_policy()
+        if not has_policy or state.level < ACCESS_LEVEL or shard.figures().queue_operations:
+            raise error(Reason.BUSY, f"group {entry.group} is not ready yet", retry_after_ms=50)
+        if bound.is_paused:
+            raise error(Reason.BUSY, f"group {entry.group} waits for a snapshot", retry_after_ms=50)
+        size_bytes = sum(map(counted_bytes, keys.places, keys.records))
+        if bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
+            raise error(Reason.OUT_OF_SPACE, bound.why)

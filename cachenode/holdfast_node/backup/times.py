@@ -1,0 +1,32 @@
+"""The end times of the latest backups, which `holdfast backup create` reports to this node.
+
+The command tells each node itself, so this works while the placement group has no majority. A node that was
+down or has joined since knows less than the others: alerts take the greatest time in the cluster.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+
+from holdfast_node.node.data_directory import DataDirectory
+
+log = logging.getLogger(__name__)
+
+
+class BackupTimes:
+    """Unix times by the local clock; 0: never. whole: of all namespaces. partial: of only some."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._directory = directory
+        self.whole = self.partial = 0
+        with contextlib.suppress(OSError, ValueError):
+            self.whole, self.partial = map(int, directory.saved_backup_times().split())
+
+    def record(self, now_s: int, *, is_partial: bool) -> None:
+        """Notes a backup that has finished now."""
+        self.whole, self.partial = (self.whole, now_s) if is_partial else (now_s, self.partial)
+        try:
+            self._directory.save_backup_times(b"%d %d\n" % (self.whole, self.partial))
+        except OSError as problem:
+            log.warning("backup.time_not_stored: a restart will forget it: %s", problem)

@@ -1,0 +1,321 @@
+"""The handlers of holdfast.v1.Devices. Any node serves any device, and keeps nothing of it between calls."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import defaultdict
+from contextlib import nullcontext
+from functools import partial
+from typing import Any, Final
+
+from holdfast._shared.documents import methods
+from holdfast._shared.documents.home import home_of
+from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast.errors import BusyError, HoldfastError, Reason, error
+from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_node.cache.policy import NO_MIRROR, Eviction
+from holdfast_node.devices.fleet_watch import watch_fleet
+from holdfast_node.devices.history import device_history
+from holdfast_node.devices.reads import DeviceReads
+from holdfast_node.devices.rights import authorize, only_observes
+from holdfast_node.devices.signals import Signal, Signals
+from holdfast_node.devices.store import SCHEMA_VALID_S, UNKNOWN_AGE_MS, ClusterStore, Shared
+from holdfast_node.feature_levels import DEVICE_CREDENTIALS_LEVEL, DEVICES_LEVEL, VERSIONS_LEVEL
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
+from holdfast_node.requests.admission import Queue, Ticket
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
+from holdfast_node.rpc.rights import recorded
+from holdfast_node.rpc.watch_service import WatchService
+
+REOPEN_S: Final = 0.2
+"""The average pause of a watch whose shard has moved."""
+PAUSE_S_MAX: Final = 3.0
+"""Of an open watch, while the queue is full."""
+BEHIND_LOCKS_MAX: Final = 512
+"""Calls that wait for another one to the same device. Beyond it: BUSY."""
+
+
+class _DeviceLock(asyncio.Lock):
+    calls = 0
+    """That hold it or wait for it. `locked` is false while the lock passes to the next in line."""
+
+
+class DevicesService:
+    """See the module docstring."""
+
+    def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
+        self._context, self._core = context, core
+        self._shared = Shared(context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock(), set())
+        self._signals = Signals(context, forwarder)
+        self._watch_prefix = WatchService(context, forwarder).watch_prefix
+        # Three queues for each namespace, so that neither a returning fleet nor a search holds up others.
+        self._queues: defaultdict[tuple[str, str], Queue] = defaultdict(partial(Queue, context.now))
+        self._behind_locks = 0
+        self._tasks: dict[Ticket, asyncio.Task[None]] = {}
+        self._locks: defaultdict[tuple[str, str], _DeviceLock] = defaultdict(_DeviceLock)
+
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        queued = methods.UNARY.keys() - {"SetSchema"}
+        quick: dict[str, QuickHandler] = {name: partial(self._enter, name) for name in queued}
+        others = {"SetSchema": self._set_schema, "Watch": self._watch, "WatchFleet": self._watch_fleet}
+        return methods_of(pb, "Devices", others, quick)
+
+    def history_methods(self, key_history: Handler) -> list[Method]:
+        """What only the main port serves: a history names users. key_history: serves Cache.History."""
+
+        async def serve(request: pb.DevicesHistoryRequest, call: Call) -> pb.DevicesHistoryResponse:
+            await self._context.formed()
+            self._check(call.caller, "History", request)
+            return await device_history(request, call, self.store(request.namespace, call), key_history)
+
+        return methods_of(pb, "Devices", {"History": serve})
+
+    async def close(self) -> None:
+        """Ends the calls that are left."""
+        for task in self._tasks.values():
+            task.cancel()
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+
+    def _check(self, caller: Caller, method: str, request: Any) -> bool:
+        """Raises HoldfastError. Returns whether the caller is only let in as the device."""
+        context = self._context
+        namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        methods.check_request(request)
+        is_device = context.gate.is_active and authorize(caller, namespace, method, request)
+        if context.closing:
+            raise error(Reason.STOPPED, "the node is shutting down")
+        level = context.feature_level
+        if level < DEVICES_LEVEL or (level < DEVICE_CREDENTIALS_LEVEL and is_device and caller.device):
+            raise messages.invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
+        space = self._core.namespaces.get(namespace)
+        if space is not None and Eviction(space.eviction).evicts:
+            raise messages.invalid(
+                "namespace",
+                f"{namespace} evicts keys, so it would lose devices: name their namespace, make one with"
+                " `holdfast namespace create fleet --hashed --noevict`, or use `namespace set --noevict`",
+            )
+        return is_device
+
+    async def _set_schema(self, request: Any, call: Call) -> Any:
+        await self._context.formed()
+        self._check(call.caller, "SetSchema", request)
+        is_recorded = self._context.gate.enabled
+        with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
+            response = await methods.set_schema(self.store(request.namespace, call), request)
+        await asyncio.sleep(1.1 * SCHEMA_VALID_S)
+        return response
+
+    def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
+        is_device = self._check(call.caller, method, request)
+        if is_device or method == "Sync":
+            queue = self._queue(request.namespace, "devices")
+        else:
+            queue = self._queue(request.namespace, "searches" if method in methods.SEARCHES else "operators")
+        ticket = Ticket(call, self._group_of(request), partial(self._start, queue, method, request, done))
+        try:
+            queue.enter(ticket)
+        except HoldfastError as refusal:
+            self._context.count_refusal(request.namespace, refusal)
+            raise
+
+    def _queue(self, namespace: str, callers: str) -> Queue:
+        return self._queues[namespace if namespace in self._core.namespaces else "", callers]
+
+    def _start(
+        self,
+        queue: Queue,
+        method: str,
+        request: Any,
+        done: Done,
+        ticket: Ticket,
+        refusal: HoldfastError | None,
+    ) -> None:
+        if refusal is not None:
+            context, reason = self._context, refusal.reason.name
+            context.count_refusal(request.namespace, refusal)
+            context.slow.add_wait(request.namespace, "device", reason, ticket.call.began, context.now())
+            done(refusal)
+        else:
+            self._tasks[ticket] = asyncio.create_task(self._serve(queue, method, request, done, ticket))
+
+    async def _serve(self, queue: Queue, method: str, request: Any, done: Done, ticket: Ticket) -> None:
+        """Ends by the call's deadline, also if its client has gone."""
+        try:
+            # Again, because a right may have been revoked while the call waited.
+            call, namespace = ticket.call, request.namespace
+            is_device = self._context.gate.is_active and authorize(call.caller, namespace, method, request)
+            store = self.store(namespace, call)
+            if is_device and method == "Get":
+                request.fetch = True
+            if method in methods.WRITES:
+                response = await self._run_alone(queue, ticket, store, method, request)
+            else:
+                response = await _run(store, method, request)
+            if store.age_ms:
+                self._add_age(namespace, method, store.age_ms, response)
+            if is_device and method != "Sync":
+                _hide_from_device(response)
+            done(response.SerializeToString())
+        except Exception as problem:  # noqa: BLE001 - `done` logs defects
+            done(problem)
+        finally:
+            del self._tasks[ticket]
+            queue.leave(ticket)
+
+    def store(self, namespace: str, call: Call) -> ClusterStore:
+        """The keys of a namespace, for a call whose rights have been checked."""
+        context, space = self._context, self._core.namespaces.get(namespace)
+        seals = context.feature_level >= VERSIONS_LEVEL
+        home = home_of(namespace, space.home if space else 0, context.incarnation, seals)
+        return ClusterStore(self._shared, namespace, call, home)
+
+    def _add_age(self, namespace: str, method: str, age_ms: int, response: Any) -> None:
+        """For a call that has only read, and not from the primary. Raises READ_ONLY if it needs the primary.
+
+        An update that changes nothing here may change something there. A device must not stay with a
+        namespace that gets no more changes.
+        """
+        if method in ("Update", "Import", "Delete") or (
+            age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")
+        ):
+            space = self._core.namespaces.get(namespace)
+            raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
+        if method != "GetSchema":
+            response.age_ms = age_ms
+
+    def _group_of(self, request: Any) -> int:
+        entry = self._context.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
+        return entry.group if entry else 0
+
+    async def _run_alone(
+        self, queue: Queue, ticket: Ticket, store: ClusterStore, method: str, request: Any
+    ) -> Any:
+        """Saves conflicts between this node's calls for one device. Correctness does not need it."""
+        lock = self._locks[name := (request.namespace, request.device)]
+        if must_wait := lock.calls > 0:
+            queue.leave(ticket)  # one device must not hold up the next batch
+            if self._behind_locks >= BEHIND_LOCKS_MAX:
+                raise error(
+                    Reason.BUSY, "too many calls write this device", retry_after_ms=random.randint(200, 1000)
+                )
+        lock.calls += 1
+        self._behind_locks += must_wait
+        try:
+            await (store.wait_for(lock) if must_wait else lock.acquire())
+            try:
+                return await _run(store, method, request)
+            finally:
+                lock.release()
+        finally:
+            self._behind_locks -= must_wait
+            lock.calls -= 1
+            if not lock.calls:
+                del self._locks[name]
+
+    async def _watch_fleet(self, request: pb.DevicesWatchFleetRequest, call: Call) -> None:
+        await self._context.formed()
+        self._check(call.caller, "WatchFleet", request)
+        await watch_fleet(request, call, self._watch_prefix, self._context.now)
+
+    async def _watch(self, request: pb.DevicesWatchRequest, call: Call) -> None:
+        await self._context.formed()
+        self._check(call.caller, "Watch", request)
+        # Every device names a point, so none counts as resuming. It stays open through a split.
+        async with self._context.counted_watch(request.namespace, resumes=False):
+            await self._follow(request, call)
+
+    async def _follow(self, request: pb.DevicesWatchRequest, call: Call) -> None:
+        caller, signal, is_first = call.caller, Signal(), True
+        refusals: list[HoldfastError] = []
+
+        def check_again() -> None:
+            try:
+                self._check(caller, "Watch", request)
+            except HoldfastError as refusal:
+                refusals.append(refusal)
+                signal.set()
+
+        async def send() -> None:
+            nonlocal is_first
+            if refusals:
+                raise refusals[0]
+            response = await self._missed(call, request, is_first=is_first)
+            if is_first or response.point != request.since:
+                await call.send(response)
+            request.since, is_first = response.point, False
+
+        self._context.gate.listeners.add(check_again)
+        self._context.traffic.watches += 1
+        try:
+            while True:
+                try:
+                    with self._signals.open(request.namespace, request.device.encode()) as signal:
+                        while not signal.is_over:
+                            await signal.wait()
+                            signal.clear()  # before the read, so that no later change is missed
+                            await send()
+                except HoldfastError as problem:
+                    if problem.reason is not Reason.WRONG_SHARD:
+                        raise
+                    await send()
+                await asyncio.sleep(REOPEN_S * random.uniform(0.5, 1.5))
+        finally:
+            self._context.traffic.watches -= 1
+            self._context.gate.listeners.discard(check_again)
+
+    async def _changes(self, call: Call, request: Any) -> pb.DevicesWatchResponse:
+        store, gate = self.store(request.namespace, call), self._context.gate
+        observes = gate.is_active and only_observes(call.caller, request.namespace, request.device)
+        response = await methods.missed(store, request, for_device=not observes)
+        if store.age_ms:
+            self._add_age(request.namespace, "Watch", store.age_ms, response)
+        return response
+
+    async def _missed(self, watch: Call, request: Any, *, is_first: bool) -> pb.DevicesWatchResponse:
+        queue = self._queue(request.namespace, "devices")
+        while True:
+            turn: asyncio.Future[HoldfastError | None] = asyncio.get_running_loop().create_future()
+            step = Call(watch.caller, self._context.now())
+            ticket = Ticket(step, self._group_of(request), partial(_wake, turn))
+            try:
+                queue.enter(ticket, reserves=is_first)
+                if refusal := await turn:
+                    raise refusal
+                self._check(watch.caller, "Watch", request)
+                return await self._changes(step, request)
+            except BusyError as busy:
+                if is_first:
+                    raise
+                pause_s = min(busy.retry_after_ms / 1000, PAUSE_S_MAX)
+            finally:
+                step.end()
+                queue.leave(ticket)
+            await asyncio.sleep(pause_s)
+
+
+async def _run(store: ClusterStore, method: str, request: Any) -> Any:
+    await store.make_way(request.ByteSize())
+    return await methods.UNARY[method](store, request)
+
+
+def _hide_from_device(response: Any) -> None:
+    """Removes labels and the names of rollouts. Both can reveal which group a device is in."""
+    for _, part in response.ListFields():
+        if isinstance(part, pb.DeviceDocument):
+            part.ClearField("labels")
+            part.ClearField("rollouts")
+
+
+def _wake(turn: asyncio.Future[HoldfastError | None], _: Ticket, refusal: HoldfastError | None) -> None:
+    if not turn.done():
+        turn.set_result(refusal)

@@ -1,0 +1,131 @@
+"""Reads all jobs and workers, for ListJobs and for the findings."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.documents.store import Store
+from holdfast._shared.job_keys import (
+    DEFINITIONS,
+    JOBS_NAMESPACE,
+    LEASES,
+    PARTS,
+    STATES,
+    STATUSES,
+    WORKERS,
+    is_path,
+)
+from holdfast._shared.jobs.entries import Entry, Workers, decoded, entry_of, workers_of
+from holdfast._shared.jobs.matching import explain
+from holdfast._shared.jobs.records import Progress
+from holdfast._shared.rollouts import KIND, Goal
+from holdfast._shared.status.problems import Problem
+from holdfast._shared.text import age_text, one_line
+from holdfast.v1 import cluster_pb2 as pb
+
+from holdfast_node.access.rights import Grants
+from holdfast_node.rollouts.records import scan_jobs
+
+LAG_S_MAX: Final = 60.0
+KEYS_IN_A_TURN: Final = 100
+"""After decoding so many, it lets the node's other work run."""
+_COUNT_MAX: Final = 2**64 - 1
+
+
+class StoredJobs(NamedTuple):
+    """aborted: by path, why a rollout has aborted by itself, unless an operator has acted since."""
+
+    entries: list[Entry]
+    workers: Workers
+    aborted: dict[str, str]
+
+
+async def read_jobs(store: Store) -> StoredJobs:
+    """Raises HoldfastError. Statuses sort after leases: a holder writes its last one before it lets go."""
+    items = await scan_jobs(store, "")
+    found = StoredJobs([], workers_of(item for key, item in items.items() if key.startswith(WORKERS)), {})
+
+    def value(key: str) -> bytes | None:
+        return items[key].value if key in items else None
+
+    for number, (key, item) in enumerate(items.items(), 1):
+        if number % KEYS_IN_A_TURN == 0:
+            await asyncio.sleep(0)
+        if key.startswith(DEFINITIONS) and is_path(path := key.removeprefix(DEFINITIONS)):
+            entry = entry_of(path, item.revision, item.value, value(STATUSES + path), value(LEASES + path))
+            found.entries.append(entry)
+            if (entry.job.kind, entry.job.settings.get("goal")) == (KIND, Goal.RUN):
+                state = decoded(value(STATES + path), dict[str, Any]) or {}
+                if state.get("reason"):
+                    found.aborted[path] = one_line(str(state["reason"]))
+    return found
+
+
+def may_read_job(grants: Grants, namespace: str, name: str) -> bool:
+    """Whether the caller could itself read all keys that tell of this job."""
+    return all(_may_read(grants, key) for key in (WORKERS, *(f"{part}{namespace}/{name}" for part in PARTS)))
+
+
+def may_read_workers(grants: Grants) -> bool:
+    return _may_read(grants, WORKERS)
+
+
+def _may_read(grants: Grants, key: str) -> bool:
+    return key.encode().startswith(grants.to_keys(JOBS_NAMESPACE).read)
+
+
+def jobs_message(jobs: StoredJobs, grants: Grants, namespace: str) -> pb.ListJobsResponse:
+    """What the caller may see. namespace: empty for all."""
+    answer = pb.ListJobsResponse()
+    for entry in jobs.entries:
+        job = entry.job
+        if namespace in ("", job.namespace) and may_read_job(grants, job.namespace, job.name):
+            answer.jobs.append(_job_message(entry, _problem_of(entry, jobs)))
+    for worker in jobs.workers.running if may_read_workers(grants) else ():
+        kinds, destinations = sorted(worker.kinds), sorted(worker.destinations)
+        answer.workers.add(name=worker.name, version=worker.version, kinds=kinds, destinations=destinations)
+    return answer
+
+
+def _problem_of(entry: Entry, jobs: StoredJobs) -> str:
+    """A mirror also reports problems while it runs, such as an old primary that still takes writes."""
+    reported = entry.progress.details.get("problem") if entry.progress and entry.phase == "running" else ""
+    return explain(entry, jobs.workers.running) or one_line(str(reported or ""))
+
+
+def _job_message(entry: Entry, problem: str) -> pb.Job:
+    job, status, progress = entry.job, entry.status, entry.progress or Progress()
+    return pb.Job(
+        namespace=job.namespace, name=job.name, kind=job.kind, destination=job.destination,
+        consumer=job.consumer, phase=entry.phase, worker=entry.holder, problem=problem,
+        doing=progress.doing, done=_count(progress.done), total=_count(progress.total),
+        lag_s=progress.lag_s, set_aside=_count(progress.set_aside), created_ms=job.created_ms,
+        since_ms=status.since_ms if status else 0, updated_ms=status.updated_ms if status else 0,
+    )  # fmt: skip
+
+
+def _count(stored: int | None) -> int | None:
+    """Any administrator of a namespace can store any number."""
+    return stored if stored is not None and 0 <= stored <= _COUNT_MAX else None
+
+
+def job_problems(jobs: StoredJobs) -> Iterable[Problem]:
+    """Lost workers, jobs that do not work or lag, and rollouts that have aborted by themselves."""
+    for worker, silent_ms in jobs.workers.lost:
+        text = f"worker {one_line(worker.name)} has been silent for {age_text(silent_ms / 1000)}"
+        yield Problem("worker-lost", f"{text}: it has died, is frozen, or cannot reach the cluster")
+    for entry in jobs.entries:
+        job, found = entry.job, []
+        if job.path in jobs.aborted:
+            text = f"rollout {job.path} has aborted by itself"
+            found.append(("rollout-aborted", text, jobs.aborted[job.path]))
+        lag_s = (entry.progress or Progress()).lag_s or 0
+        if why := _problem_of(entry, jobs):
+            state = "has a problem" if entry.phase == "running" else f"is {entry.phase}"
+            found.append(("job-failing", f"job {job.path} {state}", why))
+        elif lag_s > LAG_S_MAX and job.kind != "mirror":  # the nodes measure a mirror's age themselves
+            found.append(("job-lags", f"job {job.path} is {age_text(lag_s)} behind", ""))
+        for kind, text, detail in found:
+            yield Problem(kind, text, namespace=job.namespace, job=job.name, detail=detail)

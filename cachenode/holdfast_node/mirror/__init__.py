@@ -1,0 +1,1 @@
+"""The service holdfast.v1.Mirrors. See docs/design/mirror.md."""

@@ -1,0 +1,304 @@
+"""Keeps this node, and the nodes that follow its shards, below their memory limits.
+
+Up to twenty times a second it measures the process, divides its memory (division.py) and tells the result to
+the nodes with which it shares a shard. Then it gives each shard here the tightest bound of the shard's nodes,
+which the leader proposes as its policy. So a follower, which cannot refuse an entry, is protected too.
+
+Invariants:
+- Nothing here needs the placement group, and nothing changes a state except through an entry.
+- A node that is down still bounds its shards by its last limit, because it has to hold them when it returns.
+  The limit is stored for the next process. A node that is down never makes writes wait.
+- A new shard has a bound before its first turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, Protocol
+
+from holdfast_raft.consensus.log import LogLimits
+
+from holdfast_node import limits
+from holdfast_node.cache.memory_bound import UNBOUNDED, MemoryBound
+from holdfast_node.cache.state import State
+from holdfast_node.monitoring import heap_trim, memory
+from holdfast_node.node.learner import LearnerStateMachine
+from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.node_messages import MemoryReport
+from holdfast_node.quotas import memory as division
+from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE, Footprint
+from holdfast_node.shard.shard import Shard
+
+log = logging.getLogger(__name__)
+
+GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
+"""More than a node can take in. Between two checks it must not fill the memory for logs."""
+CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
+SILENT_S: Final = 3.0
+"""A node that has not reported for this long counts as down."""
+TRIM_SHARE: Final = 0.75
+"""Of the limit. Above it the gaps in the heap are returned, before they cost memory for keys."""
+TRIM_EVERY_S: Final = 1.0
+COLLECT_REST: Final = 100
+"""After a garbage collection the next one waits this many times as long as it took."""
+SMALL_SHARDS_SHARE: Final = 1 / 64
+"""Of the memory for keys. Shards may grow to their part of it on a full node, so that locks still work."""
+TOLERANCE: Final = 0.03
+"""A bound is not changed by less than this, because each change takes an entry."""
+STORED_TOLERANCE: Final = 0.1
+"""The same for the stored limit of another node, which varies with the free memory of its host."""
+_LOG_LIMITS: Final = LogLimits(entry_bytes=160)
+"""With plenty of memory. Entries count with their objects, here and where logs are shortened."""
+
+
+class LimitStore(Protocol):
+    """Keeps the limits of other nodes, by node: data_directory.DataDirectory."""
+
+    def saved_memory_limits(self) -> dict[int, int]: ...
+    def save_memory_limits(self, limits: Mapping[int, int]) -> None: ...
+
+
+class MemoryKeeper:
+    """See the module docstring."""
+
+    def __init__(
+        self,
+        core: NodeCore,
+        store: LimitStore,
+        measure: Callable[[int], memory.Use | None],
+        understands: Callable[[int], bool],
+        fit_buffers: Callable[[int], None],
+    ) -> None:
+        """Connects itself to the core and its driver.
+
+        Args:
+            core: the node.
+            store: its data directory.
+            measure: returns the use and the limit of this process; None: they are unknown. It is given the
+                least limit that other processes may leave.
+            understands: whether a node's program knows reports of memory.
+            fit_buffers: is given the free memory, by which it limits requests, responses and watches.
+        """
+        self._core = core
+        self._driver = core.driver
+        self._store = store
+        self._measure = measure
+        self._understands = understands
+        self._fit_buffers = fit_buffers
+        self._ceiling = division.Ceiling()
+        self._stored = store.saved_memory_limits()
+        self._heard = {node: (float("-inf"), MemoryReport(limit)) for node, limit in self._stored.items()}
+        self._reports: dict[int, MemoryReport] = {}  # of the nodes that bound a shard here, at the last check
+        self._checked_at = self._driver.clock.monotonic()
+        self._collect_at = 0.0
+        self._shard_count = 1
+        core.receive_memory = self._receive
+        core.local_replicas.bound_memory = self._give_bound
+        self._driver.fits_twice = self._fits_twice
+        self._driver.drop_state = lambda group: core.local_replicas.shards[group].drop_state()
+
+    async def run(self) -> None:
+        """Checks until it is cancelled."""
+        trimmed_at = 0.0
+        while True:
+            self.check()
+            own, now = self._core.agent.memory, self._driver.clock.monotonic()
+            if own.used_bytes > TRIM_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
+                trimmed_at = now
+                heap_trim.trim_soon()
+            if own.used_bytes > HIGH_SHARE * own.limit_bytes and now > self._collect_at:
+                self._collect_garbage(now)
+            least = min((report.limit_bytes for report in self._reports.values()), default=float("inf"))
+            await asyncio.sleep(max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S)))
+
+    def _collect_garbage(self, began: float) -> None:
+        """Python collects by the number of objects, so a few cycles with large values could fill the node."""
+        gc.collect()
+        took_s = self._driver.clock.monotonic() - began
+        self._collect_at = began + max(TRIM_EVERY_S, COLLECT_REST * took_s)
+
+    def check(self) -> None:
+        """Does one round."""
+        core, now = self._core, self._driver.clock.monotonic()
+        shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
+        by_node: dict[int, list[Footprint]] = defaultdict(list)
+        for shard in shards:
+            footprints = _footprints(shard.state)
+            for node in shard.group.members:
+                by_node[node] += footprints
+        reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
+        own = core.agent.memory
+        if use := self._measure(
+            division.least_limit(own.limit_bytes, own.keys_bytes, now - self._checked_at)
+        ):
+            own = reports[core.node] = self._of_this_node(use, shards, by_node[core.node])
+            self._publish(own, [node for node in by_node if node != core.node])
+            self._fit_buffers(max(0, use.limit_bytes - use.used_bytes))
+        self._reports, self._checked_at, self._shard_count = reports, now, max(1, len(shards))
+        for shard in shards:
+            self._give_bound(shard)
+
+    def _give_bound(self, shard: Shard) -> None:
+        members = {node: self._reports[node] for node in shard.group.members if node in self._reports}
+        shard.want_memory_bound(_bound(shard, members, self._shard_count) if members else UNBOUNDED)
+
+    def _was_full(self, node: int) -> bool:
+        return node in self._reports and self._reports[node].is_full
+
+    # ---- this node -------------------------------------------------------------------------------------
+
+    def _of_this_node(
+        self, use: memory.Use, shards: Sequence[Shard], replicas: Sequence[Footprint]
+    ) -> MemoryReport:
+        copies = [copy.machine for copy in self._core.local_replicas.copies.values()]
+        states = [machine.state for machine in copies if isinstance(machine, LearnerStateMachine)]
+        replicas = [*replicas, *(Footprint(s.memory_bytes, False) for s in states if isinstance(s, State))]
+        keys_bytes = sum(replica.size_bytes for replica in replicas)
+        ceiling = self._ceiling.update(use.limit_bytes, use.used_bytes, keys_bytes)
+        is_high = use.used_bytes > HIGH_SHARE * use.limit_bytes
+        buffer_bytes = int(use.limit_bytes * BUFFER_SHARE) // (2 if is_high else 1)
+        return MemoryReport(
+            limit_bytes=use.limit_bytes,
+            used_bytes=use.used_bytes,
+            keys_bytes=keys_bytes,
+            keys_bytes_max=ceiling,
+            kept_bytes=division.kept_bytes(replicas),
+            is_full=division.is_full(ceiling, replicas, was_full=self._was_full(self._core.node)),
+            cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
+            history_bytes_max=division.fair_bound(buffer_bytes, [s.state.history_bytes for s in shards]),
+            paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
+        )
+
+    def _shorten_logs(self, budget_bytes: int, *, hurries: bool) -> tuple[int, ...]:
+        """Asks for snapshots if the logs are too long. Returns the groups whose writes must wait for them.
+
+        hurries: snapshots take no rest, because they and the sources of splits keep old values.
+
+        The entries that copies on other nodes still need have a budget of their own: no snapshot frees them,
+        and a copy that loses them starts over.
+        """
+        driver, groups = self._driver, self._driver.groups
+        logs = {
+            number: group.journal.held_bytes + _LOG_LIMITS.entry_bytes * len(group.journal)
+            for number, group in groups.items()
+        }
+        copied = [number for number, group in groups.items() if group.snapshots.is_copied]
+        for_copies = budget_bytes // 2 if hurries else 2 * budget_bytes
+        copied_bytes = min(_LOG_LIMITS.copied_bytes, for_copies // max(1, len(copied)))
+        for number in copied:
+            logs[number] = max(0, logs[number] - copied_bytes)
+        if sum(logs.values()) > budget_bytes:  # no snapshot shortens the others
+            serving = [
+                n for n, shard in self._core.local_replicas.shards.items() if shard.state.sealed is None
+            ]
+            logs = {n: logs[n] for n in serving if groups[n].has_quorum() and not groups[n].is_receiving()}
+        long, paused = division.long_logs(budget_bytes, logs)
+        driver.log_limits = replace(
+            _LOG_LIMITS,
+            snapshot_after_bytes=min(_LOG_LIMITS.snapshot_after_bytes, budget_bytes),
+            trailing_bytes=min(_LOG_LIMITS.trailing_bytes, budget_bytes // 2 // max(1, len(groups))),
+            copied_bytes=copied_bytes,
+            snapshot_rest=0 if long or hurries else _LOG_LIMITS.snapshot_rest,
+        )
+        if driver.disk_is_full():  # it takes no entries, and the other replicas go on without it
+            return ()
+        for number in long:
+            groups[number].want_snapshot()
+        return tuple(number for number in paused if not groups[number].snapshots.has_failed)
+
+    def _fits_twice(self, group: int) -> bool:
+        """Whether the replica's state and those that are being replaced fit beside their successors."""
+        own, shards = self._core.agent.memory, self._core.local_replicas.shards
+        if group not in shards or not own.limit_bytes:
+            return True
+        replaced = [shards[n] for n in shards if n == group or self._driver.groups[n].is_receiving()]
+        room = max(own.limit_bytes * BUFFER_SHARE, (own.keys_bytes_max - own.keys_bytes) / 2)
+        return sum(shard.state.memory_bytes for shard in replaced) <= room
+
+    def _publish(self, report: MemoryReport, peers: Sequence[int]) -> None:
+        agent = self._core.agent
+        if report.is_full and not agent.memory.is_full:
+            log.warning("node.memory_full: %s", report.shortage(self._core.node))
+        elif agent.memory.is_full and not report.is_full:
+            log.info("node.memory_free: the node has room for more keys again")
+        agent.memory = report
+        for node in filter(self._understands, peers):
+            self._core.send(node, report)
+
+    # ---- other nodes -----------------------------------------------------------------------------------
+
+    def _receive(self, node: int, report: MemoryReport) -> None:
+        self._heard[node] = self._driver.clock.monotonic(), report
+        stored = self._stored.get(node, 0)
+        if abs(report.limit_bytes - stored) > STORED_TOLERANCE * stored:
+            self._stored[node] = report.limit_bytes
+            try:
+                self._store.save_memory_limits(self._stored)
+            except OSError as problem:
+                log.warning("node.memory_limits_not_kept: %s", problem)
+
+    def _of_peer(self, node: int, shared: Sequence[Footprint]) -> MemoryReport:
+        """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
+        at, report = self._heard[node]
+        if self._driver.clock.monotonic() - at > SILENT_S or not self._driver.is_connected(node):
+            limit, most = report.limit_bytes, division.capacity(report.limit_bytes)
+            report = MemoryReport(limit, keys_bytes_max=most, cache_bytes_max=most, history_bytes_max=limit)
+        ceiling = report.keys_bytes_max
+        return report._replace(
+            is_full=report.is_full or division.is_full(ceiling, shared, was_full=self._was_full(node)),
+            cache_bytes_max=min(report.cache_bytes_max, division.cache_bytes_max(ceiling, shared)),
+        )
+
+
+def _footprints(state: State) -> list[Footprint]:
+    """Queued changes are never evicted."""
+    queued_bytes = state.queues_memory_bytes
+    keys = Footprint(state.memory_bytes - queued_bytes, state.policy.eviction.evicts)
+    return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
+
+
+def _bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) -> MemoryBound:
+    """The bound that suits all nodes of the shard."""
+    state, before, group = shard.state, shard.memory_bound, shard.entry.group
+    if state.policy.eviction.evicts:
+        node = min(members, key=lambda each: members[each].cache_bytes_max)
+        most = (
+            members[node].cache_bytes_max * (state.byte_count + 1) // (_footprints(state)[0].size_bytes + 1)
+        )
+        budget = _steady(max(1, most), state.byte_count, before.budget_bytes)
+    elif node := next((each for each, report in members.items() if report.is_full), 0):
+        small = int(members[node].keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+        # The leader keeps its bound, so that the room which deletes make can be used at once.
+        budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
+    else:
+        budget = None
+    history = min(report.history_bytes_max for report in members.values())
+    return MemoryBound(
+        budget,
+        _steady(history, state.history_bytes, before.history_bytes),
+        any(group in report.paused_groups for report in members.values()),
+        "" if budget is None else members[node].shortage(node),
+        _queue_bound(shard, members, shard_count),
+    )
+
+
+def _queue_bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) -> int | None:
+    """On a full node, queues stop growing like the keys that are never evicted."""
+    full = next((report for report in members.values() if report.is_full), None)
+    if full is None or not shard.state.queues:
+        return None
+    small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+    largest = max(queue.byte_count for queue in shard.state.queues.values())
+    return (shard.memory_bound.queue_bytes if shard.is_leader else None) or max(largest, small, 1)
+
+
+def _steady(bound: int, size: int, before: int | None) -> int | None:
+    """A bound that changes rarely. None: the size is far below it."""
+    if before is not None and abs(bound - before) <= TOLERANCE * before:
+        return before
+    return bound if 2 * size >= bound else None

@@ -1,0 +1,631 @@
+"""The parts of a running node, connected to each other. server.py starts and stops them in order."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import random
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from holdfast._shared.distribution import installed_version
+from holdfast._shared.http.pages import METRICS_TYPE, Page
+from holdfast.shardmap import Shard as MapEntry
+from holdfast.token import FIRST_INCARNATION
+from holdfast_raft.consensus.election import Timing
+from holdfast_raft.node.driver import Driver
+from holdfast_raft.platform.asyncio_runner import AsyncioRunner
+from holdfast_raft.platform.clock import SystemClock
+from holdfast_raft.platform.disk import Disk
+from holdfast_raft.snapshots.files import SnapshotStore
+from holdfast_raft.transport.handshake_codec import Hello
+from holdfast_raft.transport.tcp import TcpTransport
+from holdfast_raft.wal.committed_index import CommittedIndexes
+from holdfast_raft.wal.wal import Wal
+
+from holdfast_node import limits
+from holdfast_node.access.audit import AuditLog
+from holdfast_node.access.gate import Gate
+from holdfast_node.access.identity import covers, host_of
+from holdfast_node.backup.service import BackupService
+from holdfast_node.cache.state import State
+from holdfast_node.config import Config, peer_address, split_address
+from holdfast_node.devices.service import DevicesService
+from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
+from holdfast_node.mirror.service import MirrorsService
+from holdfast_node.monitoring import health, heap_trim, memory, stopped_replicas
+from holdfast_node.monitoring.metrics import Metrics, Traffic
+from holdfast_node.monitoring.namespace_traffic import MARK_S
+from holdfast_node.monitoring.spare_cpu import SpareCpu
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.http import HttpServer
+from holdfast_node.network.listener import PortInUseError
+from holdfast_node.network.server import Server
+from holdfast_node.node import addresses as address_book
+from holdfast_node.node import initial_cluster, outdated_copy
+from holdfast_node.node.access_sync import AccessSync, stored_table
+from holdfast_node.node.data_directory import (
+    ClusterExistsError,
+    DataDirectory,
+    DirectoryRefusedError,
+    OutdatedError,
+    SecondProcessError,
+)
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.load_figures import LoadFigures
+from holdfast_node.node.moved_nodes import AddressUpdates
+from holdfast_node.node.node import NodeCore
+from holdfast_node.placement import node_messages
+from holdfast_node.process.memory_keeper import MemoryKeeper
+from holdfast_node.process.node_stats import NodeStats
+from holdfast_node.queues.queues import Queues
+from holdfast_node.queues.service import ChangesService
+from holdfast_node.recovery.service import RecoveryService
+from holdfast_node.recovery.survivor import Survivor
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.rollouts.service import RolloutsService
+from holdfast_node.rpc import convert, health_service, pages, reflection
+from holdfast_node.rpc.cache.service import CacheService
+from holdfast_node.rpc.handlers import Handlers
+from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
+from holdfast_node.rpc.placement.leader import LeaderCalls
+from holdfast_node.rpc.placement.service import PlacementService
+from holdfast_node.rpc.watch_service import WatchService
+from holdfast_node.shard.shard import Shard
+from holdfast_node.shard.watcher import WatchBudget
+from holdfast_node.status.comparison import Comparison
+from holdfast_node.status.gathering import Gatherer
+from holdfast_node.status.service import ClusterService
+from holdfast_node.status.slow_operations import TracingService
+from holdfast_node.tracing import otlp
+from holdfast_node.tracing.slow import SlowOperations
+from holdfast_node.web.api import Api
+from holdfast_node.web.site import Site
+
+log = logging.getLogger(__name__)
+
+AUDIT_S = 5.0
+"""At shutdown: how long to wait for the last audit records."""
+TRANSFER_S = 1.0
+"""At shutdown: how long to wait for transfers of leadership."""
+
+
+def forwarder_of(tls: NodeCertificates | None) -> Forwarder:
+    """The channels of a node with these certificates."""
+    return Forwarder(tls.credentials if tls is not None and tls.dials_tls else None)
+
+
+class NodeParts:
+    """The parts of one node. `stack` closes them in reverse order."""
+
+    def __init__(
+        self,
+        config: Config,
+        directory: DataDirectory,
+        stored: tuple[Disk, Wal, CommittedIndexes],
+        http: HttpServer,
+        tls: NodeCertificates | None,
+        fatal: Callable[[BaseException], None],
+        stack: contextlib.AsyncExitStack,
+        stopping: asyncio.Event,
+    ) -> None:
+        """Creates the parts. Sends no message yet.
+
+        fatal: called when the disk has failed. stopping: set when the node must end, see `displaced`.
+        """
+        self.config = config
+        self.displaced: DirectoryRefusedError | None = None
+        self.restart_reason = ""  # why it shuts down by itself
+        self._stopping = stopping
+        self._stack = stack
+        self._loop = asyncio.get_running_loop()
+        self._clock = SystemClock()
+        self._traffic = Traffic()
+        self._wal = stored[1]
+        self._directory = directory
+        self._http = http
+        self._tls = tls
+        self._forwarder = forwarder_of(tls)
+        stack.push_async_callback(self._forwarder.close)
+        self._is_open = False  # whether the gRPC port is open
+        self._transport = self._make_transport(directory)
+        self._driver = self._make_driver(stored, fatal)
+        self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)
+        self._budget = WatchBudget()
+        saved_metadata, moves = address_book.load_metadata(directory, config)
+        self._core = NodeCore(
+            self,
+            config.node,
+            directory.identity.incarnation,
+            self._driver,
+            self._clock,
+            initial_cluster.of_config(config, directory.active_level, self._clock.wall_ms() * 1000),
+            saved_metadata=saved_metadata,
+            figures=self._figures,
+            levels=directory,
+        )
+        self._open_gate()
+        self._survivor = Survivor(
+            self._core,
+            self._gate,
+            directory,
+            config,
+            lost_changed=self.peers_changed,
+            switch=self._switch,
+            strangers=self._transport.strangers,
+        )
+        self._follow_moves(moves)
+        self._context = self._make_context()
+        self._node = self._make_stats()
+        self._metrics = Metrics(self._traffic, self._node)
+        self._gateway = Gateway(self._context, self._forwarder)
+        stack.push_async_callback(self._gateway.close)
+        self._server = Server(config, self._context, tls)
+        self._cache = CacheService(self._context, self._gateway, self._forwarder)
+        self._follow_callers()
+        self._connect_tenants()
+        self._core.metadata_listeners.add(self._follow_consumers)
+        self._gate.listeners.add(self._cache.tell_stored)
+        self._follow_consumers()
+
+    def _follow_consumers(self) -> None:
+        spaces = self._core.namespaces.values()
+        stored = [(space.name, each.prefix) for space in spaces for each in space.consumers if each.stores]
+        self._cache.follow_consumers(tuple(stored))
+
+    def _connect_tenants(self) -> None:
+        """Keeps their counters and limits up to date, and lets them report their use."""
+        tenants, agent = self._context.tenants, self._core.agent
+        agent.usage, agent.take_slices = tenants.usage, tenants.take_slices
+        tenants.report_soon = agent.changed
+        self._core.metadata_listeners.add(self._follow_namespaces)
+        self._follow_namespaces()
+
+    def _follow_namespaces(self) -> None:
+        """Gives new namespaces their counters and limits. A replica may be here before the news of it."""
+        namespaces = self._traffic.namespaces
+        settings = {
+            name: (
+                space.budget_bytes,
+                space.eviction,
+                space.eviction_policy,
+                space.limits.bytes,
+                space.limits.keys,
+            )
+            for name, space in self._core.namespaces.items()
+        }
+        namespaces.forget_replaced(self._core.metadata.map)
+        namespaces.follow(settings, self._clock.monotonic())
+        for shard in self._core.local_replicas.shards.values():
+            shard.traffic = namespaces.of(shard.entry.namespace)
+        limits = {name: space.limits for name, space in self._core.namespaces.items()}
+        self._context.tenants.follow(limits, len(self._core.metadata.nodes))
+
+    def _make_stats(self) -> NodeStats:
+        return NodeStats(
+            self.config, installed_version(), self._driver, self._transport, self._core, self._tls,
+            self._gate, self._directory, self._context.tenants,
+        )  # fmt: skip
+
+    def _make_context(self) -> NodeContext:
+        return NodeContext(
+            cluster_id=self.config.cluster_id,
+            node=self.config.node,
+            routing=self._core.routing,
+            traffic=self._traffic,
+            now=self._clock.monotonic,
+            wall_ms=self._clock.wall_ms,
+            address_of=self._core.addresses.address,
+            is_connected=self._driver.is_connected,
+            feature_level=self._directory.active_level,
+            incarnation=self._directory.cluster_incarnation,
+            gate=self._gate,
+            is_node_proof=lambda proof: proof in self._proofs,
+            slow=SlowOperations(self.config.slow_ms),
+            tracer=otlp.tracer_of(self.config.cluster_id, self.config.node, self._stack),
+        )
+
+    def _open_gate(self) -> None:
+        """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""
+        audit = AuditLog(self.config.audit, self.config.node)
+        self._stack.push_async_callback(asyncio.wait, [self._loop.create_task(audit.run())], timeout=AUDIT_S)
+        self._stack.callback(audit.close)
+        self._gate = Gate(stored_table(self._directory), audit)
+        self._access_sync = AccessSync(self._core, self._gate, self._directory)
+        self._gate.listeners.add(self._check_tls)
+        self._check_tls()
+        if self.displaced is not None:
+            raise self.displaced
+        if not self.config.open_metrics:
+            self._http.refusal = partial(pages.refusal, self._gate)
+
+    def _check_tls(self) -> None:
+        """Ends this process if rights are on and it takes plaintext, in which anybody could be a node."""
+        if self._gate.enabled and self.config.tls_mode != "require":
+            self.displaced = DirectoryRefusedError(
+                'the cluster has rights, which need TLS with tls.mode "require" on every node: set it, or run'
+                " `holdfast auth disable` while this node runs with it"
+            )
+            self._stopping.set()
+
+    def _follow_callers(self) -> None:
+        self._proofs: set[bytes] = set()
+        self._gate.listeners.add(self._review_soon)
+        self._core.metadata_listeners.add(self._review_soon)
+        self._review_callers()
+
+    def _review_soon(self) -> None:
+        """Not at once: the driver may be in the middle of its turn."""
+        self._loop.call_soon(self._review_callers)
+
+    def _review_callers(self) -> None:
+        """Applies the members, their secrets and the revoked keys, also to open connections."""
+        tls, members = self._tls, {node.id: node.address for node in self._core.addresses.nodes()}
+        has_changed = tls is not None and (tls.members, tls.revoked) != (members, self._gate.revoked)
+        if tls is not None and has_changed:
+            tls.members, tls.revoked = members, self._gate.revoked
+            self._transport.check_certificates()
+        hellos = filter(None, map(self._transport.last_hello, members))
+        before, self._proofs = self._proofs, {self._forwarder.proof, *(each.call_proof for each in hellos)}
+        if has_changed or before - self._proofs:
+            self._server.review(before - self._proofs)
+
+    def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
+        """Applies changes of addresses since the last run, and subscribes to later ones."""
+        self._core.addresses.correct(moves)
+        self._core.addresses.serve_at(self.config.node, self.config.advertise)
+        if self.config.advertised_peer_port and not self._directory.active_level:
+            log.warning("node.peer_port: nodes of release 0.1.0 cannot reach it; finalize the upgrade first")
+        self._core.addresses.peer_ports.update((n.id, n.peer_port) for n in self.config.nodes if n.peer_port)
+        self.peers_changed()
+        self._address_updates = AddressUpdates(
+            self.config,
+            self._directory.identity.incarnation,
+            self._core.addresses,
+            self._forwarder,
+            is_connected=self._driver.is_connected,
+            moved=self.peer_moved,
+            level=lambda: self._context.feature_level,
+        )
+
+    def _make_driver(
+        self, stored: tuple[Disk, Wal, CommittedIndexes], fatal: Callable[[BaseException], None]
+    ) -> Driver:
+        disk, wal, committed = stored
+        store = SnapshotStore(disk)
+        runner = AsyncioRunner(self._loop)
+        self._stack.callback(runner.close)
+        driver = Driver(
+            self.config.node,
+            clock=self._clock,
+            wal=wal,
+            store=store,
+            committed=committed,
+            transport=self._transport,
+            runner=runner,
+            rng=random.Random(os.urandom(16)),
+            fatal=fatal,
+            timing=Timing(
+                self.config.election_min_ms / 1000,
+                self.config.election_max_ms / 1000,
+                self.config.heartbeat_ms / 1000,
+            ),
+        )
+        driver.on_sync = self._traffic.wal_sync_seconds.add
+        driver.on_stall = self._traffic.loop_stall_seconds.add
+        self._stack.callback(driver.close)
+        return driver
+
+    def _make_transport(self, directory: DataDirectory) -> TcpTransport:
+        config = self.config
+        hello = Hello(
+            cluster_id=config.cluster_id,
+            node=config.node,
+            incarnation=directory.identity.incarnation,
+            http=config.advertised_http,
+            version=installed_version(),
+            pid=os.getpid(),
+            zone=config.zone,
+            boot=self._clock.wall_ms() << 20 | random.getrandbits(20),
+            address=config.advertise,
+            peer_address=peer_address(config.advertise, config.advertised_peer_port),
+            program_level=LEVEL_MAX,
+            tls=config.tls_mode,
+            call_proof=self._forwarder.proof,
+            insecure=bool(config.exposed()),
+            admits_strangers=config.admits_strangers,
+        )
+        resolve = self._forwarder.lookups.addresses
+        return TcpTransport(
+            hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls, resolve=resolve
+        )
+
+    # ---- tcp.PeerListener -------------------------------------------------------------
+
+    def peer_moved(self, node: int, address: str, peer_address: str = "") -> None:
+        """Handles a new address of a peer, reported by the peer itself or by a node connected to it."""
+        if self._core.addresses.move(node, address):
+            log.info("node.peer_moved node=%d address=%s", node, address)
+            self._core.update_addresses()
+        self._core.addresses.set_peer_address(node, peer_address)
+        self.peers_changed()
+        self._review_soon()
+
+    def identity_taken(self, why: str) -> None:
+        """Ends this process, because another one keeps the node's identity."""
+        self.displaced = self.displaced or SecondProcessError(
+            why, self.config.advertise, self.config.data_dir
+        )
+        self._stopping.set()
+
+    def met_unknown_node(self, node: int, address: str) -> None:
+        """Ends this process if the cluster has given ids that it does not know: its data is outdated."""
+        outdated_copy.check(self._core.placement, node, lambda: self._end_outdated(node, address))
+
+    def recovered_without(self, node: int) -> int:
+        recovery = self._survivor.latest()
+        return recovery.incarnation if node in recovery.lost else 0
+
+    def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
+        """Ends this process if it would found a second cluster or was given up. Otherwise reports it."""
+        if self._directory.is_blank:
+            self.displaced = self.displaced or ClusterExistsError(address, self._directory)
+            self._stopping.set()
+        elif recovered_as > max(self._directory.cluster_incarnation, self._survivor.latest().incarnation):
+            self.displaced = self.displaced or self._survivor.give_up(recovered_as)
+            self._stopping.set()
+        else:
+            self._node.other_cluster.met(address, boot)
+
+    def _end_outdated(self, node: int, address: str) -> None:
+        self.displaced = self.displaced or OutdatedError(node, address, self.config.data_dir)
+        self._stopping.set()
+
+    def peers_changed(self) -> None:
+        addresses, recovery = self._core.addresses.peer_addresses(), self._survivor.latest()
+        self._transport.set_peers({node: at for node, at in addresses.items() if node not in recovery.lost})
+        self._transport.former_peers = set(recovery.lost_addresses)
+
+    async def open_replicas(self) -> None:
+        """Opens the replicas in the WAL. On the first start, creates the initial replicas durably."""
+        directory, wal = self._directory, self._wal
+        if directory.has_replicas:
+            if directory.wal_id != wal.wal_id.hex():
+                raise DirectoryRefusedError(
+                    f"the WAL in {directory.path} does not belong to its node.json: files of two directories"
+                    " were mixed, or the WAL was lost. Restore the right files. If the WAL is lost, run"
+                    " `holdfast node reset`: it sets the directory aside, and the node can join as a new one"
+                )
+            for _ in self._core.opening():
+                await asyncio.sleep(0)  # keep answering probes
+            self._survivor.resume()
+            return
+        self._core.create_initial_replicas()
+        job = wal.begin_sync()
+        if job is not None:
+            job.run()
+            wal.end_sync(job)
+        directory.replicas_made(wal.wal_id.hex())
+
+    async def caught_up(self) -> None:
+        """Returns when the replicas have applied all entries that are known to be committed."""
+        await self._node.caught_up()
+
+    def make_shard(self, core: NodeCore, entry: MapEntry, state: State | None) -> Shard:
+        space = core.namespaces.get(entry.namespace)
+        return Shard(
+            entry,
+            node=self.config.node,
+            policy=core.policy_of(entry.namespace),
+            clock=self._clock,
+            encode_event=convert.event_encoder(entry.units),
+            strict_ttl=space.strict_ttl if space is not None else False,
+            watch_budget=self._budget,
+            traffic=self._traffic.namespaces.of(entry.namespace),
+            state=state,
+            sealing=core.local_replicas.sealing,
+            replicas_of=core.addresses.replicas_of,
+        )
+
+    def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
+        """Stores the metadata, and which configured addresses the cluster knows."""
+        directory, incarnation = self._directory, metadata.incarnation or FIRST_INCARNATION
+        self._context.set_cluster(self._core.level, incarnation)
+        try:
+            if incarnation != directory.cluster_incarnation:
+                directory.record_cluster(metadata.level, incarnation)
+            elif metadata.level > directory.active_level:  # not on the loop: all nodes would stall together
+                store = partial(directory.store_level, metadata.level, is_active=True)
+                self._driver.files(store, lambda _: None)
+            directory.save_metadata(node_messages.encode(metadata))
+            directory.save_published_addresses(
+                {n.id: n.address for n in self.config.nodes if not self._core.addresses.has_moved(n.id)}
+            )
+        except OSError as problem:  # not needed: the next start asks the cluster
+            log.warning("node.news_not_kept: %s", problem)
+
+    def _switch(self, incarnation: int) -> None:
+        """Serves under the incarnation of a recovery. Clients connect again, and so learn of it."""
+        self._directory.record_cluster(self._core.level, incarnation)
+        self._context.set_cluster(self._core.level, incarnation)
+        self._cache.say_goodbye()
+
+    # ---- ports ------------------------------------------------------------------------
+
+    async def meet_peers(self) -> None:
+        """Connects to the other nodes. Raises SecondProcessError if another process has this identity."""
+        holder = await self._transport.find_other_process(waits_for_all=self._directory.is_blank)
+        if self.displaced is not None:
+            raise self.displaced
+        if holder:
+            raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
+        await self._open_peer_port()
+        self._show_pages()
+        self._health = health.HealthReporter(self._node.health)
+        background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
+        background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
+        keeper = MemoryKeeper(
+            self._core, self._directory, self._measure_memory, self._reads_memory_reports, self._fit_buffers
+        )
+        background.append(keeper.run())
+        background.append(self._mark_namespaces())
+        if self._tls is not None:
+            background.append(self._tls.follow_files(self._transport.renew_links))
+        for work in background:
+            task = self._loop.create_task(work)
+            task.add_done_callback(_log_failure)
+            self._stack.push_async_callback(_cancelled, task)
+        self._transport.start()
+        self._core.start()
+        self._driver.wake_soon()
+
+    def _measure_memory(self, least_bytes: int) -> memory.Use | None:
+        hosts = [node.address.rpartition(":")[0] for node in self._core.addresses.nodes()]
+        nodes = max(1, hosts.count(self.config.advertise.rpartition(":")[0]))
+        return memory.own_limit(
+            setting_bytes=self.config.memory_limit_bytes, nodes=nodes, least_bytes=least_bytes
+        )
+
+    def _reads_memory_reports(self, node: int) -> bool:
+        hello = self._transport.last_hello(node)
+        return hello is not None and hello.program_level >= MEMORY_REPORTS_LEVEL
+
+    def _fit_buffers(self, free_bytes: int) -> None:
+        """Lowers the limits on requests, responses and watches while little memory is free."""
+        streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
+        bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
+        if streams_share == self._server.calls.share:
+            return
+        self._budget.fit(streams_share, bytes_share)
+        self._server.calls.share = streams_share
+        self._server.received.share = self._server.untaken.share = self._context.buffers_share = bytes_share
+        self._context.unsent.bytes_max = int(limits.NODE_UNSENT_BYTES_MAX * bytes_share)
+
+    async def _mark_namespaces(self) -> None:
+        while True:
+            await asyncio.sleep(MARK_S)
+            self._traffic.namespaces.mark(self._clock.monotonic())
+
+    async def _watch_replicas(self) -> None:
+        replicas = stopped_replicas.StoppedReplicas(
+            self.config.node, self._driver.groups, self._driver.is_connected, self.config.data_dir
+        )
+        while not self._stopping.is_set():
+            if why := replicas.check():
+                log.error("node.replica_stopped: %s", why)
+                self.restart_reason = why
+                self._stopping.set()
+            await asyncio.sleep(stopped_replicas.CHECK_S)
+
+    async def serve(self) -> None:
+        """Opens the ports for clients. This is the last step, so every client that connects is served."""
+        config, context = self.config, self._context
+        leader = LeaderCalls(context, self._core, self._forwarder)
+        access = AccessWriter(leader, self._access_sync, self._node.nodes)
+        devices = DevicesService(context, self._core, self._gateway, self._forwarder)
+        queues = Queues(context, self._core, self._gateway)
+        placement = PlacementService(context, self._node, self._core, self._forwarder)
+        recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
+        gatherer = Gatherer(context, self._core, placement, self._forwarder, devices.store)
+        for_devices = devices.methods()
+        methods = [
+            *for_devices,
+            *devices.history_methods(self._cache.history),
+            *ClusterService(context, gatherer, devices.store).methods(),
+            *RolloutsService(context, self._core, devices.store, placement.create_namespace).methods(),
+            *self._cache.methods(),
+            *ChangesService(context, queues, self._forwarder).methods(),
+            *MirrorsService(context, self._core, self._gateway, leader).methods(),
+            *WatchService(context, self._forwarder).methods(),
+            *placement.methods(queues.guarding),
+            *AccessService(context, access).methods(),
+            *BackupService(context, self._core, access, self._node.backups).methods(),
+            *recovery.methods(),
+            *TracingService(context, self._core, self._forwarder).methods(),
+            *reflection.methods(),
+        ]
+        checks = health_service.methods(self._health, methods)
+        handlers = (
+            Handlers(context, config, methods + checks),
+            Handlers(context, config, for_devices + checks),
+        )
+        api = Api(handlers[0])
+        for part in (gatherer, devices, recovery, *handlers, api, self._server):
+            self._stack.push_async_callback(part.close)
+        site = Site(config.web_mode, self._gate, self._is_own_name, api)
+        self._server.open(*handlers, partial(self._cache.stream, is_direct=True), site)
+        if config.direct:
+            host, _, port = config.advertise.rpartition(":")
+            context.direct_address = f"{host}:{config.direct_port or port}"
+        # Closed before the gRPC server, so that peers do not wait for the remaining calls.
+        self._stack.push_async_callback(self._transport.close)
+        self._is_open = True
+        if interval_s := config.compare_interval_ms / 1000:
+            comparison = Comparison(
+                self._core,
+                self._node.nodes,
+                placement.replicas,
+                self._forwarder,
+                self._node.differences,
+                interval_s,
+            )
+            self._stack.push_async_callback(_cancelled, self._loop.create_task(comparison.run()))
+
+    def _is_own_name(self, name: str) -> bool:
+        config = self.config
+        names = (*config.web_hosts, host_of(config.address), host_of(config.advertise))
+        return covers((*names, *(self._tls.own.hosts if self._tls else ())), f"{name}:0")
+
+    async def _open_peer_port(self) -> None:
+        address = peer_address(self.config.address, self.config.peer_port)
+        self._stack.push_async_callback(self._transport.close)
+        try:
+            await self._transport.listen(*split_address("address", address))
+        except OSError as problem:
+            raise PortInUseError(
+                f"cannot listen on {address} for other nodes: {problem}. The default of `peer_port` is the"
+                f" gRPC port + {limits.PEER_PORT_ABOVE}"
+            ) from None
+
+    def _show_pages(self) -> None:
+        self._http.replace(
+            {
+                "/metrics": lambda: Page(200, METRICS_TYPE, self._metrics.exposition()),
+                "/healthz": lambda: self._health_page(liveness=True),
+                "/readyz": lambda: self._health_page(liveness=False),
+            }
+        )
+
+    def _health_page(self, *, liveness: bool) -> Page:
+        if not (self._is_open or liveness):
+            return health.starting_pages()["/readyz"]()
+        found = health.assess(self._node.health())
+        return health.page(found, found.alive if liveness else found.ready)
+
+    # ---- shutdown -----------------------------------------------------------------
+
+    async def retire(self) -> None:
+        """Sends clients to other nodes, transfers leaderships and stops the groups.
+
+        Calls that clients have sent before they learn of it are still served.
+        """
+        self._node.closing = True
+        self._health.report()
+        self._cache.say_goodbye()
+        await asyncio.gather(self._node.give_up_leaderships(TRANSFER_S), self._server.drain())
+        self._context.closing = True
+        # Waiting calls fail now; their responses are sent while the gRPC server stops.
+        self._driver.close()
+
+
+def _log_failure(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and task.exception() is not None:
+        log.error("node.task_failed: please report it, and restart the node", exc_info=task.exception())
+
+
+async def _cancelled(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)

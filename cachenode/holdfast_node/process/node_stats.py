@@ -1,0 +1,422 @@
+"""The state of a running node and its peers, for metrics, health checks and the placement service.
+
+It reads the driver, the transport and the shards. It changes nothing, except that it transfers leaderships on
+request. One source for all of them keeps `node list`, /metrics and /readyz consistent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Protocol
+
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast.errors import HoldfastError
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard as MapEntry
+from holdfast_raft.consensus.group import Group
+from holdfast_raft.errors import RaftError
+from holdfast_raft.node.driver import Driver
+from holdfast_raft.node.nap_cache import NapCache
+from holdfast_raft.status import Role
+from holdfast_raft.transport.handshake_codec import Hello
+
+from holdfast_node.access.gate import Gate
+from holdfast_node.access.identity import Certificate
+from holdfast_node.backup.times import BackupTimes
+from holdfast_node.cache.policy import Eviction
+from holdfast_node.cache.policy import Role as MirrorRole
+from holdfast_node.cache.results import QueueFigures
+from holdfast_node.cache.state import State
+from holdfast_node.config import Config
+from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
+from holdfast_node.jobs.unheld import aborted_rollouts, unheld_jobs
+from holdfast_node.monitoring import memory
+from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
+from holdfast_node.monitoring.other_cluster import OtherCluster
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.node_messages import NodeMetadata
+from holdfast_node.placement.replica import PlacementReplica
+from holdfast_node.quotas.tenants.tenants import Tenants
+from holdfast_node.rpc.placement.node_view import NodeView
+from holdfast_node.shard.errors import from_raft
+from holdfast_node.shard.figures import ShardFigures
+from holdfast_node.shard.group_clock import median
+from holdfast_node.status.differences import Differences
+
+log = logging.getLogger(__name__)
+
+INSECURE = "insecure: this node accepts plaintext from other machines"
+OPEN = (
+    "insecure: anyone who reaches this node can read and change everything, because rights are off and it"
+    " asks for no client certificate. Run `holdfast auth enable`, or set tls.require_client_cert = true"
+)
+OPEN_METRICS = "open_metrics: anyone can read /metrics until you run `holdfast auth enable`"
+
+
+class Peers(Protocol):
+    """The part of the transport that knows the other nodes."""
+
+    def is_connected(self, peer: int) -> bool: ...
+    def last_hello(self, peer: int) -> Hello | None: ...
+    def last_certificate(self, peer: int) -> Certificate | None: ...
+
+
+class NodeStats:
+    """See the module docstring. Implements metrics.Facts and placement_service.Cluster."""
+
+    def __init__(
+        self,
+        config: Config,
+        version: str,
+        driver: Driver,
+        peers: Peers,
+        core: NodeCore,
+        tls: NodeCertificates | None,
+        gate: Gate,
+        directory: DataDirectory,
+        tenants: Tenants,
+    ) -> None:
+        self._tenants = tenants
+        self.backups = BackupTimes(directory)
+        self._tls = tls
+        self._gate = gate
+        self._is_plain, self._admits_strangers = bool(config.exposed()), config.admits_strangers
+        self._config = config
+        self._version = version
+        self._driver = driver
+        self._peers = peers
+        self._core = core
+        self._replica_facts = NapCache(self._facts_of)
+        self.differences = Differences(directory)
+        self.other_cluster = OtherCluster(config.cluster_id, driver.clock.monotonic)
+        self.closing = False
+        self._logged: list[str] = []
+        self._had_rights = gate.enabled
+        gate.listeners.add(self._log_openings)
+        self._log_openings()
+
+    @property
+    def _is_insecure(self) -> bool:
+        return self._is_plain or (self._admits_strangers and self._gate.is_off)
+
+    def _openings(self) -> list[str]:
+        """What strangers can do here at present."""
+        found = [INSECURE if self._is_plain else OPEN] if self._is_insecure else []
+        return [OPEN_METRICS] if self._gate.is_off and not (found or self._config.open_metrics) else found
+
+    def _log_openings(self) -> None:
+        """Logs when rights go off, and what strangers can do, whenever it begins."""
+        if self._had_rights and not self._gate.enabled:
+            log.warning("access.off: rights were turned off; every client that can connect may do everything")
+        before, self._logged, self._had_rights = self._logged, self._openings(), self._gate.enabled
+        for text in self._logged:
+            if text not in before:
+                log.warning("node.%s", text)
+
+    # ---- placement_service.Cluster ------------------------------------------------------
+
+    def nodes(self) -> Sequence[NodeView]:
+        offsets = self._clock_offsets()
+        return [
+            self._own(entry, offsets) if entry.id == self._config.node else self._other(entry, offsets)
+            for entry in self._core.addresses.nodes()
+        ]
+
+    def problems(self) -> Sequence[str]:
+        return [*self.other_cluster.problems(), *self.differences.problems()]
+
+    def own_problems(self) -> Mapping[str, str]:
+        shortage = self._driver.disk_shortage()
+        found = {"disk-full": [shortage] if shortage else [], **self._warnings()}
+        return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
+
+    def disk_free_bytes(self) -> int:
+        return self._driver.store.disk.free_bytes()
+
+    def backup_ms(self) -> int:
+        return 1000 * self.backups.whole
+
+    def _warnings(self) -> dict[str, list[str]]:
+        """By the kinds of holdfast/_shared/status/advice.py."""
+        return {
+            "insecure": self._openings(),
+            "certificate": self._tls.warnings() if self._tls else [],
+            "access": self._gate.warnings(),
+        }
+
+    def _memory_warnings(self) -> list[str]:
+        own = self._core.agent.memory
+        return [own.shortage(self._config.node)] if own.is_full else []
+
+    def _own(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
+        config = self._config
+        return NodeView(
+            id=config.node,
+            address=entry.address,
+            http=config.advertised_http,
+            zone=config.zone,
+            is_up=True,
+            pid=os.getpid(),
+            version=self._version,
+            clock_offset_ms=offsets[config.node],
+            program_level=LEVEL_MAX,
+            tls=config.tls_mode,
+            insecure=self._is_insecure,
+            keys=self._tls.own.keys if self._tls else (),
+        )
+
+    def _other(self, entry: NodeMetadata, offsets: Mapping[int, int]) -> NodeView:
+        node = entry.id
+        hello, certificate = self._peers.last_hello(node), self._peers.last_certificate(node)
+        is_up = self._peers.is_connected(node)
+        return NodeView(
+            id=node,
+            address=entry.address,
+            http=hello.http if hello is not None else entry.http,
+            zone=hello.zone if hello is not None else entry.zone,
+            is_up=is_up,
+            pid=hello.pid if hello is not None and is_up else 0,
+            version=hello.version if hello is not None else "",
+            clock_offset_ms=offsets.get(node, 0),
+            program_level=hello.program_level if hello is not None else None,
+            tls=(hello.tls or "off") if hello is not None else "",
+            insecure=hello is not None and (hello.insecure or (hello.admits_strangers and self._gate.is_off)),
+            keys=certificate.keys if certificate else (),
+        )
+
+    async def transfer(self, group: int, to_node: int | None, timeout_s: float) -> int:
+        future: asyncio.Future[int | RaftError] = asyncio.get_running_loop().create_future()
+
+        def done(outcome: int | RaftError) -> None:
+            if not future.done():
+                future.set_result(outcome)
+
+        moving = self._driver.groups[group]
+        # A map entry for the error. The placement group is in no map, and the shard may be removed in the
+        # meantime.
+        entry = MapEntry(
+            "", KeyRange(b"", b""), group, 0, self._core.addresses.replicas_of(moving.members), 0
+        )
+        moving.transfer(to_node, self._driver.clock.monotonic() + timeout_s, done)
+        outcome = await future
+        if isinstance(outcome, RaftError):
+            raise from_raft(outcome, entry)
+        return outcome
+
+    async def give_up_leaderships(self, timeout_s: float) -> None:
+        """Transfers every leadership to its most up-to-date follower, where that is possible."""
+        led = [group.id for group in self._driver.groups.values() if group.is_leader]
+        moves = [self.transfer(group, None, timeout_s) for group in led]
+        for outcome in await asyncio.gather(*moves, return_exceptions=True):
+            if isinstance(outcome, BaseException) and not isinstance(outcome, HoldfastError):
+                raise outcome
+
+    # ---- health -------------------------------------------------------------------------
+
+    def health(self) -> NodeFacts:
+        """The facts for the health checks."""
+        driver = self._driver
+        known = self._replica_facts.values(driver.groups, driver.naps(driver.timing.timeout_max))
+        return NodeFacts(
+            tuple(filter(None, known)),
+            self._clock_offsets()[self._config.node],
+            self._driver.disk_is_full(),
+            self.closing,
+            self._is_in_cluster(),
+            self._driver.disk_shortage(),
+            (
+                *(text for texts in self._warnings().values() for text in texts),
+                *self.other_cluster.problems(),
+                *self._memory_warnings(),
+            ),
+            knows_rights=self._gate.is_known.is_set(),
+        )
+
+    def _facts_of(self, number: int) -> ReplicaFacts | None:
+        group = self._driver.groups[number]
+        if self._has_ended(number):
+            return None
+        is_placement = isinstance(self._core.local_replicas.replicas.get(number), PlacementReplica)
+        return ReplicaFacts(number, group.has_quorum(), group.stopped, _is_catching_up(group), is_placement)
+
+    def _is_in_cluster(self) -> bool:
+        """Whether it has received metadata and is connected to a majority of the placement group."""
+        return self._core.epoch > 0 and 2 * self._placement_connected() > len(self._core.addresses.placement)
+
+    def _short_of_replicas(self) -> int:
+        core = self._core
+        members = {node.id for node in core.addresses.nodes()}
+        wanted = {name: space.replicas for name, space in core.namespaces.items()}
+        return sum(
+            sum(replica.node in members for replica in shard.replicas) < wanted.get(shard.namespace, 0)
+            for shard in core.routing.map.shards
+        )
+
+    def _placement_connected(self) -> int:
+        core = self._core
+        return sum(node == core.node or self._peers.is_connected(node) for node in core.addresses.placement)
+
+    def _placement_has_quorum(self) -> bool:
+        """A node without a replica knows it from the answers to its polls for the access table."""
+        core = self._core
+        if (group := self._driver.groups.get(core.addresses.placement_group)) is not None:
+            return group.has_quorum()
+        return self._gate.hears_leader if core.level >= ACCESS_LEVEL else self._is_in_cluster()
+
+    async def caught_up(self) -> None:
+        """Returns when every replica has applied the entries that were known to be committed at its start.
+
+        The loop keeps running: it answers probes, votes and handles signals.
+        """
+        behind = [g for g in self._driver.groups.values() if g.applied_index < g.commit_index]
+        waits = []
+        for group in behind:
+            waits.append(asyncio.get_running_loop().create_future())
+            group.wait_applied(group.commit_index, float("inf"), waits[-1].set_result)
+        await asyncio.gather(*waits)
+
+    def _has_ended(self, group: int) -> bool:
+        """Whether the replica is sealed: its targets serve, and it will be removed."""
+        replica = self._core.local_replicas.replicas.get(group)
+        return replica is not None and replica.state.sealed is not None
+
+    def _clock_offsets(self) -> dict[int, int]:
+        """The difference of each node's wall clock from the median, ms; positive: ahead."""
+        walls = {self._config.node: self._driver.clock.wall_ms(), **self._driver.peer_walls_ms()}
+        middle = median(list(walls.values()))
+        return {node: wall_ms - middle for node, wall_ms in walls.items()}
+
+    # ---- metrics.Facts ------------------------------------------------------------------
+
+    def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+        return [(shard.entry.group, _figures(shard.figures())) for shard in self._core.routing.local_shards()]
+
+    def node_figures(self) -> Mapping[str, float]:
+        figures = {
+            "wal_disk_full": float(self._driver.disk_is_full()),
+            "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
+            "backup_timestamp_seconds": self.backups.whole,
+            "backup_partial_timestamp_seconds": self.backups.partial,
+            "placement_leading": float(self._core.controller is not None and self._core.controller.leads),
+            "placement_quorum": float(self._placement_has_quorum()),
+            "placement_replicas": len(self._core.addresses.placement),
+            "placement_replicas_connected": self._placement_connected(),
+            "shards_short_of_replicas": self._short_of_replicas(),
+            "replicas_stopped": sum(bool(group.stopped) for group in self._driver.groups.values()),
+            "feature_level": self._core.level,
+            "other_cluster_nodes": len(self.other_cluster.addresses()),
+            "insecure": float(self._is_insecure),
+            "auth_enabled": float(self._gate.enabled),
+            "auth_stale": float(self._gate.is_stale),
+        }
+        if use := memory.nearest_limit(setting_bytes=self._config.memory_limit_bytes):
+            figures["memory_used_bytes"], figures["memory_limit_bytes"] = use
+            figures["memory_resident_bytes"] = memory.resident_bytes()
+        if (own := self._core.agent.memory).limit_bytes:
+            figures["memory_keys_bytes"], figures["memory_keys_limit_bytes"] = (
+                own.keys_bytes,
+                own.keys_bytes_max,
+            )
+            figures["memory_full"] = float(own.is_full)
+        if self._tls is not None:
+            figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
+            figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))
+        if self._gate.audit is not None:
+            figures["audit_failing"] = float(bool(self._gate.audit.problem))
+            figures["audit_dropped_records"] = self._gate.audit.dropped
+        return figures
+
+    def labelled_figures(self) -> Iterable[tuple[str, tuple[int | str, ...], float]]:
+        for node in self._core.addresses.peers_of(self._config.node):
+            yield "peer_connected", (node,), float(self._peers.is_connected(node))
+        yield from self.differences.samples()
+        yield from self._namespace_figures()
+        yield from (("mirror_age_seconds", (name,), age_s) for name, age_s in self.mirror_ages().items())
+
+    def mirror_ages(self) -> dict[str, float]:
+        """By mirror, of the shards that this node leads, in seconds. Infinite: a copy is not complete."""
+        ages_s: dict[str, float] = {}
+        for shard in self._core.routing.local_shards():
+            if shard.state.policy.mirror.is_copy and shard.is_leader and shard.moved is None:
+                least, name = shard.state.mirrored.least(shard.entry.range), shard.entry.namespace
+                age_s = float("inf") if least is None else (shard.latest_ms() - least.asked_ms) / 1000
+                ages_s[name] = max(ages_s.get(name, 0.0), age_s)
+        return ages_s
+
+    def fenced_sources(self) -> set[str]:
+        """Those of which it leads a shard that refuses writes, because their mirror is silent."""
+        return {
+            shard.entry.namespace
+            for shard in self._core.routing.local_shards()
+            if shard.state.policy.mirror.role == MirrorRole.LEASED
+            and shard.is_leader
+            and shard.state.refuses_writes_at(shard.time_ms())
+        }
+
+    def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+        """Only leaders count their content, so that the sum over all nodes has each key once."""
+        led: dict[str, list[State]] = {name: [] for name in self._core.namespaces}
+        queues: dict[int, QueueFigures] = {}
+        for shard in self._core.routing.local_shards():
+            if shard.is_leader and not self._has_ended(shard.entry.group) and shard.entry.namespace in led:
+                led[shard.entry.namespace].append(shard.state)
+                for each in shard.queue_figures():
+                    queues[each.consumer] = each.plus(queues.get(each.consumer, QueueFigures(0)))
+        for state in led.get(JOBS_NAMESPACE, ()):
+            yield from (("job_unheld", labels, 1) for labels in unheld_jobs(state._space.buckets))
+            yield from (("rollout_aborted", labels, 1) for labels in aborted_rollouts(state._space.buckets))
+        for name, space in sorted(self._core.namespaces.items()):
+            yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
+            yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
+            yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
+            yield "namespace_watches", (name,), self._tenants.watch_count(name)
+            yield "namespace_evicts", (name,), float(space.eviction != Eviction.NOEVICT)
+            for limit, value in space.limits._asdict().items():
+                if value:
+                    yield "namespace_limit", (name, limit), value
+            for consumer in space.consumers:
+                yield from _queue_samples((name, consumer.name), queues.get(consumer.id, QueueFigures(0)))
+
+
+def _queue_samples(
+    labels: tuple[str, str], queue: QueueFigures
+) -> Iterable[tuple[str, tuple[str, ...], float]]:
+    yield "queue_keys", labels, queue.keys
+    yield "queue_bytes", labels, queue.bytes
+    yield "queue_refused_keys", labels, queue.refused
+    yield "queue_oldest_seconds", labels, queue.oldest_ms / 1000
+    yield "queue_fullness", labels, queue.fullness
+    yield "queue_uncopied_keys", labels, queue.uncopied_keys
+
+
+def _is_catching_up(group: Group) -> bool:
+    """Whether it still applies old entries. Until then it cannot lead or serve reads."""
+    return group.is_recovering() or (group.engine.is_leader and not group.is_leader)
+
+
+def _figures(figures: ShardFigures) -> dict[str, float | None]:
+    status, stats, age_ms = figures.status, figures.stats, figures.staleness_ms
+    return {
+        "keys": stats["keys"],
+        "bytes": stats["bytes"],
+        "budget_bytes": figures.policy.limit.bytes or figures.policy.budget_bytes,
+        "evicts": float(figures.policy.eviction != Eviction.NOEVICT),
+        "revision": figures.revision,
+        "hits": figures.hits,
+        "misses": figures.misses,
+        "evictions": stats["evicted_total"],
+        "expiries": stats["expired_total"],
+        "leading": float(status.role is Role.LEADER),
+        "quorum": float(status.has_quorum),
+        "term": status.term,
+        "leader_changes": status.leader_changes,
+        "commit_index": status.commit_index,
+        "lag_entries": status.commit_index - status.applied_index,
+        "staleness_seconds": None if age_ms is None else age_ms / 1000,
+        "log_bytes": status.log_bytes,
+    }

@@ -1,0 +1,208 @@
+"""Starts a node and shuts it down. Its parts are in node_parts.py.
+
+    data directory -> HTTP -> WAL -> replicas -> connections to other nodes -> gRPC port
+
+Everything runs on the calling asyncio loop, except the syncs of the WAL and the writing of snapshot files,
+which have a thread each. If the node cannot start, `run` raises a `StartRefusedError` for the operator and
+closes what it has opened. At shutdown the node first refuses new work and transfers its leaderships, so a
+rolling restart delays clients by milliseconds.
+
+Invariants (docs/design/replication.md#replicas-and-connections):
+- No message is sent before the creation records of all local replicas are durable.
+- A data directory that once contained replicas is never started without them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any
+
+from holdfast_raft.platform.disk import Disk
+from holdfast_raft.platform.disk_errors import explain
+from holdfast_raft.platform.file_disk import FileDisk
+from holdfast_raft.snapshots.files import SnapshotDamaged
+from holdfast_raft.state_machine import CorruptImage
+from holdfast_raft.wal.committed_index import CommittedIndexes
+from holdfast_raft.wal.records import WalDamaged
+from holdfast_raft.wal.wal import Wal, WalOptions
+
+from holdfast_node.access.identity import ANY_NODE
+from holdfast_node.config import Config, ConfigError, first_map, peer_address, split_address
+from holdfast_node.monitoring import health
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.http import HttpServer
+from holdfast_node.network.listener import PortInUseError, bind
+from holdfast_node.network.server import check_free
+from holdfast_node.node import joining
+from holdfast_node.node.data_directory import (
+    ClusterExistsError,
+    DataDirectory,
+    DirectoryRefusedError,
+    shape_of,
+)
+from holdfast_node.placement import node_messages
+from holdfast_node.process.node_parts import NodeParts, forwarder_of
+
+log = logging.getLogger(__name__)
+
+# The exit status after a disk failure: EX_IOERR of sysexits.h.
+EXIT_DISK_FAILED = 74
+
+_REFUSALS = (
+    ConfigError, DirectoryRefusedError, joining.JoinRefusedError, WalDamaged, SnapshotDamaged, CorruptImage,
+    PortInUseError, node_messages.UnreadableMessage,
+)  # fmt: skip
+
+
+class StartRefusedError(Exception):
+    """The node cannot start or cannot continue. The message contains the reason and the remedy."""
+
+
+async def run(
+    config: Config,
+    *,
+    disk: Disk | None = None,
+    ready: Callable[[], None] | None = None,
+    stop: asyncio.Event | None = None,
+    fatal: Callable[[BaseException], None] | None = None,
+) -> None:
+    """Runs one node until SIGTERM, SIGINT or `stop`.
+
+    Args:
+        config: the validated configuration.
+        disk: replaces the files of the data directory; tests pass disks that fail or lose unsynced data.
+        ready: called when the ports are open.
+        stop: ends the node when it is set. If given, no signal handlers are installed.
+        fatal: called when the disk has failed. By default the process ends.
+
+    Raises:
+        StartRefusedError: the node cannot start or needs a restart, or another process has its identity.
+    """
+    if not __debug__:
+        raise StartRefusedError("python -O removes checks that this program relies on; start it without -O")
+    stopping = stop or asyncio.Event()
+    signals = () if stop is not None else (signal.SIGTERM, signal.SIGINT)
+    loop = asyncio.get_running_loop()
+    async with contextlib.AsyncExitStack() as stack:
+        with _refusing(config):
+            server = await _started(config, disk, fatal or _end_process, stack, stopping)
+        for number in signals:
+            loop.add_signal_handler(number, stopping.set)
+            stack.callback(loop.remove_signal_handler, number)
+        config = server.config
+        if await _is_first(server.caught_up(), stopping):
+            with _refusing(config):
+                await server.serve()
+            log.info(
+                "node.ready node=%d address=%s http=%s", config.node, config.address, config.http_address
+            )
+            if ready is not None:
+                ready()
+        await stopping.wait()
+        if server.displaced is not None:  # say nothing more: peers would take it for the other process
+            raise StartRefusedError(str(server.displaced)) from server.displaced
+        log.info("node.closing node=%d", config.node)
+        await server.retire()
+    log.info("node.closed node=%d", config.node)
+    if server.restart_reason:
+        raise StartRefusedError(server.restart_reason)
+
+
+@contextlib.contextmanager
+def _refusing(config: Config) -> Iterator[None]:
+    """Converts the expected errors of a start to StartRefusedError."""
+    try:
+        yield
+    except _REFUSALS as problem:
+        raise StartRefusedError(str(problem)) from problem
+    except OSError as problem:
+        why = explain(problem, str(config.data_dir))
+        raise StartRefusedError(f"the node cannot start: {why}") from problem
+
+
+async def _started(
+    config: Config,
+    disk: Disk | None,
+    fatal: Callable[[BaseException], None],
+    stack: contextlib.AsyncExitStack,
+    stopping: asyncio.Event,
+) -> NodeParts:
+    config, joined = await joining.settle(
+        config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None), _check_usable
+    )
+    directory = stack.enter_context(
+        DataDirectory.open(
+            config.data_dir,
+            cluster_id=config.cluster_id,
+            node=config.node,
+            shape=[] if config.join else shape_of(first_map(config)),
+            init=config.init or joined is not None,
+            incarnation=joined.incarnation if joined is not None else 0,
+            level=joined.news.level if joined is not None else config.initial_level,
+        )
+    )
+
+    @stack.push
+    def undo_refused_start(_kind: object, problem: BaseException | None, _trace: object) -> None:
+        if problem is not None and isinstance(problem.__cause__, ClusterExistsError):
+            with _refusing(config):
+                directory.undo_creation()
+
+    if joined is not None:
+        directory.save_metadata(node_messages.encode(joined.news))
+    tls = NodeCertificates(config) if config.tls is not None else None
+    check_free(config.address)
+    http = HttpServer(health.starting_pages(), tls)
+    stack.push_async_callback(http.close)
+    await http.start(*split_address("http_address", config.http_address))
+    disk = disk or FileDisk(config.data_dir)
+    options = WalOptions(segment_bytes=config.wal_segment_bytes, total_bytes_max=config.wal_total_bytes_max)
+    # In threads, so that the event loop keeps answering probes.
+    wal = await asyncio.to_thread(Wal.open, disk, options)
+    stack.callback(wal.close)
+    committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
+    stack.callback(committed.close)
+    server = NodeParts(config, directory, (disk, wal, committed), http, tls, fatal, stack, stopping)
+    await server.open_replicas()
+    await server.meet_peers()
+    return server
+
+
+def _check_usable(config: Config) -> list[int]:
+    """Raises what a start would raise about the certificate or a port. Returns the certificate's ids."""
+    ids = NodeCertificates(config).own.ids if config.tls is not None else {ANY_NODE}
+    host, port = split_address("address", config.address)
+    wanted = {
+        "gRPC": (host, port),
+        "HTTP": split_address("http_address", config.http_address),
+        "other nodes (`peer_port`)": split_address("address", peer_address(config.address, config.peer_port)),
+        "the direct path (`direct_port`)": (host, config.direct_port if config.direct else 0),
+        "devices (`device_port`)": (host, config.device_port),
+    }
+    for purpose, place in wanted.items():
+        for probe in bind(*place, purpose) if place[1] else ():
+            probe.close()
+    return [] if ANY_NODE in ids else sorted(ids)
+
+
+async def _is_first(work: Coroutine[Any, Any, None], event: asyncio.Event) -> bool:
+    """Waits for the work or the event. Returns False if the event came first; the work then keeps running."""
+    task, waiting = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
+    await asyncio.wait((task, waiting), return_when=asyncio.FIRST_COMPLETED)
+    waiting.cancel()
+    if event.is_set():
+        return False
+    await task
+    return True
+
+
+def _end_process(problem: BaseException) -> None:
+    """Ends the process immediately, because its next messages might depend on data that is not on disk."""
+    log.critical("node.disk_failed: %s", explain(problem) if isinstance(problem, OSError) else problem)
+    logging.shutdown()
+    os._exit(EXIT_DISK_FAILED)

@@ -1,0 +1,233 @@
+"""The handlers of holdfast.v1.Changes. They check a consumer's calls; queues.py takes them to the shards."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import aclosing
+from typing import Any, Final
+from zlib import crc32
+
+from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast.errors import Reason, error
+from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
+from holdfast.v1 import cache_pb2
+from holdfast.v1 import changes_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.encoding.bounds import key_problem
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.queues.queues import Queues
+from holdfast_node.queues.waits import QueueWaits
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.rpc.cache.shard_calls import PAUSE_S
+from holdfast_node.rpc.text import add_text_to_changes
+from holdfast_node.v1.frame_pb2 import Receipt
+
+WAIT_SHARE: Final = 0.5
+ANSWER_SHARE: Final = 0.75
+"""Of a call's time: after these a Take no longer waits for changes, and no longer skips empty shards."""
+GATHER_S_A_CHANGE, GATHER_S_MAX = 0.002, 0.2
+"""A Take that may wait, and has confirmed several changes, lets the next ones add up for this long.
+
+A page has a high fixed cost. Without the pause a quick consumer takes tiny ones.
+"""
+
+
+class ChangesService:
+    """See the module docstring."""
+
+    def __init__(self, context: NodeContext, queues: Queues, forwarder: Forwarder) -> None:
+        self._context, self._queues, self._waits = context, queues, QueueWaits(context, forwarder)
+
+    def methods(self) -> list[Method]:
+        """What the main port serves."""
+        return methods_of(pb, "Changes", {"Take": self._take, "Confirm": self._confirm, "Wait": self._wait})
+
+    async def _take(self, request: pb.ChangesTakeRequest, call: Call) -> pb.ChangesTakeResponse:
+        namespace = await self._enter_as_admin("Take", request, call)
+        span = _checked_span(request)
+        if request.incarnation:
+            self._check_incarnation(request.incarnation, "incarnation")
+        consumer = await self._queues.consumer(
+            namespace, call, name=request.consumer, number=request.consumer_id
+        )
+        if call.is_forwarded:  # another node waits for the replicas here
+            await self._waits.for_page(request, consumer.id, call.deadline, call)
+            return pb.ChangesTakeResponse()
+        confirmed = 0
+        if request.receipt or request.refusals:
+            confirmed = await self._confirm_page(request, call)
+            request.ClearField("receipt")
+            request.ClearField("refusals")
+        take = cache_pb2.Take(
+            consumer=consumer.id,
+            places=cache_pb2.Places(**span._asdict()),
+            limit=request.limit,
+            page_bytes=request.page_bytes,
+            refused=request.refused,
+        )
+        allowed_s = call.deadline - call.began
+        wait_s = 0.0 if request.refused else min(WAIT_SHARE * allowed_s, request.wait_ms / 1000)
+        waits_until, answer_at = call.began + wait_s, call.began + ANSWER_SHARE * allowed_s
+        if (gather_s := min(wait_s, GATHER_S_MAX, GATHER_S_A_CHANGE * (confirmed - 1))) > 0:
+            await self._waits.gather(request, consumer.id, gather_s)
+        pause_s = 0.0
+        while True:
+            await self._waits.for_page(request, consumer.id, waits_until, call)
+            response = await self._first_page(request, take, answer_at, call)
+            if response.receipt or self._context.now() >= waits_until or self._context.closing:
+                break
+            await asyncio.sleep(pause_s)  # the hint was wrong, and may be so again
+            pause_s = PAUSE_S
+        response.confirmed = confirmed
+        return response
+
+    async def _first_page(
+        self, request: pb.ChangesTakeRequest, take: cache_pb2.Take, answer_at: float, call: Call
+    ) -> pb.ChangesTakeResponse:
+        """Skips the pages that have nothing to confirm, until `answer_at`."""
+        namespace, incarnation, times = request.namespace, self._context.incarnation, []
+        is_any_fenced = False
+        async with aclosing(self._queues.pages(namespace, take, call)) as pages:
+            async for page, complete_ms, is_fenced in pages:
+                times.append(complete_ms)
+                is_any_fenced |= is_fenced
+                if page.changes or page.is_copy or self._context.now() >= answer_at:
+                    break
+        if request.text and (count := add_text_to_changes(page.changes)) < len(page.changes):
+            page.places.end = self._place(namespace, "key", page.changes[count].key)
+            del page.changes[count:]
+        response = pb.ChangesTakeResponse(
+            next=b"" if page.places.end == take.places.end else page.places.end,
+            incarnation=incarnation,
+            complete_ms=min(times),
+            is_fenced=is_any_fenced,
+            consumer_id=take.consumer,
+        )
+        response.MergeFromString(page.SerializeToString())  # a copy would make an object for each change
+        if page.changes or page.is_copy:
+            confirm = cache_pb2.Confirm(
+                consumer=take.consumer, places=page.places, revision=page.revision, refused=take.refused
+            )
+            receipt = Receipt(confirm=confirm, incarnation=incarnation, namespace=namespace)
+            if request.text:
+                receipt.key_sums.extend(crc32(change.key) for change in page.changes)
+            response.receipt = receipt.SerializeToString()
+        return response
+
+    async def _confirm(self, request: pb.ChangesConfirmRequest, call: Call) -> pb.ChangesConfirmResponse:
+        await self._enter_as_admin("Confirm", request, call)
+        return pb.ChangesConfirmResponse(confirmed=await self._confirm_page(request, call))
+
+    async def _confirm_page(
+        self, request: pb.ChangesConfirmRequest | pb.ChangesTakeRequest, call: Call
+    ) -> int:
+        try:
+            receipt = Receipt.FromString(request.receipt)
+        except WireError:
+            receipt = Receipt()
+        page = receipt.confirm
+        if not page.consumer or page.refusals:
+            raise messages.invalid("receipt", "is not that of a Take" if request.receipt else "is required")
+        if receipt.namespace != request.namespace:
+            why = f"is of namespace {receipt.namespace[:80]}, but the call is for {request.namespace}"
+            raise messages.invalid("receipt", why)
+        self._check_incarnation(receipt.incarnation, "receipt")
+        await self._queues.consumer(request.namespace, call, number=page.consumer)
+        refusals = self._refusals(request.refusals, receipt)
+        return await self._queues.confirm(request.namespace, page, refusals, call)
+
+    def _refusals(
+        self, refusals: Sequence[cache_pb2.RefusedKey], receipt: Receipt
+    ) -> dict[bytes, cache_pb2.RefusedKey]:
+        """By place, with reasons that are not too long. Raises INVALID.
+
+        A mistaken key would confirm the change that was meant. Who reads text is likely to send it as `key`,
+        where JSON decodes it as base64. So the receipt of such a page knows its keys.
+        """
+        if len(refusals) > limits.PAGE_CHANGES_MAX:
+            raise messages.invalid(
+                "refusals", f"may have {limits.PAGE_CHANGES_MAX} keys, but has {len(refusals)}"
+            )
+        found, sums = {}, set(receipt.key_sums)
+        span = KeyRange(receipt.confirm.places.start, receipt.confirm.places.end)
+        for at, each in enumerate(refusals):
+            field = f"refusals[{at}].key"
+            key = _key_of(each, f"{field}_text")
+            place = self._place(receipt.namespace, field, key)
+            if place not in span or (sums and crc32(key) not in sums):
+                why = f"{key[:80]!r} is not of the receipt's page. To send a key as text, use key_text"
+                raise messages.invalid(field, why)
+            if not each.reason:
+                raise messages.invalid(f"refusals[{at}].reason", "is required")
+            reason = each.reason.encode()[: limits.REFUSAL_REASON_BYTES_MAX].decode(errors="ignore")
+            found[place] = cache_pb2.RefusedKey(key=key, reason=reason)
+        return found
+
+    async def _wait(self, request: pb.ChangesWaitRequest, call: Call) -> pb.ChangesWaitResponse:
+        namespace = await self._enter(request)
+        request.key, request.key_text = _key_of(request, "key_text"), ""
+        if self._context.gate.is_active:
+            rights = call.caller.enter(namespace)
+            if not request.key.startswith(rights.read + rights.write):
+                fields = {"act": "Changes/Wait", "namespace": namespace, "keys": [request.key[:1024]]}
+                raise call.caller.denied(f"read or write this key of namespace {namespace}", fields)
+        place = self._place(namespace, "key", request.key)
+        self._queues.check_level()
+        await self._waits.stored(request, place, call)
+        return pb.ChangesWaitResponse()
+
+    # ---- checks: they raise HoldfastError ----
+
+    async def _enter(self, request: Any) -> str:
+        """Sets the request's namespace if it is absent, and returns it."""
+        await self._context.formed()
+        request.namespace = namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        return namespace
+
+    async def _enter_as_admin(self, method: str, request: Any, call: Call) -> str:
+        namespace, act = await self._enter(request), f"Changes/{method}"
+        if self._context.gate.is_active and not call.caller.grants(act).administers(namespace):
+            what = f"call {act}, which needs the right admin on namespace {namespace}"
+            raise call.caller.denied(what, {"act": act, "namespace": namespace})
+        return namespace
+
+    def _place(self, namespace: str, field: str, key: bytes) -> bytes:
+        if not 0 < len(key) <= limits.KEY_BYTES_MAX:
+            raise messages.refusal_of(key_problem(field, key))
+        units = self._context.routing.hashed_by(namespace)
+        return key if units is None else units.placed(key)
+
+    def _check_incarnation(self, incarnation: int, field: str) -> None:
+        if incarnation != self._context.incarnation:
+            message = (
+                f"the cluster was recovered or created again: its incarnation is {self._context.incarnation},"
+                f" not {incarnation}. It may have lost changes, so compare its keys with the consumer's"
+            )
+            raise error(Reason.BAD_TOKEN, message, field=field)
+
+
+def _key_of(message: pb.ChangesWaitRequest | cache_pb2.RefusedKey, text_field: str) -> bytes:
+    if message.key and message.key_text:
+        raise messages.invalid(text_field, "excludes key")
+    return message.key or message.key_text.encode()
+
+
+def _checked_span(request: pb.ChangesTakeRequest) -> KeyRange:
+    """Raises INVALID, also for the other fields that a shard would refuse only after a wait."""
+    span = KeyRange(getattr(request, "from"), request.until)
+    if not request.consumer:
+        raise messages.invalid("consumer", "is required")
+    if request.limit > limits.PAGE_CHANGES_MAX:
+        raise messages.invalid("limit", f"may be up to {limits.PAGE_CHANGES_MAX}; it is {request.limit}")
+    for field, place in zip(("from", "until"), span, strict=True):
+        if len(place) > limits.PLACE_BYTES_MAX:
+            raise messages.invalid(field, f"may have {limits.PLACE_BYTES_MAX} bytes, but has {len(place)}")
+    if span.is_empty():
+        raise messages.invalid("until", "must be after from")
+    return span

@@ -1,0 +1,223 @@
+"""Waits for something to happen in a queue of changes, without polling.
+
+A waiter hangs on the replicas of this node and looks at their state after each entry. For a shard without a
+replica here, a node that has one does that.
+
+Invariant: only `stored` draws conclusions from a replica, after it has proven to be up to date.
+`for_page` gives a hint, which a linearizable Take follows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from holdfast._shared.retry import may_pass
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard as MapEntry
+from holdfast.v1 import changes_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.queues.queues import abandon
+from holdfast_node.requests import admission, messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.rpc.cache.shard_calls import PAUSE_S
+from holdfast_node.rpc.callbacks import caught_up
+from holdfast_node.shard.shard import Shard
+
+REVIEW_S: Final = 1.0
+"""A waiter chooses its replicas again this often: they may be cut off, or their node may stop."""
+DUE_SHARE: Final = 0.75
+"""Of a full page. More changes arrive before it is taken, and those that do not fit need a second one."""
+
+
+class _Waiters:
+    """Those of one replica. Thousands may wait for their writes, so they look only after a confirmation."""
+
+    def __init__(self, shard: Shard) -> None:
+        self._shard = shard
+        self._seen: object = None
+        self.looks: dict[Callable[[], None], None] = {}
+        self.looks_after_confirm: dict[Callable[[], None], None] = {}
+
+    def after_entry(self) -> None:
+        for look in self.looks:
+            look()
+        if self.looks_after_confirm:
+            state = self._shard.state
+            seen = state.sealed, [(queue, queue.confirmations) for queue in state.queues.values()]
+            if seen != self._seen:
+                self._seen = seen
+                for look in self.looks_after_confirm:
+                    look()
+
+
+class QueueWaits:
+    """See the module docstring."""
+
+    def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
+        self._context, self._forwarder = context, forwarder
+        self._waiters: dict[Shard, _Waiters] = {}
+
+    async def for_page(self, request: pb.ChangesTakeRequest, consumer: int, until: float, call: Call) -> None:
+        """Returns when the request's places may have a page, or at `until`."""
+        context, span = self._context, KeyRange(getattr(request, "from"), request.until)
+
+        def has_page(shard: Shard) -> bool:
+            queue = shard.state.queues.get(consumer)
+            return (
+                queue is None or bool(shard.state.sealed) or queue.has_page(span.intersect(shard.entry.range))
+            )
+
+        while (left_s := min(until - context.now(), REVIEW_S)) > 0 and not context.closing:
+            shards, addresses = [], set()
+            for entry in context.routing.map.overlapping(request.namespace, span):
+                if (shard := self._local(entry)) is not None:
+                    shards.append(shard)
+                elif not call.is_forwarded:
+                    addresses.add(self._other_node(entry))
+            if "" in addresses or any(map(has_page, shards)):
+                return
+            asks = [
+                asyncio.create_task(self._forward(address, "Take", request, 2 * REVIEW_S, call))
+                for address in addresses
+            ]
+            try:
+                if await self._until(shards, has_page, left_s, asks):
+                    return
+            finally:
+                abandon(asks)
+
+    async def gather(self, request: pb.ChangesTakeRequest, consumer: int, timeout_s: float) -> None:
+        """Lets changes add up, unless there are enough for a page or somebody here waits for a write."""
+        span = KeyRange(getattr(request, "from"), request.until)
+        entries = self._context.routing.map.overlapping(request.namespace, span)
+        shards = [shard for shard in map(self._local, entries) if shard is not None]
+        limit = request.limit or limits.PAGE_CHANGES_MAX
+        size = min(request.page_bytes or limits.SCAN_BYTES_MAX, limits.SCAN_BYTES_MAX)
+
+        def is_due(shard: Shard) -> bool:
+            queue, waiters = shard.state.queues.get(consumer), self._waiters.get(shard)
+            if queue is None or (waiters is not None and waiters.looks_after_confirm):
+                return True
+            return max(queue.records.key_count / limit, queue.records.byte_count / size) >= DUE_SHARE
+
+        if not any(map(is_due, shards)):
+            await self._until(shards, is_due, timeout_s)
+
+    async def stored(self, request: pb.ChangesWaitRequest, place: bytes, call: Call) -> None:
+        """Returns when the write is confirmed. Raises HoldfastError."""
+        context = self._context
+        late = error(Reason.DEADLINE, "the deadline passed before the key's shard answered")
+        while (left_s := call.deadline - context.now()) > 0:
+            entry = context.routing.map.at(request.namespace, place)
+            if refusal := admission.stopped(context):
+                raise refusal
+            if entry is None:
+                raise context.routing.unknown_namespace(request.namespace)
+            try:
+                if (shard := self._local(entry)) is not None:
+                    if not (names := await self._unconfirmed(shard, request, place, left_s)):
+                        return
+                    late = error(Reason.DEADLINE, f"the write still waits for consumer {', '.join(names)}")
+                elif not call.is_forwarded and (address := self._other_node(entry)):
+                    await self._forward(address, "Wait", request, min(left_s, 4 * REVIEW_S), call)
+                    return
+                else:
+                    raise error(Reason.NO_QUORUM, f"no replica of shard {entry.group} answers")
+            except HoldfastError as problem:
+                if not may_pass(problem.reason) or (call.is_forwarded and self._local(entry) is None):
+                    raise
+                if problem.reason is not Reason.DEADLINE or context.now() < call.deadline:
+                    late = problem.with_traceback(None)
+                await asyncio.sleep(min(PAUSE_S, max(0.0, call.deadline - context.now())))
+        raise late
+
+    async def _unconfirmed(
+        self, shard: Shard, request: pb.ChangesWaitRequest, place: bytes, left_s: float
+    ) -> list[str]:
+        """The consumers that have not confirmed the write after a short wait. Raises HoldfastError."""
+        until = self._context.now() + min(left_s, REVIEW_S)
+        try:
+            async with asyncio.timeout(left_s):
+                await caught_up(shard)
+        except TimeoutError:
+            raise error(Reason.DEADLINE, "the deadline passed before the key's shard answered") from None
+        if request.revision > shard.state.revision:
+            why = f"is {request.revision}, but the key's shard has only reached {shard.state.revision}"
+            raise messages.invalid("revision", why)
+        revision = request.revision or shard.state.revision
+        if not (before := shard.state.verdicts(place, revision)):
+            message = f"no consumer of namespace {request.namespace} stores this key: see `holdfast job list`"
+            raise error(Reason.UNKNOWN_CONSUMER, message, field="key")
+
+        def is_decided(_: Shard) -> bool:
+            verdicts = shard.state.verdicts(place, revision).values()
+            return None not in verdicts or any(verdicts) or bool(shard.state.sealed)
+
+        if not is_decided(shard):
+            request.revision = revision  # later attempts wait for the same write
+            await self._until([shard], is_decided, until - self._context.now(), after_confirm=True)
+        verdicts = shard.state.verdicts(place, revision)
+        for name in before:
+            verdict = verdicts.get(name, "")
+            if verdict:
+                raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdict}")
+            if verdict == "" and request.revision and shard.state.has_missed(name, place, revision):
+                message = f"consumer {name} may not have got the write: its queue was dropped, or began later"
+                raise error(Reason.UNKNOWN_CONSUMER, message, field="revision")
+        return [name for name in before if verdicts.get(name, "") is None]
+
+    async def _until(
+        self,
+        shards: Sequence[Shard],
+        holds: Callable[[Shard], bool],
+        timeout_s: float,
+        others: Sequence[asyncio.Task[Any]] = (),
+        *,
+        after_confirm: bool = False,
+    ) -> bool:
+        """Waits until the condition holds for a replica, or another task ends. False: the time is over."""
+        woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        hung = []
+        for shard in shards:
+
+            def look(shard: Shard = shard) -> None:
+                if not woken.done() and holds(shard):
+                    woken.set_result(None)
+
+            waiters = self._waiters.get(shard) or self._waiters.setdefault(shard, _Waiters(shard))
+            looks = waiters.looks_after_confirm if after_confirm else waiters.looks
+            looks[look], shard.after_entry = None, waiters.after_entry
+            hung.append((shard, waiters, looks, look))
+            if after_confirm:  # a Take that gathers changes must go on now
+                waiters.after_entry()
+        try:
+            done, _ = await asyncio.wait([woken, *others], timeout=timeout_s, return_when="FIRST_COMPLETED")
+            return bool(done)
+        finally:
+            for shard, waiters, looks, each in hung:
+                del looks[each]
+                if not (waiters.looks or waiters.looks_after_confirm):
+                    del self._waiters[shard]
+                    shard.after_entry = None
+
+    def _local(self, entry: MapEntry) -> Shard | None:
+        """The replica here, unless it is cut off."""
+        shard = self._context.routing.group(entry.group)
+        return shard if shard is not None and not shard.group.stopped and shard.group.has_quorum() else None
+
+    def _other_node(self, entry: MapEntry) -> str:
+        """The address of a connected node with a replica, the leader's if possible. Empty: there is none."""
+        context = self._context
+        nodes = [each.node for each in entry.replicas if each.node != context.node]
+        nodes = sorted(filter(context.is_connected, nodes), key=lambda node: node != entry.leader)
+        return context.address_of(nodes[0]) if nodes else ""
+
+    async def _forward(self, address: str, name: str, request: Any, timeout_s: float, call: Call) -> None:
+        headers = self._forwarder.forwarding(call.caller.vouched())
+        await self._forwarder.ask(address, name, request, timeout_s, metadata=headers)

@@ -1,0 +1,236 @@
+"""A shard's side of the slices: lets writes wait for room, asks for it, and follows orders.
+
+Invariants:
+- Nothing here decides whether a write takes effect: the state does, by the slice in its policy. Waiting only
+  spares callers a refusal, and keys an eviction, while the namespace has room.
+- Writes wait for an answer at most PATIENCE seconds, and then no more until an order arrives.
+- One order is followed at a time, and only if it has the ticket of the present reports. The ticket changes
+  when an order has taken effect, and with the leader. So an order that is late or repeated does nothing.
+- An order takes away no room that is in use, unless it says that keys are to be evicted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol
+
+from holdfast.errors import Reason
+from holdfast.shardmap import Shard as MapEntry
+from holdfast_raft.platform.clock import Clock
+
+from holdfast_node.cache.op import Op
+from holdfast_node.cache.policy import LIMIT_FIELDS, NO_SIZE, UNITS, Size
+from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.state import State
+from holdfast_node.placement.node_messages import SliceOrder, SliceReport
+from holdfast_node.raft_group import Driver, RaftGroup
+
+# All times are in seconds.
+PATIENCE = 2.0
+FULL_FOR = 1.5
+"""How long the answer that the namespace is full is believed: three reports, each of which renews it."""
+IDLE_AFTER = 2.0
+_NO_ANSWER = OpResult(
+    int(Reason.BUSY),
+    message="this shard has used up its slice of the namespace's limit, and waits for the placement group to"
+    " give it more",
+    retry_after_ms=200,
+)
+
+
+class SlicedShard(Protocol):
+    """What a holder sees of its shard: shard.Shard."""
+
+    entry: MapEntry
+    clock: Clock
+    group: RaftGroup
+    driver: Driver
+    state: State
+    operations: int
+
+    def request_turn(self) -> None: ...
+
+
+@dataclass(slots=True)
+class _Claim:
+    """What a leader knows about one limit. SliceReport and SliceOrder explain most fields.
+
+    Attributes:
+        ordered: the slice of the last order, until the state has it and has evicted what it must.
+        followed: how many orders have taken effect.
+        under_way: the growth of writes that are proposed and have no outcome yet.
+        lacked: growth that had no room since the last order.
+        waiting: the growth of the write that waits, with that under way.
+    """
+
+    ordered: int | None = None
+    followed: int = 0
+    full_until: float = 0.0
+    others: int = 0
+    under_way: int = 0
+    lacked: int = 0
+    waiting: int = 0
+    needed: int = 0
+
+
+class SliceHolder:
+    """See the module docstring.
+
+    Attributes:
+        units: those in which the shard shares a limit with other shards. Empty: writes need no `admit`.
+        report_soon: makes the node send a report.
+    """
+
+    def __init__(self, shard: SlicedShard) -> None:
+        self._shard = shard
+        self._limit = NO_SIZE
+        self.units: tuple[int, ...] = ()
+        self.report_soon: Callable[[], None] = lambda: None
+        self._claims = (_Claim(), _Claim())
+        self._wait: object | None = None  # identifies the present wait for an answer
+        self._has_given_up = False
+        self._last_used = (0, 0.0)  # the shard's count of operations, and since when
+
+    def want_limit(self, limit: Size) -> None:
+        """The namespace's limits may have changed."""
+        if limit != self._limit:
+            self._limit = limit
+            keys = self._shard.entry.range
+            self.units = tuple(unit for unit in UNITS if limit[unit] and (keys.start or keys.end))
+            for claim, most in zip(self._claims, limit, strict=True):
+                claim.full_until = 0.0
+                if claim.ordered is not None:  # its entry may be in the log already
+                    claim.ordered = min(claim.ordered, most) if most else None
+
+    def forget(self) -> None:
+        """Drops orders and wishes: they were for another leadership."""
+        self._claims = (_Claim(), _Claim())
+        self._wait, self._has_given_up = None, False
+
+    def follow(self, limit: Size) -> None:
+        """A leader's turn under these limits: confirms the orders that the state has followed."""
+        self.want_limit(limit)
+        for unit in self.units:
+            claim, state = self._claims[unit], self._shard.state
+            if claim.ordered == state.policy.slice[unit] and not state.over_budget():
+                claim.ordered = None
+                claim.followed += 1
+                self.report_soon()
+
+    def sizes(self) -> Size:
+        """The slice that the state should have."""
+        if not self.units:
+            return self._limit
+        pairs = zip(self._shard.state.granted(), self._claims, strict=True)
+        return Size(*(granted if claim.ordered is None else claim.ordered for granted, claim in pairs))
+
+    # ---- writes ----------------------------------------------------------------------------------------
+
+    def admit(self, ops: Sequence[Op]) -> Callable[[], None] | None:
+        """None: these writes must wait; a turn follows. Otherwise what to call when they have an outcome."""
+        total, largest = self._shard.state.growth(ops)
+        # No slice helps a write that is larger than the limit.
+        units = [unit for unit in self.units if total[unit] and largest[unit] <= self._limit[unit]]
+        if any([self._must_wait(unit, total[unit], largest[unit]) for unit in units]):  # noqa: C419 - all ask
+            return None
+        self._wait = None
+        for unit in self.units:
+            self._claims[unit].waiting = self._claims[unit].needed = 0
+        for unit in units:
+            claim = self._claims[unit]
+            if claim.full_until or total[unit] > self._room(unit, self._granted(unit)):
+                claim.lacked += total[unit]
+            claim.under_way += total[unit]
+        return partial(_release, [(self._claims[unit], total[unit]) for unit in units])
+
+    def _granted(self, unit: int) -> int:
+        """The smaller of the present slice and the ordered one, either of which a new entry may meet."""
+        granted, ordered = self._shard.state.granted()[unit], self._claims[unit].ordered
+        return granted if ordered is None else min(granted, ordered)
+
+    def _room(self, unit: int, granted: int) -> int:
+        return granted - self._shard.state.used()[unit] - self._claims[unit].under_way
+
+    def _must_wait(self, unit: int, growth: int, largest: int) -> bool:
+        shard, claim, granted = self._shard, self._claims[unit], self._granted(unit)
+        if claim.full_until <= shard.clock.monotonic():
+            claim.full_until = 0.0
+        if growth <= self._room(unit, granted) or self._has_given_up:
+            return False
+        if claim.ordered in (None, shard.state.granted()[unit]):  # otherwise the new slice is on its way
+            # The namespace may have been full only for a larger write than this one.
+            fits_limit = growth <= self._room(unit, self._limit[unit] - claim.others)
+            if claim.full_until and (
+                largest <= granted if shard.state.policy.eviction.evicts else not fits_limit
+            ):
+                return False
+            if not claim.needed:
+                self.report_soon()
+            claim.waiting, claim.needed = growth + claim.under_way, largest
+        if self._wait is None:
+            self._wait = object()
+            shard.driver.call_later(PATIENCE, partial(self._give_up, self._wait))
+        return True
+
+    def _give_up(self, wait: object) -> None:
+        if wait is self._wait:
+            self._wait, self._has_given_up = None, True
+            self._shard.request_turn()
+
+    def explained(self, refusal: OpResult) -> OpResult:
+        """The refusal with its true cause: the state knows nothing of the other shards."""
+        # Without a time to come back, the write alone is larger than the limit.
+        if not (self.units and refusal.field in LIMIT_FIELDS and refusal.retry_after_ms):
+            return refusal
+        state, unit = self._shard.state, LIMIT_FIELDS.index(refusal.field)
+        claim = self._claims[unit]
+        will_grow = (claim.ordered or 0) > state.granted()[unit]
+        if state.policy.eviction.evicts or not claim.full_until or will_grow:
+            return _NO_ANSWER
+        return refusal._replace(message=state.policy.refusal_text(unit, claim.others + state.used()[unit]))
+
+    # ---- the placement leader --------------------------------------------------------------------------
+
+    def reports(self) -> Iterator[SliceReport]:
+        """One for each limit that the shard shares."""
+        shard, now = self._shard, self._shard.clock.monotonic()
+        if shard.operations != self._last_used[0]:
+            self._last_used = shard.operations, now
+        group, used, granted = shard.group, shard.state.used(), shard.state.granted()
+        for unit in self.units:
+            claim = self._claims[unit]
+            yield SliceReport(
+                shard.entry.group, unit, group.applied_index, used[unit],
+                max(granted[unit], claim.ordered or 0), now - self._last_used[1] > IDLE_AFTER,
+                group.is_leader and shard.state.sealed is None,
+                min(claim.lacked + claim.waiting, self._limit[unit]), claim.needed, self._ticket(unit),
+            )  # fmt: skip
+
+    def _ticket(self, unit: int) -> int:
+        return (self._shard.group.term << 32) + self._claims[unit].followed
+
+    def take(self, order: SliceOrder) -> None:
+        """Follows an order, if this replica leads."""
+        shard, unit = self._shard, order.unit
+        if unit not in self.units or not shard.group.is_leader:
+            return
+        claim, state = self._claims[unit], shard.state
+        if order.ticket != self._ticket(unit) or claim.ordered is not None:
+            return
+        in_use = 0 if order.evicts else min(state.granted()[unit], state.used()[unit] + claim.under_way)
+        claim.ordered = min(max(order.granted, in_use), self._limit[unit])
+        claim.others = order.others
+        if order.is_full:
+            claim.full_until = shard.clock.monotonic() + FULL_FOR
+        elif claim.ordered > state.granted()[unit] or not claim.under_way:  # else refusals may still come
+            claim.full_until = 0.0
+        claim.lacked = claim.waiting = claim.needed = 0
+        self._has_given_up = False
+        shard.request_turn()
+
+
+def _release(growths: list[tuple[_Claim, int]]) -> None:
+    for claim, growth in growths:
+        claim.under_way -= growth

@@ -1,0 +1,323 @@
+"""The requests of one namespace that wait on this node, before they are decoded. They start in pieces.
+
+While another namespace is active, a piece is small, and only some are in progress. That bounds what another
+namespace finds ahead of it: in the event loop, in the WAL and on the followers. Each queue starts about one
+piece in a pass of the loop, so busy namespaces take turns. Work that finds its queue empty starts at once.
+
+A node that a flood keeps busy makes a request wait at each of its steps. So while another namespace has light
+traffic, a queue gives way: it has fewer pieces in progress, and leaves gaps between them.
+
+Invariants:
+- Requests start in the order of their arrival. Only a renewal whose caller has nothing else waiting may go
+  first.
+- A request waits at most LIMIT_WAIT_S for a limit, and half of its time in all. Then it is refused with BUSY,
+  unless it is a delete or renewal that the rates let pass.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from holdfast.errors import HoldfastError, Reason, error
+
+from holdfast_node import limits
+from holdfast_node.cache.op import GET, GET_MANY, SCAN, Op
+from holdfast_node.quotas.tenants.light_traffic import LightTraffic
+from holdfast_node.quotas.tenants.rates import PIECE_S, Bucket, Rates, Upkeep
+
+# A cost is counted in keys. So many bytes cost as much as one.
+KEY_COST_BYTES: Final = limits.KIB
+PIECE_COST: Final = 128
+"""About half a millisecond of the loop. An operation is not divided, so one piece may cost more."""
+CALL_COST: Final = 4
+"""What a call adds to the cost of its keys. Only the loop of this node pays it."""
+IN_PROGRESS_COST: Final = 8 * PIECE_COST
+GIVING_WAY_COST: Final = 2 * PIECE_COST
+GIVING_WAY_COST_PER_S: Final = 40_000
+"""What a queue that gives way may have in progress, and may start in a second."""
+READ_SHARE: Final = 0.25
+"""Of a write's cost, for that rate: a read needs no sync, and no work of the followers."""
+STUCK_FACTOR: Final = 4
+STUCK_S_MIN, STUCK_S_MAX = 0.02, 0.2
+"""A piece is stuck if it takes this many times as long as the quick ones, within these bounds.
+
+It then no longer counts as in progress, so that a shard without a leader does not stop the others.
+"""
+STUCK_GROWTH: Final = 1.25
+"""With each slow answer. A quick one lowers the time at once."""
+LIMIT_WAIT_S: Final = 0.5
+WAIT_SHARE: Final = 0.5
+SLEEP_S_MIN: Final = 0.002
+PAUSE_S_MAX: Final = 0.05
+"""Of a queue that gives way, after a large operation."""
+WAITING_COST_MAX: Final = 16_384
+"""Beyond it, a stream that has a waiting frame is not read."""
+REST_FACTOR: Final = 25
+REST_S_MAX: Final = 2.0
+"""A refusal is followed by a rest, this many times as long as it took, and at most this long."""
+_BEYOND_SHARE: Final = error(
+    Reason.BUSY,
+    "the namespace has sent more than its share of this node, which others use too",
+    retry_after_ms=int(1000 * LIMIT_WAIT_S),
+)
+
+
+class Piece:
+    """Operations that have started together. Pass it to `Queue.end` when they are answered."""
+
+    __slots__ = ("cost", "deposit", "reads", "started_at")
+
+    def __init__(self, cost: int, reads: int, deposit: float, now: float) -> None:
+        self.cost, self.reads, self.deposit, self.started_at = cost, reads, deposit, now
+
+
+class Work(ABC):
+    """A frame, or the operation of a unary call.
+
+    Attributes:
+        cost: an estimate, without decoding.
+        calls: how many a piece of it answers.
+        limit_at, late_at: when it stops waiting for a limit, and for its turn.
+        refusal: once a part is refused, so is the rest. Otherwise later writes would overtake that part.
+    """
+
+    calls = 1
+
+    def __init__(self, operations: int, size_bytes: int, now: float, deadline: float) -> None:
+        self.cost = operations + size_bytes // KEY_COST_BYTES
+        self.late_at = now + WAIT_SHARE * (deadline - now)
+        self.limit_at = min(self.late_at, now + LIMIT_WAIT_S)
+        self.refusal: HoldfastError | None = None
+
+    @abstractmethod
+    def is_over(self) -> bool:
+        """Whether nothing is left to start or refuse."""
+
+    @abstractmethod
+    def upkeep(self) -> Upkeep | None:
+        """The kind of the next operation."""
+
+    @abstractmethod
+    def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:
+        """Decodes the next operations, at least one. Returns the valid ones. `start` follows."""
+
+    @abstractmethod
+    def start(self, piece: Piece) -> None:
+        """Starts what `take` has decoded."""
+
+    @abstractmethod
+    def refuse(self, problem: HoldfastError) -> int:
+        """Refuses the next operations, up to the next `Upkeep`. Returns the cost of that."""
+
+
+class Queue:
+    """See the module docstring.
+
+    Attributes:
+        is_needed: False: requests may start without it.
+        waiting_cost: of the requests in it.
+    """
+
+    def __init__(self, rates: Rates, light: LightTraffic, now: Callable[[], float]) -> None:
+        self.rates = rates
+        self._light = light
+        self.is_needed = False
+        self.waiting_cost = 0
+        self._now = now
+        self._is_shared = False
+        self._waiting: deque[Work] = deque()
+        self._in_progress: dict[Piece, None] = {}  # the oldest first
+        self._in_progress_cost = 0
+        self._stuck_s = STUCK_S_MIN
+        self._timer: asyncio.Handle | None = None
+        self._waits_for: Bucket | None = None
+        self._waits_for_room = self._is_running = False
+        self._rest_until = self._paced_until = 0.0
+        self._late_at = 0.0  # the latest of the waiting work
+
+    def configure(self, *, is_shared: bool) -> None:
+        """Call after a change of the rates too. is_shared: another namespace is active."""
+        self._is_shared = is_shared
+        self.is_needed = is_shared or bool(self.rates.buckets or self._waiting)
+        if self._waiting:
+            self._run_after(0.0)
+
+    def enter(self, work: Work, *, may_go_first: bool) -> None:
+        """Starts the work, now or later. may_go_first: it is one operation, and must follow no other."""
+        now = self._now()
+        if not self._waiting:
+            self._waiting.append(work)
+            self.waiting_cost, self._late_at = work.cost, work.late_at
+            if not self._is_running:
+                self._run()
+            if not self._waiting:
+                self._light.note(self.rates.namespace, now)
+            return
+        if may_go_first and work.upkeep() is Upkeep.RENEWAL and self.rates.lets_go_first(now):
+            self._start(work, now, is_charged=True)
+            return
+        if self._late_at - work.late_at > (work.late_at - now) / 2:  # its turn may come after its deadline
+            asyncio.get_running_loop().call_later(work.late_at - now, self._refuse_hurried, work)
+        self._late_at = max(self._late_at, work.late_at)
+        is_first_due = True
+        for earlier in reversed(self._waiting):  # they must not make it miss its deadline
+            if earlier.limit_at <= work.limit_at:
+                is_first_due = False
+                break
+            earlier.limit_at = work.limit_at
+        self._waiting.append(work)
+        self.waiting_cost += work.cost
+        if is_first_due and not self._is_running:
+            self._run()
+
+    def _refuse_hurried(self, work: Work) -> None:
+        while not work.is_over() and work is not self._waiting[0]:
+            exhausted = self.rates.exhausted(now := self._now())
+            work.refuse(self.rates.refusal(exhausted, now) if exhausted else _BEYOND_SHARE)
+
+    def end(self, piece: Piece) -> None:
+        """The piece is answered, or its caller has gone. Call it once."""
+        now = self._now()
+        stuck_s = min(STUCK_FACTOR * (now - piece.started_at), STUCK_GROWTH * self._stuck_s, STUCK_S_MAX)
+        self._stuck_s = max(STUCK_S_MIN, stuck_s)
+        if piece.reads:
+            self.rates.settle(piece.reads, piece.deposit, now)
+        if piece in self._in_progress:
+            self._forget(piece)
+        if self._waits_for_room or (piece.deposit and self._waits_for):
+            self._run_after(0.0)
+
+    def rest_until(self, took_s: float) -> float:
+        """Until when a caller should be held up after a refusal that took this long."""
+        now = self._now()
+        self._rest_until = min(max(self._rest_until, now) + REST_FACTOR * took_s, now + REST_S_MAX)
+        return self._rest_until
+
+    def _forget(self, piece: Piece) -> None:
+        del self._in_progress[piece]
+        self._in_progress_cost -= piece.cost
+
+    def _run_after(self, seconds: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        loop, self._waits_for_room = asyncio.get_running_loop(), False
+        if seconds:
+            self._timer = loop.call_later(max(seconds, SLEEP_S_MIN), self._run)
+        else:
+            self._timer = loop.call_soon(self._run)
+
+    def _run(self) -> None:
+        """Starts or refuses about one piece."""
+        waiting, now = self._waiting, self._now()
+        budget = PIECE_COST if self._is_shared else limits.FRAME_OPERATIONS_MAX
+        self._is_running, self._waits_for_room = True, False
+        try:
+            while waiting:
+                if waiting[0].is_over():
+                    self.waiting_cost -= waiting.popleft().cost
+                elif budget <= 0:
+                    self._run_after(0.0)
+                    return
+                elif cost := self._step(waiting[0], now):
+                    budget -= cost
+                else:
+                    return
+        finally:
+            self._is_running = False
+        self._wait_for(None, now)
+        self.configure(is_shared=self._is_shared)
+
+    def _step(self, work: Work, now: float) -> int:
+        """Starts or refuses the next operations. Returns the cost; 0: they wait, and a timer is set."""
+        exhausted = self.rates.exhausted(now)
+        self._wait_for(exhausted, now)
+        if work.refusal is None and exhausted and now >= work.limit_at:
+            work.refusal = self.rates.refusal(exhausted, now)
+        elif work.refusal is None and now >= work.late_at:
+            work.refusal = _BEYOND_SHARE
+        if not (exhausted or work.refusal):
+            return 0 if self._must_wait(now) else self._start(work, now, is_charged=False)
+        if bucket := self.rates.bucket_for(work.upkeep(), now):
+            if self._must_wait(now):
+                return 0
+            bucket.take(1, now)
+            return self._start(work, now, is_charged=True)
+        if work.refusal is not None:
+            return work.refuse(work.refusal)
+        assert exhausted is not None
+        wait_s = min(work.limit_at - now, -exhausted.balance(now) / exhausted.rate)
+        self._run_after(min(wait_s, PIECE_S) if work.upkeep() else wait_s)  # its own bucket fills meanwhile
+        return 0
+
+    def _must_wait(self, now: float) -> bool:
+        """Whether the next piece must leave room for other namespaces. If so, a timer is set."""
+        if not self._is_shared:
+            return False
+        cost_max = IN_PROGRESS_COST
+        if self._light.is_beside(self.rates.namespace, now):
+            cost_max = GIVING_WAY_COST
+            if (left_s := self._paced_until - now) > 0:
+                self._run_after(left_s)
+                return True
+        else:
+            self._paced_until = 0.0
+        while self._in_progress_cost >= cost_max:
+            oldest = next(iter(self._in_progress))
+            if (left_s := oldest.started_at + self._stuck_s - now) > 0:
+                self._run_after(left_s)
+                self._waits_for_room = True
+                return True
+            self._forget(oldest)
+        return False
+
+    def _wait_for(self, bucket: Bucket | None, now: float) -> None:
+        if bucket is not self._waits_for:
+            for each in self.rates.buckets:
+                each.note_waiting(now, is_waiting=each is bucket)
+            self._waits_for = bucket
+
+    def _start(self, work: Work, now: float, *, is_charged: bool) -> int:
+        """is_charged: the rates have let one operation pass."""
+        keys_max, bytes_max = (1, math.inf) if is_charged else self.rates.piece_max()
+        if self._is_shared:
+            keys_max, bytes_max = min(keys_max, PIECE_COST), min(bytes_max, PIECE_COST * KEY_COST_BYTES)
+        operations, reads, written_bytes, keys = _measure(work.take(keys_max, bytes_max))
+        deposit = 0.0 if is_charged else self.rates.charge(max(1, operations), written_bytes, reads, now)
+        piece = Piece(max(1, keys + written_bytes // KEY_COST_BYTES), reads, deposit, now)
+        self._in_progress[piece] = None
+        self._in_progress_cost += piece.cost
+        cost = piece.cost + CALL_COST * work.calls
+        # One piece can be saved up, so small requests that arrive together do not wait for each other.
+        saved_s = PIECE_COST / GIVING_WAY_COST_PER_S
+        paced_cost = cost - reads * (1 - READ_SHARE)
+        paced_until = max(self._paced_until, now - saved_s) + paced_cost / GIVING_WAY_COST_PER_S
+        self._paced_until = min(paced_until, now + PAUSE_S_MAX)
+        work.start(piece)
+        return cost
+
+
+def _measure(ops: Sequence[Op]) -> tuple[int, int, int, int]:
+    """The operations as a limit counts them, the reads among them, the bytes written, the keys touched."""
+    operations = reads = written_bytes = further_keys = 0
+    for op in ops:
+        rows = 1
+        if op.many is not None:
+            rows = len(op.many.keys)
+            if op.many.values:
+                written_bytes += sum(map(len, op.many.keys)) + sum(map(len, op.many.values))
+        elif op.value:
+            written_bytes += len(op.key) + len(op.value)
+        elif op.txn is not None:
+            rows = max(1, len(op.txn.then), len(op.txn.otherwise))
+            written_bytes += _measure(op.txn.then + op.txn.otherwise)[2]
+        elif op.range is not None:
+            further_keys += op.limit or limits.DELETE_KEYS_MAX
+        operations += rows
+        if op.kind in (GET, GET_MANY, SCAN):
+            reads += rows
+    return operations, reads, written_bytes, operations + further_keys

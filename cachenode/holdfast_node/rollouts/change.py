@@ -1,0 +1,213 @@
+"""The change of one rollout, on one document: gives it, takes it back, and judges the device."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from holdfast._shared.documents import marks, patches, schema
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.marks import Field, Holder, Mark
+from holdfast._shared.documents.patches import Json, Path
+from holdfast._shared.documents.selection import Selection
+from holdfast._shared.rollouts import Outcome
+from holdfast.errors import InvalidError
+from holdfast.v1 import rollouts_pb2 as pb
+
+from holdfast_node.rollouts import layers
+
+DETAIL_CHARS_MAX: Final = 200
+SMALL_CHARS: Final = 4 * patches.FIELDS_MAX
+"""JSON of this length has neither too many fields nor too many bytes."""
+
+
+class Verdict(NamedTuple):
+    """As RolloutDevice."""
+
+    outcome: Outcome
+    detail: str = ""
+
+
+class Draft(NamedTuple):
+    """What giving the change would do to a document.
+
+    Attributes:
+        fields: empty if it gets none.
+        again: those that have their values already, which the device does not report.
+        is_unchanged: the device has nothing to do, so its answer would prove nothing.
+    """
+
+    desired: Json
+    fields: list[Field]
+    again: list[Path]
+    is_unchanged: bool
+
+
+def mark_id(job_id: str) -> int:
+    return int.from_bytes(hashlib.blake2s(job_id.encode(errors="replace"), digest_size=8).digest())
+
+
+class Change:
+    """Methods raise INVALID, before they change anything, if a result violates the schema or a limit."""
+
+    def __init__(self, plan: pb.RolloutPlan, name: str, job_id: str, rules: str = "") -> None:
+        """rules: the schema of the namespace."""
+        self.plan, self.name, self.id, self._rules = plan, name, mark_id(job_id), rules
+        self.values = patches.fields(patches.loads(plan.desired))
+        self._selection, self._names = Selection(plan.selection), frozenset(plan.devices)
+
+    def selects(self, document: Document) -> bool:
+        return (not self._names or document.device in self._names) and self._selection.matches(document)
+
+    def shared_path(self, paths: Iterable[Path]) -> Path | None:
+        """One of its fields that overlaps one of these paths."""
+        return next((own for path in paths for own in self.values if marks.overlap(own, path)), None)
+
+    # ---- giving ----
+
+    def may_refuse(self, document: Document) -> bool:
+        """False if the document is sure to get all fields, which is much cheaper to tell than a draft."""
+        size = len(document.record.desired.json) + len(self.plan.desired)
+        return bool(self._rules or self.plan.standing or document.record.marks or size > SMALL_CHARS)
+
+    def draft(self, document: Document) -> Draft:
+        before, reported = document.values("desired"), document.values("reported")
+        fields = [layers.field_over(before, path) for path in self.values]
+        if self.plan.standing:
+            fields = [each for each in fields if layers.takes_default(document, each)]
+        given = {each.path: self.values[each.path] for each in fields}
+        desired = layers.laid_over(before, given)
+        same = {
+            path for path, value in given.items() if patches.is_identical(patches.at(before, path), value)
+        }
+        _check_limits(desired)
+        if self._rules and len(same) < len(given):
+            schema.check(self._rules, desired)
+        lacking = [path for path in given if not self._is_reported(reported, path)]
+        deletes = any(value is None and path not in same for path, value in given.items())
+        return Draft(desired, fields, [path for path in lacking if path in same], not (lacking or deletes))
+
+    def give(self, document: Document, draft: Draft, step: int) -> None:
+        plan, earlier = self.plan, marks.find(document, self.id)
+        mark = Mark(
+            id=self.id, name=self.name, step=step, standing=plan.standing, unchanged=draft.is_unchanged
+        )
+        mark.given_ms = document.now_ms - document.record.created_ms
+        mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
+        given = {each.path for each in draft.fields}
+        exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
+        marks.store_fields(mark, exceptions + draft.fields)
+        document.patch("desired", draft.desired, replace=True, again=draft.again)
+        marks.add(document, mark)
+
+    # ---- taking back ----
+
+    def restored(self, document: Document, mark: Mark) -> layers.Remainder:
+        """The document without this rollout."""
+        remainder = layers.without(document, mark)
+        _check_limits(remainder.desired)
+        if self._rules and self._is_valid(document.values("desired")):  # else the schema is newer than both
+            schema.check(self._rules, remainder.desired)
+        return remainder
+
+    def _is_valid(self, desired: Json) -> bool:
+        try:
+            schema.check(self._rules, desired)
+        except InvalidError:
+            return False
+        return True
+
+    def take_back(self, document: Document, step: int) -> None:
+        """Also leaves a mark on a document that has none, so that no earlier step can write it later."""
+        mark = marks.find(document, self.id)
+        if mark is None:
+            marks.add(document, Mark(id=self.id, name=self.name, step=step, withdrawn=True))
+            return
+        held, before = layers.held_paths(document, mark), document.values("desired")
+        desired, later = self.restored(document, mark)
+        reported, kept = document.values("reported"), []
+        for field in marks.fields_of(mark):
+            if field.holder != Holder.ROLLOUT:
+                kept.append(field)
+            elif field.path not in held:
+                kept.append(Field(field.path, field.depth, None, Holder.LATER_ROLLOUT))
+            elif _is_hidden(path := field.path[: field.depth], before, desired, reported):
+                kept.append(Field(path, field.depth, None, Holder.UNCONFIRMED))
+        document.patch("desired", desired, replace=True)
+        for each, fields in [*later, (mark, kept)]:
+            marks.store_fields(each, fields)
+        mark.step, mark.withdrawn = step, True
+        mark.ClearField("fetched_ms")
+
+    # ---- judging ----
+
+    def judge(self, document: Document, mark: Mark) -> Verdict:
+        """For a device that was given the change."""
+        held = layers.held_paths(document, mark)
+        if not held:
+            return _lost(mark)
+        if mark.unchanged:
+            return Verdict(Outcome.UNCHANGED)
+        if not mark.HasField("fetched_ms"):
+            return Verdict(Outcome.PENDING)
+        reported, fetched_ms = document.values("reported"), document.record.created_ms + mark.fetched_ms
+        wrong = [path for path in held if not self._is_reported(reported, path)]
+        agreed_ms = 0 if wrong else self._reported_since(document, held)
+        if not wrong and (mark.answered or agreed_ms >= fetched_ms):
+            return self._soaking(document, max(agreed_ms, fetched_ms))
+        if document.now_ms < fetched_ms + self.plan.deadline_ms:
+            return Verdict(Outcome.TRYING)
+        return _failure(reported, wrong if mark.answered else [])
+
+    def _soaking(self, document: Document, since_ms: int) -> Verdict:
+        soaked_ms = since_ms + self.plan.soak_ms
+        if document.now_ms < soaked_ms:
+            return Verdict(Outcome.TRYING)
+        if not self.plan.heard_again or document.heard_ms > soaked_ms:
+            return Verdict(Outcome.SUCCEEDED)
+        if document.now_ms < soaked_ms + self.plan.deadline_ms:
+            return Verdict(Outcome.TRYING)
+        return Verdict(Outcome.FAILED, "it has reported the change, but was not heard after the soak time")
+
+    def _is_reported(self, reported: Json, path: Path) -> bool:
+        """A deleted setting may stay in the report, as for the delta."""
+        wanted = self.values[path]
+        return wanted is None or patches.agrees(wanted, patches.at(reported, path))
+
+    def _reported_since(self, document: Document, paths: list[Path]) -> int:
+        stamps = document.section("reported").stamps()
+        times_ms = [
+            stamps[path].time_ms for path in paths if path in stamps and self.values[path] is not None
+        ]
+        return max(times_ms, default=0)
+
+
+def _failure(reported: Json, wrong: list[Path]) -> Verdict:
+    if not wrong:
+        return Verdict(Outcome.FAILED, "it has been silent since it fetched the change")
+    actual = patches.at(reported, wrong[0])
+    said = "nothing" if actual is None else patches.printable(patches.dumps(actual)[:DETAIL_CHARS_MAX])
+    return Verdict(Outcome.FAILED, f"it reports {said} for {patches.where(wrong[0])}")
+
+
+def _lost(mark: Mark) -> Verdict:
+    """For a device on which the rollout holds no field."""
+    fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
+    if not fields:
+        return Verdict(Outcome.UNDONE)
+    by = "by hand" if fields[0].holder == Holder.HAND else "by a later rollout"
+    paths = ", ".join(patches.where(each.path) for each in fields)
+    return Verdict(Outcome.OVERRIDDEN, f"set {by}: {paths[:DETAIL_CHARS_MAX]}")
+
+
+def _is_hidden(path: Path, before: Json, after: Json, reported: Json) -> bool:
+    """Whether desired gets another value at the path, which a plain delta would not show."""
+    value = patches.at(after, path)
+    has_changed = value is not None and not patches.is_identical(patches.at(before, path), value)
+    return has_changed and patches.agrees(value, patches.at(reported, path))
+
+
+def _check_limits(desired: Json) -> None:
+    patches.within_size(patches.dumps(desired), "desired", "would have")
+    patches.check_count(len(patches.fields(desired)), "desired", "would have")

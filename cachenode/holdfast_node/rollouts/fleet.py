@@ -1,0 +1,215 @@
+"""The devices of one rollout: reads them in pages, says where each stands, and writes those of a step."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.documents import marks, patches, schema
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.store import Store, edited
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.rollouts import RANK_MAX, Action, Outcome
+from holdfast.errors import HoldfastError, InvalidError, Reason, RefusedError
+from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1 import rollouts_pb2 as pb
+
+from holdfast_node.rollouts.change import Change, Draft, Verdict, mark_id
+from holdfast_node.rollouts.ranks import rank_of
+from holdfast_node.rollouts.records import Record, Records
+
+SCAN_KEYS, WRITES_AT_ONCE = 100, 64
+"""Other work runs between two scans, and between two groups of writes."""
+PATCH_CHARS: Final = 200
+"""The work on a document grows with the patch. For a longer one, scans and groups have fewer documents."""
+INDEX_BYTES: Final = 4
+
+
+class Step(NamedTuple):
+    """check: raises unless the rollout still allows the step. It has passed after `checked_ms`."""
+
+    number: int
+    action: Action
+    check: Callable[[], Awaitable[object]]
+    checked_ms: int
+
+
+def _scaled(count: int, plan: pb.RolloutPlan) -> int:
+    return max(1, min(count, count * PATCH_CHARS // len(plan.desired)))
+
+
+async def documents(
+    store: Store, plan: pb.RolloutPlan, start: bytes = b""
+) -> AsyncGenerator[tuple[bytes, Document | None], None]:
+    """All that the plan can select, with ascending places. None: the key is missing or of another kind."""
+    size = _scaled(SCAN_KEYS, plan)
+    if plan.devices:
+        for first in range(int.from_bytes(start), len(plan.devices), size):
+            names = plan.devices[first : first + size]
+            for index, found in enumerate(await _all(_listed(store, name) for name in names), first):
+                yield index.to_bytes(INDEX_BYTES), found
+        return
+    while True:
+        scan: Any = {"range": {"prefix": plan.selection.prefix.encode()}, "limit": size, "from": start}
+        page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+        for item in page.items:
+            document = None
+            with suppress(RefusedError, UnicodeDecodeError):
+                document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
+            yield store.place_of(item.key), document
+        if not (start := page.next):
+            return
+
+
+async def _listed(store: Store, device: str) -> Document | None:
+    value, revision = await store.read(device.encode())
+    with suppress(RefusedError):
+        return Document(device, value, revision, store.now_ms, store.home) if revision else None
+    return None
+
+
+async def _all(calls: Any) -> list[Any]:
+    """As `asyncio.gather`, but no call outlives it."""
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    for each in results:
+        if isinstance(each, BaseException):
+            raise each
+    return results
+
+
+class Fleet:
+    """For one call. Methods raise HoldfastError."""
+
+    def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
+        """rules: the schema of the namespace."""
+        self.change = Change(record.plan, record.name, record.job["id"], rules)
+        self._store, self._records, self.began_ms = store, records, record.job["created_ms"]
+        self._is_active, self._is_undone = record.is_active, record.state == "undone"
+        self._rules = rules
+        self._rivals: dict[int, bool] = {}
+
+    async def verdict(self, document: Document) -> Verdict | None:
+        """None: the rollout has nothing to do with the device."""
+        try:
+            return await self._verdict(document)
+        except InvalidError as problem:
+            return Verdict(Outcome.REFUSED, problem.message)
+        except HoldfastError as problem:
+            if problem.reason is not Reason.WRONG_TYPE:
+                raise
+            return None
+
+    async def _verdict(self, document: Document) -> Verdict | None:
+        change = self.change
+        mark = marks.find(document, change.id)
+        if mark is not None and not mark.withdrawn:
+            if self._is_undone:
+                await self._make_way()
+                change.restored(document, mark)  # raises why it was not
+            if self._is_active and change.plan.standing and not change.selects(document):
+                return Verdict(Outcome.LEFT)
+            return change.judge(document, mark)
+        if mark is not None and mark.HasField("given_ms") and not self._is_active:
+            return change.judge(document, mark)
+        if not change.selects(document):
+            return None
+        if self._is_active and change.may_refuse(document) and not (await self.draft(document)).fields:
+            return Verdict(Outcome.OVERRIDDEN, "it has values of its own")
+        return Verdict(Outcome.WAITING)
+
+    async def candidate(self, document: Document, rank_max: int) -> Verdict | None:
+        """As `verdict`, but None unless the device waits and has at most this rank. It judges nobody."""
+        change, mark = self.change, marks.find(document, self.change.id)
+        has_it = mark is not None and not mark.withdrawn
+        if has_it or rank_of(document, self.began_ms) > rank_max or not change.selects(document):
+            return None
+        if rank_max <= RANK_MAX or change.may_refuse(document):
+            try:
+                draft = await self.draft(document)
+            except HoldfastError as problem:
+                if problem.reason not in (Reason.INVALID, Reason.WRONG_TYPE):
+                    raise
+                return None
+            if not draft.fields or (draft.is_unchanged and rank_max <= RANK_MAX):
+                return None
+        return Verdict(Outcome.WAITING)
+
+    async def draft(self, document: Document) -> Draft:
+        """As `Change.draft`. It also raises INVALID if an active rollout has one of the fields."""
+        for mark in document.record.marks:
+            path = self.change.shared_path(marks.paths_of(mark))
+            if path and mark.id != self.change.id and await self._is_rival(mark):
+                raise overlap_error(mark.name, path, document.device)
+        await self._make_way()
+        return self.change.draft(document)
+
+    async def _make_way(self) -> None:
+        """Call before a check of the schema."""
+        if self._rules and schema.is_slow(self._rules):
+            await self._store.take_turn()
+
+    async def _is_rival(self, mark: marks.Mark) -> bool:
+        if mark.id not in self._rivals:
+            other = await self._records.find(mark.name)
+            self._rivals[mark.id] = bool(other and other.is_active and mark_id(other.job["id"]) == mark.id)
+        return self._rivals[mark.id]
+
+    async def step(self, step: Step, devices: list[str]) -> pb.RolloutsStepResponse:
+        """A repeat changes nothing, and has the same `given`."""
+        response, written = pb.RolloutsStepResponse(), []
+        for first in range(0, len(devices), size := _scaled(WRITES_AT_ONCE, self.change.plan)):
+            part = devices[first : first + size]
+            written += await _all(self._write(device, step) for device in part)
+        for document in written:
+            if document is None:
+                response.given += 1  # an earlier attempt may have written it before it was deleted
+            elif verdict := await self.verdict(document):
+                response.counts[verdict.outcome] += 1
+                mark = marks.find(document, self.change.id)
+                response.given += bool(mark and mark.step == step.number and not mark.withdrawn)
+        return response
+
+    async def _write(self, device: str, step: Step) -> Document | None:
+        attempts = itertools.count()
+
+        async def edit(document: Document) -> bool:
+            mark = marks.find(document, self.change.id)
+            if not document.key_revision or (mark is not None and mark.step >= step.number):
+                return False
+            if next(attempts) or document.record.created_ms >= step.checked_ms:
+                await step.check()  # a document that was replaced has lost the mark of a later step
+            try:
+                return await self._act(document, mark, step.number, step.action)
+            except InvalidError:  # its verdict says why
+                return False
+
+        try:
+            document = await edited(self._store, device, edit)
+        except HoldfastError as problem:
+            if problem.reason is not Reason.WRONG_TYPE:
+                raise
+            return None
+        return document if document.key_revision else None
+
+    async def _act(self, document: Document, mark: marks.Mark | None, step: int, action: Action) -> bool:
+        change, has_it = self.change, mark is not None and not mark.withdrawn
+        if action is Action.GIVE:
+            if has_it or not change.selects(document) or not (draft := await self.draft(document)).fields:
+                return False
+            change.give(document, draft, step)
+            return True
+        if action is Action.WITHDRAW and has_it and mark not in marks.unfetched(document.record):
+            return False
+        change.take_back(document, step)
+        return True
+
+
+def overlap_error(other: str, path: patches.Path, device: str) -> HoldfastError:
+    return invalid(
+        "overlap",
+        f"rollout {other} has not ended, and also sets {patches.where(path)} of device {device!r}:"
+        f" wait for it, or run `holdfast rollout abort {other}`",
+    )

@@ -1,0 +1,184 @@
+"""The methods of holdfast.v1.Rollouts. Rights and the settings of the namespace are the caller's job."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from functools import partial
+from typing import Final
+
+from holdfast._shared.documents import marks
+from holdfast._shared.documents.store import Store
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
+from holdfast.errors import Reason, error
+from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
+from holdfast.v1 import rollouts_pb2 as pb
+
+from holdfast_node.rollouts import plans
+from holdfast_node.rollouts.change import Change
+from holdfast_node.rollouts.fleet import Fleet, Step, documents
+from holdfast_node.rollouts.forecast import forecast
+from holdfast_node.rollouts.records import Record, Records, new_record
+
+PAGE_DEVICES, PAGE_KEYS, PAGE_MS = 1000, 2000, 1000
+REQUEST_ID_BYTES_MAX: Final = 64
+_Change = pb.RolloutsChangeRequest
+
+
+def check_name(name: str) -> None:
+    if not NAMESPACE.match(name):
+        allowed = "1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit"
+        raise invalid("name", f"{name[:200]!r} is not a valid name of a rollout: use {allowed}")
+
+
+class Methods:
+    """For one call. Methods raise HoldfastError."""
+
+    def __init__(self, store: Store, records: Records, prepare: Callable[[], Awaitable[None]]) -> None:
+        """store: of the devices. prepare: creates the namespace of jobs, unless it exists."""
+        self._store, self._records, self._prepare = store, records, prepare
+
+    async def _fleet(self, record: Record) -> Fleet:
+        return Fleet(self._store, self._records, record, await self._store.schema())
+
+    async def _shown(self, record: Record) -> pb.Rollout:
+        found = record.message()
+        found.problem = await self._records.problem(record)
+        return found
+
+    async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
+        _check_start(request)
+        records, record = self._records, new_record(request, self._store.now_ms)
+        fleet, is_examined, cleared = await self._fleet(record), False, set[str]()
+        while True:
+            guard = await records.guard()
+            if await records.is_taken(request.name):
+                return pb.RolloutsStartResponse(rollout=await self._repeated(request))
+            others = [
+                each for each in await records.all() if each.is_active and each.job["id"] not in cleared
+            ]
+            rivals = [
+                Change(each.plan, each.name, each.job["id"]) for each in others if each.name != request.name
+            ]
+            rivals = [each for each in rivals if fleet.change.shared_path(each.values)]
+            if rivals or not is_examined:
+                record.set_devices(*await forecast(self._store, fleet, rivals))
+            is_examined = True
+            cleared.update(each.job["id"] for each in others)
+            response = pb.RolloutsStartResponse(rollout=record.message())
+            if request.dry_run:
+                response.rollout.state, response.rollout.waits_for = "planned", ""
+                return response
+            await self._prepare()
+            if await records.create(record, guard):
+                return response
+
+    async def _repeated(self, request: pb.RolloutsStartRequest) -> pb.Rollout:
+        """The rollout of an earlier attempt. Raises INVALID if the name is another's."""
+        found = await self._records.find(request.name)
+        path = f"{request.namespace}/{request.name}"
+        if found is None:
+            raise invalid("name", f"job {path} already exists, and is no rollout: choose another name")
+        if found.plan == request.plan and not request.dry_run:
+            has_id = found.job["settings"].get("request_id") == request.request_id
+            if has_id and (request.request_id or found.is_active):
+                return await self._shown(found)
+        advice = f"choose another name, or give up its undo with `holdfast job delete {path}`"
+        raise invalid("name", f"job {path} already exists, and is {found.state}: {advice}")
+
+    async def get(self, request: pb.RolloutsGetRequest) -> pb.RolloutsGetResponse:
+        return pb.RolloutsGetResponse(rollout=await self._shown(await self._records.get(request.name)))
+
+    async def list(self, request: pb.RolloutsListRequest) -> pb.RolloutsListResponse:
+        return pb.RolloutsListResponse(rollouts=await self._records.listed(request.limit))
+
+    async def change(self, request: pb.RolloutsChangeRequest) -> pb.RolloutsChangeResponse:
+        while True:
+            record = await self._records.get(request.name)
+            goal, is_paused = _wanted(record, request.action)
+            is_stuck = record.state != "paused" and bool(await self._records.problem(record))
+            is_new = (goal, is_paused) != (record.goal, bool(record.job.get("paused")))
+            if not (is_new or is_stuck or record.state == "undone"):
+                return pb.RolloutsChangeResponse(rollout=await self._shown(record))
+            if await self._records.change(record, goal, is_paused=is_paused):
+                return pb.RolloutsChangeResponse(rollout=await self._shown(record))
+
+    async def survey(self, request: pb.RolloutsSurveyRequest) -> pb.RolloutsSurveyResponse:
+        _check_survey(request)
+        store, record = self._store, await self._records.get(request.name)
+        fleet, response = await self._fleet(record), pb.RolloutsSurveyResponse()
+        look = (
+            partial(fleet.candidate, rank_max=request.rank_max)
+            if request.HasField("rank_max")
+            else fleet.verdict
+        )
+        wanted, counts, examined = set(request.outcomes), Counter[str](), 0
+        async with aclosing(documents(store, record.plan, request.page)) as found:
+            async for place, document in found:
+                verdict = await look(document) if document else None
+                is_listed = verdict and verdict.outcome in wanted
+                is_long = examined >= PAGE_KEYS or (examined and store.elapsed_ms >= PAGE_MS)
+                if is_long or (is_listed and len(response.devices) >= request.limit):
+                    response.next = place
+                    break
+                examined += 1
+                if document is None or verdict is None:
+                    continue
+                counts[verdict.outcome] += 1
+                if mark := marks.find(document, fleet.change.id):
+                    response.step = max(response.step, mark.step)
+                if is_listed:
+                    response.devices.add(
+                        device=document.device, outcome=verdict.outcome, detail=verdict.detail
+                    )
+        response.counts.update(counts)
+        response.now_ms = store.now_ms
+        return response
+
+    async def step(self, request: pb.RolloutsStepRequest) -> pb.RolloutsStepResponse:
+        check, checked_ms = partial(self._with_step, request), self._store.now_ms
+        record = await check()
+        step = Step(request.step, Action(record.saved["action"]), check, checked_ms)
+        return await (await self._fleet(record)).step(step, record.saved["batch"][:BATCH_MAX])
+
+    async def _with_step(self, request: pb.RolloutsStepRequest) -> Record:
+        """The rollout. Raises CONDITION_FAILED unless it has saved this step, and still allows it."""
+        record = await self._records.get(request.name)
+        if (record.job["id"], record.saved.get("step")) != (request.id, request.step):
+            raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
+        if record.job.get("paused") or (record.saved["action"] == Action.GIVE and not record.is_active):
+            raise error(Reason.CONDITION_FAILED, f"rollout {request.name} is {record.state}")
+        return record
+
+
+def _check_start(request: pb.RolloutsStartRequest) -> None:
+    if not (request.plan.HasField("selection") or request.plan.devices):
+        raise invalid("selection", "is required, unless `devices` has a name. For all devices, give {}")
+    if len(request.request_id.encode()) > REQUEST_ID_BYTES_MAX:
+        raise invalid("request_id", f"has more than {REQUEST_ID_BYTES_MAX} bytes")
+    plans.complete(request.plan)
+
+
+def _wanted(record: Record, action: int) -> tuple[str, bool]:
+    """The goal after an action, and whether the job is then paused."""
+    if action == _Change.ACTION_UNDO:
+        return Goal.UNDO, False
+    if action not in {_Change.ACTION_PAUSE, _Change.ACTION_RESUME, _Change.ACTION_ABORT}:
+        raise invalid("action", "must be PAUSE, RESUME, ABORT or UNDO")
+    if action == _Change.ACTION_ABORT and record.goal != Goal.UNDO:
+        return Goal.ABORT, False
+    if not record.is_active:
+        raise invalid("name", f"rollout {record.name} is {record.state}: to go on, start a new one")
+    return Goal.RUN, action == _Change.ACTION_PAUSE
+
+
+def _check_survey(request: pb.RolloutsSurveyRequest) -> None:
+    if unknown := set(request.outcomes) - set(Outcome):
+        raise invalid("outcomes", f"{min(unknown)[:40]!r} is none of {', '.join(Outcome)}")
+    if request.limit > PAGE_DEVICES:
+        raise invalid("limit", f"may be {PAGE_DEVICES}, is {request.limit}")
+    if len(request.page) > 2 * KEY_BYTES_MAX:
+        raise invalid("page", "must be `next` of an earlier page")
+    request.limit = request.limit or PAGE_DEVICES

@@ -1,0 +1,103 @@
+"""The handlers of holdfast.v1.Rollouts. rights.py has checked the caller; methods.py does the work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, PARTS
+from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast.errors import InvalidError, Reason, error
+from holdfast.keys import DEFAULT_NAMESPACE
+from holdfast.v1 import placement_pb2
+from holdfast.v1 import rollouts_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.policy import NO_MIRROR, Eviction
+from holdfast_node.devices.store import ClusterStore
+from holdfast_node.feature_levels import ROLLOUTS_LEVEL
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler, Method, methods_of
+from holdfast_node.rollouts.methods import Methods, check_name
+from holdfast_node.rollouts.records import Records, listed, scan_jobs
+
+NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
+POLL_S: Final = 0.05
+
+
+class RolloutsService:
+    """See the module docstring."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        core: NodeCore,
+        store: Callable[[str, Call], ClusterStore],
+        create_namespace: Handler,
+    ) -> None:
+        self._context, self._core, self._store, self._create_namespace = (
+            context,
+            core,
+            store,
+            create_namespace,
+        )
+
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        return methods_of(pb, "Rollouts", {name: partial(self._serve, name.lower()) for name in NAMES})
+
+    async def _serve(self, method: str, request: Any, call: Call) -> Any:
+        context = self._context
+        await context.formed()
+        if method == "list" and request.all_namespaces:
+            return await self._list_all(request, call)
+        namespace = request.namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        if method != "list":
+            check_name(request.name)
+        if context.feature_level < ROLLOUTS_LEVEL:
+            raise messages.invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
+        if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
+            call.deadline = call.began + limits.TIMEOUT_MS_MAX / 1000
+        store = self._store(namespace, call)
+        await store.read(b"\xff")  # tells whether the namespace exists, and is the primary
+        if method == "start":
+            self._check_namespace(namespace, is_primary=not store.age_ms)
+        records = Records(self._store(JOBS_NAMESPACE, call), namespace)
+        return await getattr(Methods(store, records, partial(self._prepare, call)), method)(request)
+
+    async def _list_all(self, request: pb.RolloutsListRequest, call: Call) -> pb.RolloutsListResponse:
+        grants, jobs = call.caller.grants("Rollouts/List"), self._store(JOBS_NAMESPACE, call)
+        if not (names := set(filter(grants.administers, self._core.namespaces))):
+            return pb.RolloutsListResponse()
+        parts = {part: await scan_jobs(jobs, part) for part in PARTS}
+        paths = (path for path in parts[DEFINITIONS] if path.partition("/")[0] in names)
+        return pb.RolloutsListResponse(rollouts=await listed(parts, paths, request.limit))
+
+    def _check_namespace(self, namespace: str, *, is_primary: bool) -> None:
+        space = self._core.namespaces.get(namespace)
+        if not is_primary:
+            raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
+        if namespace == JOBS_NAMESPACE or (space is not None and Eviction(space.eviction).evicts):
+            raise messages.invalid("namespace", f"{namespace} cannot have devices: name that of the fleet")
+
+    async def _prepare(self, call: Call) -> None:
+        """Creates the namespace of jobs, and waits until this node knows it."""
+        if JOBS_NAMESPACE not in self._core.namespaces:
+            try:
+                named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
+                await self._create_namespace(placement_pb2.CreateNamespaceRequest(namespace=named), call)
+            except InvalidError as problem:
+                if "already exists" not in problem.message:
+                    raise
+        while (space := self._core.namespaces.get(JOBS_NAMESPACE)) is None:
+            if self._context.now() > call.deadline:
+                raise error(Reason.DEADLINE, f"this node does not know the namespace {JOBS_NAMESPACE} yet")
+            await asyncio.sleep(POLL_S)
+        if Eviction(space.eviction).evicts:
+            why = "was not made for jobs, and could lose them: move its keys away, and delete it"
+            raise messages.invalid("namespace", f"{JOBS_NAMESPACE} {why}")

@@ -1,1 +1,0 @@
-"""The service holdfast.v1.Rollouts."""

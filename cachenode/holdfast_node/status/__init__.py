@@ -1,0 +1,1 @@
+"""The services Cluster and Tracing: the whole cluster as one node sees it. Also compares replicas."""

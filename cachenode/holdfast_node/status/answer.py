@@ -1,0 +1,126 @@
+"""The response of GetStatus: what one caller may see of a gathering."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.protocol.shard_messages import shard_message
+from holdfast._shared.status.rates import Sums, percentile_ms
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard
+from holdfast.v1 import cluster_pb2 as pb
+
+from holdfast_node.access.rights import Grants
+from holdfast_node.monitoring.histogram import SECONDS
+from holdfast_node.status.findings import findings_of, may_count, severity_number, visible_problems
+from holdfast_node.status.gathering import Gathered
+from holdfast_node.status.picture import Picture
+
+_PER_SECOND = ("reads", "writes", "read_bytes", "write_bytes", "evictions", "expiries", "refusals")
+
+
+def status_message(
+    found: Gathered, request: pb.GetStatusRequest, grants: Grants, incarnation: int
+) -> pb.GetStatusResponse:
+    """Without `node` and `placement_age_ms`."""
+    picture, overview = found.picture, found.picture.overview
+    problems = visible_problems(found.problems, grants)
+    answer = pb.GetStatusResponse(
+        cluster_id=overview.cluster_id, gathered_ms=found.wall_ms, refresh_ms=found.refresh_ms,
+        findings=findings_of(problems, grants), placement_problem=found.placement_problem,
+    )  # fmt: skip
+    shards = _add_namespaces(answer, found, grants)
+    gravest = {problem.namespace: problem for problem in reversed(problems)}
+    for status in answer.namespaces:
+        if status.namespace.name in gravest:
+            status.severity = severity_number(gravest[status.namespace.name])
+    if request.with_shards:
+        view = incarnation, overview.epoch, [space.namespace.name for space in answer.namespaces]
+        answer.map_version = hashlib.sha256(repr(view).encode()).hexdigest()[:16]
+        _add_shards(answer, found, shards, grants)
+        if answer.map_version != request.map_version:
+            answer.map.epoch = overview.epoch
+            answer.map.shards.extend(shard_message(shard._replace(leader=0)) for shard in shards)
+    if not grants.may_monitor:
+        if found.placement_problem:  # it names nodes
+            answer.placement_problem = "the placement leader has not answered"
+        return answer
+    answer.nodes.extend(overview.nodes)
+    answer.plans.extend(found.stored.plans if found.stored else ())
+    if overview.placement is not None:
+        answer.placement_status.CopyFrom(picture.shards[overview.placement.group])
+        answer.placement.CopyFrom(shard_message(overview.placement))
+        answer.placement.leader = answer.placement_status.leader
+    if request.group and (group := overview.group(request.group)):
+        for node, replica in overview.replicas_of(group):
+            answer.replicas[node].CopyFrom(replica)
+    return answer
+
+
+def _add_namespaces(answer: pb.GetStatusResponse, found: Gathered, grants: Grants) -> list[Shard]:
+    """Returns their shards."""
+    picture, total = found.picture, Sums()
+    visible: list[Shard] = []
+    spaces = found.stored.namespaces if found.stored else []
+    queues = {consumer.id: consumer.figures for space in spaces for consumer in space.consumers}
+    for space in found.namespaces:
+        name = space.name
+        if not grants.sees(name) or not (shards := found.map.overlapping(name, KeyRange(b"", b""))):
+            continue
+        visible += shards
+        rows = [picture.shards[shard.group] for shard in shards]
+        status = answer.namespaces.add(namespace=space, state=max(row.state for row in rows))
+        if not may_count(grants, name):
+            continue
+        _add_content(status, rows, picture)
+        for consumer in status.namespace.consumers:
+            if consumer.id in queues:
+                consumer.figures.CopyFrom(queues[consumer.id])
+        rates = picture.rates.get(name, Sums())
+        if name != JOBS_NAMESPACE:
+            total.update(rates)
+        nodes = {replica.node for replicas in {shard.replicas for shard in shards} for replica in replicas}
+        status.rates.CopyFrom(_rates_message(rates, is_partial=not nodes <= picture.counting))
+        status.hot_keys.extend(picture.hot_keys.get(name, ()))
+        for hot in status.hot_keys:
+            if not hot.key.startswith(grants.to_keys(name).read):
+                hot.ClearField("key")
+    if counted := [status.rates for status in answer.namespaces if status.HasField("rates")]:
+        answer.rates.CopyFrom(_rates_message(total, is_partial=any(each.is_partial for each in counted)))
+    return visible
+
+
+def _add_content(status: pb.NamespaceStatus, rows: list[pb.ShardStatus], picture: Picture) -> None:
+    """Its size, and its age if it is a mirror."""
+    own = status.namespace
+    own.keys, own.bytes = sum(row.keys for row in rows), sum(row.bytes for row in rows)
+    own.uncounted_shards = sum(not row.HasField("keys") for row in rows)
+    age_s = picture.mirror_ages_s.get(own.name, math.inf)
+    if math.isfinite(age_s) and all(row.leader in picture.reports for row in rows):
+        status.mirror_age_s = round(age_s, 3)
+
+
+def _add_shards(answer: pb.GetStatusResponse, found: Gathered, shards: list[Shard], grants: Grants) -> None:
+    answer.shards.extend(found.picture.shards[shard.group] for shard in shards)
+    for shard, row in () if grants.may_monitor else zip(shards, answer.shards, strict=True):
+        if not may_count(grants, shard.namespace):
+            for field in ("keys", "bytes", "lag", "changes_per_s"):
+                row.ClearField(field)
+
+
+def _rates_message(rates: Sums, *, is_partial: bool) -> pb.Rates:
+    gets = rates["hits"] + rates["misses"]
+    return pb.Rates(
+        **{f"{name}_per_s": round(rates[name], 2) for name in _PER_SECOND},
+        hit_ratio=round(rates["hits"] / gets, 4) if gets else None,
+        read_latency=_latency(rates, "reads"),
+        write_latency=_latency(rates, "writes"),
+        is_partial=is_partial,
+    )
+
+
+def _latency(rates: Sums, name: str) -> pb.Latency | None:
+    p50, p90, p99 = (percentile_ms(rates, name, SECONDS, percent) or 0.0 for percent in (50, 90, 99))
+    return pb.Latency(p50_ms=p50, p90_ms=p90, p99_ms=p99) if rates[name] else None

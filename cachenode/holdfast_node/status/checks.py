@@ -1,0 +1,119 @@
+"""The checks that only nodes run. Those that commands run too are in holdfast/_shared/status/problems.py.
+
+The thresholds are those of the alerts in deploy/prometheus-rules.yaml.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from holdfast._shared.status import problems
+from holdfast._shared.status.overview import Overview
+from holdfast._shared.status.problems import Problem
+from holdfast._shared.text import age_text, count_text
+from holdfast.shardmap import Shard
+from holdfast.v1 import placement_pb2 as pb
+
+from holdfast_node.status.picture import Picture, Report
+
+MEMORY_SHARE_MAX: Final = 0.9  # a node that is full of cached keys holds itself at about 0.85
+LIMIT_SHARE_MAX: Final = 0.85
+BUDGET_SHARE_MAX: Final = 0.9
+QUEUE_SHARE_MAX: Final = 0.4
+QUEUE_AGE_S_MAX: Final = 300
+MIRROR_AGE_S_MAX: Final = 60
+BACKUP_AGE_S_MAX: Final = 30 * 3600
+
+
+def node_problems(nodes: Iterable[pb.Node], reports: Mapping[int, Report]) -> Iterable[Problem]:
+    """What nodes say about themselves, and their memory."""
+    for node in nodes:
+        if node.id not in reports:
+            continue
+        name, answer = f"node {node.id}", reports[node.id].answer
+        if not answer.HasField("figures"):
+            text = f"{name} runs an earlier release: it does not report its rates, disk and certificate"
+            yield Problem("unchecked", text, node.id)
+        for kind, text in sorted(answer.own_problems.items()):
+            yield Problem(kind, text if text.startswith(f"{name} ") else f"{name} reports: {text}", node.id)
+        share = node.memory_used_bytes / node.memory_limit_bytes if node.memory_limit_bytes else 0
+        if node.memory_full:
+            text = f"the memory of node {node.id} is full: its shards that never evict refuse to grow"
+            yield Problem("memory-full", text, node.id)
+        elif share > MEMORY_SHARE_MAX:
+            yield Problem("memory-high", f"node {node.id} uses {_percent(share)} of its memory", node.id)
+
+
+def backup_problems(reports: Iterable[Report], now_ms: int) -> Iterable[Problem]:
+    """Many caches need no backup, so a cluster that never had one has no problem."""
+    latest_ms = max((report.answer.backup_ms for report in reports), default=0)
+    if latest_ms and (age_s := (now_ms - latest_ms) / 1000) > BACKUP_AGE_S_MAX:
+        yield Problem("backup-old", f"the latest backup is {age_text(age_s)} old")
+
+
+def spread_problems(overview: Overview) -> Iterable[Problem]:
+    """Most shards share their nodes with others, so a set of nodes that is well spread is checked once."""
+    good = set()
+    for shard in overview.groups:
+        if shard.replicas not in good:
+            yield from (found := list(problems.spread_problems(shard, overview.nodes)))
+            if not found:
+                good.add(shard.replicas)
+
+
+def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
+    """Limits and budgets that refuse operations, or soon will, and shards with too few replicas."""
+    name = space.name
+    for limit in sorted(picture.refusing_limits(name)):
+        yield Problem("at-limit", f"the limit on {limit} refuses operations of {name}", namespace=name)
+    count = sum(len(shard.replicas) < space.replicas for shard in shards)
+    if count and len(picture.overview.nodes) > 1:  # nobody expects replicas of a lone node
+        lacking = f"{count_text(count, 'shard')} with fewer than its {space.replicas} replicas"
+        text = f"namespace {name} has {lacking}"
+        yield Problem("few-replicas", text, namespace=name)
+    if space.eviction != space.EVICTION_NOEVICT:
+        return  # a cache is meant to be full
+    rows = [picture.shards[shard.group] for shard in shards]
+    for limit in ("bytes", "keys"):
+        allowed = getattr(space.limits, limit)
+        if allowed and (share := sum(getattr(row, limit) for row in rows) / allowed) > LIMIT_SHARE_MAX:
+            text = f"namespace {name} uses {_percent(share)} of its limit on {limit}"
+            yield Problem("near-limit", text, namespace=name)
+    for row in rows if space.budget_bytes else ():
+        if (share := row.bytes / space.budget_bytes) > BUDGET_SHARE_MAX:
+            text = f"shard {row.group} of {name} uses {_percent(share)} of its budget, and never evicts"
+            yield Problem("shard-full", text, group=row.group, namespace=name)
+
+
+def mirror_problems(picture: Picture) -> Iterable[Problem]:
+    """The nodes measure these, so they are also found when no worker is left."""
+    for name in sorted(picture.fenced_sources):
+        text = f"namespace {name} refuses writes, because its mirror is silent"
+        yield Problem("source-fenced", text, namespace=name)
+    for name, age_s in sorted(picture.mirror_ages_s.items()):
+        if age_s > MIRROR_AGE_S_MAX:
+            state = "not complete" if math.isinf(age_s) else f"{age_text(age_s)} behind its source"
+            yield Problem("mirror-behind", f"the mirror {name} is {state}", namespace=name)
+
+
+def queue_problems(space: pb.Namespace) -> Iterable[Problem]:
+    """space: as the placement leader lists it, with the figures of its consumers."""
+    for consumer in space.consumers:
+        queue, name = consumer.figures, f"consumer {consumer.name} of {space.name}"
+        if queue.fullness > QUEUE_SHARE_MAX:
+            text = f"a queue of {name} is {_percent(queue.fullness)} full"
+            if queue.fullness >= 1 and not consumer.starts_over:
+                text = f"a queue of {name} is full, so writes are refused"
+            yield Problem("queue-full", text, namespace=space.name)
+        elif (age_s := queue.oldest_ms / 1000) > QUEUE_AGE_S_MAX:
+            text = f"a change has waited {age_text(age_s)} for {name}"
+            yield Problem("queue-stuck", text, namespace=space.name)
+        if queue.refused:
+            text = f"{name} has set aside {count_text(queue.refused, 'change')}"
+            yield Problem("set-aside", text, namespace=space.name)
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.0f} %"

@@ -1,0 +1,167 @@
+"""Compares the replicas of the groups that this node leads, in the background.
+
+It asks as `holdfast cluster check` does: two readings show how fast the logs grow, and each replica takes its
+digest at an index that all reach soon (digests.py). Nothing is written to a log, so idle groups stay asleep.
+
+Invariants:
+- Only digests of all replicas at one index give a result. After any other answer the group is tried again.
+- Only connected nodes are asked: a node of another cluster may have the address of a missing one.
+- One batch runs at a time, and a rest in proportion to its size follows. So large data is compared less
+  often, and the cost stays below 1 % of a core.
+
+status/differences.py keeps the results.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from holdfast.errors import HoldfastError
+from holdfast.shardmap import Shard as MapEntry
+from holdfast.v1 import placement_pb2 as pb
+
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.node import NodeCore
+from holdfast_node.rpc.placement.node_view import NodeView
+from holdfast_node.status.differences import Differences
+
+log = logging.getLogger(__name__)
+
+RETRY_S = 5.0
+"""Until a group without a result, or with a difference, is compared again. Also between searches for work."""
+READINGS_APART_S = 0.1
+READINGS_AHEAD = 3
+"""The index is the one expected after this many times the distance of the readings."""
+BATCH_GROUPS = 32
+BATCH_BYTES = 8 << 20
+"""The states of a batch stay frozen until they are read. A larger shard is a batch of its own."""
+GROUPS_PER_S = 10
+KEYS_PER_S = 2000
+BYTES_PER_S = 2 << 20
+"""The rest after a batch is the sum of these three times: several hundred times the work of one replica."""
+TIMEOUT_S = 600.0
+
+_Request = pb.ListReplicasRequest
+
+
+class Comparison:
+    """See the module docstring."""
+
+    def __init__(
+        self,
+        core: NodeCore,
+        nodes: Callable[[], Sequence[NodeView]],
+        own_replicas: Callable[[pb.ListReplicasRequest], Awaitable[pb.ListReplicasResponse]],
+        forwarder: Forwarder,
+        results: Differences,
+        interval_s: float,
+    ) -> None:
+        """interval_s: the least time between two comparisons of a group that is well."""
+        self._core = core
+        self._clock = core.driver.clock
+        self._nodes = nodes
+        self._own_replicas = own_replicas
+        self._forwarder = forwarder
+        self._results = results
+        self._interval_s = interval_s
+        self._retry_s = min(RETRY_S, interval_s)
+        self._due: dict[int, float] = {}  # by group; absent: now
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        rest_s = self._retry_s
+        while True:
+            await asyncio.sleep(rest_s)
+            rest_s = self._retry_s
+            try:
+                if batches := self._next_batches():
+                    rest_s = sum([await self._compare(batch) for batch in batches])
+            except Exception:  # a defect; other groups may still be compared
+                log.exception("replica.comparison_failed")
+
+    def _next_batches(self) -> list[list[MapEntry]]:
+        """The most overdue groups with a difference, so that a repair shows soon, and those without."""
+        core, results, now = self._core, self._results, self._clock.monotonic()
+        if not core.epoch:  # the map may be outdated
+            return []
+        groups = {entry.group: entry for entry in (*core.routing.map.shards, core.placement_entry())}
+        results.follow(groups)
+        self._due = {group: at for group, at in self._due.items() if group in groups}
+        led = [
+            group
+            for group, replica in core.local_replicas.replicas.items()
+            if replica.is_leader and group in groups and len(groups[group].replicas) > 1
+        ]
+        results.compared_at = dict.fromkeys(led, 0.0) | results.compared_at
+        # Release 0.1.0, which has no level, would compute the digests of all its replicas in one stall.
+        usable = {node.id for node in self._nodes() if node.is_up and node.program_level}
+        batches = []
+        for candidates in (results.found, [group for group in led if group not in results.found]):
+            due = [groups[group] for group in candidates if self._due.get(group, 0.0) <= now]
+            due = [entry for entry in due if usable.issuperset(_members(entry))]
+            due.sort(key=lambda entry: self._due.get(entry.group, 0.0))
+            batches.append([entry for entry in due if _go_together(entry, due[0])][:BATCH_GROUPS])
+        return list(filter(None, batches))
+
+    async def _compare(self, batch: list[MapEntry]) -> float:
+        """Compares the first groups of a batch. Returns the seconds to rest."""
+        nodes = sorted(_members(batch[0]), key=lambda node: node != self._core.node)
+        self._due[batch[0].group] = self._clock.monotonic() + self._retry_s
+        at = await self._indexes_ahead(nodes[0], [entry.group for entry in batch])
+        if not at:
+            return self._retry_s
+        request = _Request(digests=_Request.DIGESTS_INCLUDED, groups=at, digest_at=at, background=True)
+        answers = await asyncio.gather(*(self._ask(node, request) for node in nodes))
+        now = self._clock.monotonic()
+        for entry in (entry for entry in batch if entry.group in at):
+            found = [answer.get(entry.group, pb.ReplicaStatus()) for answer in answers]
+            is_complete = all(one.digest and one.applied_index == found[0].applied_index for one in found)
+            if is_complete:
+                digests = {node: one.digest for node, one in zip(nodes, found, strict=True)}
+                self._results.record(entry, found[0].applied_index, digests, self._clock.wall_ms() / 1000)
+            is_well = is_complete and entry.group not in self._results.found
+            self._due[entry.group] = now + (self._interval_s if is_well else self._retry_s)
+        sizes = [one for answer in answers for one in answer.values()]
+        rest_s = sum(one.keys / KEYS_PER_S + one.bytes / BYTES_PER_S for one in sizes) / len(nodes)
+        return rest_s + len(at) / GROUPS_PER_S
+
+    async def _indexes_ahead(self, node: int, groups: list[int]) -> dict[int, int]:
+        """For as many of the groups as fit into a batch: an index that their replicas reach soon."""
+        request = _Request(digests=_Request.DIGESTS_OMITTED, groups=groups)
+        before = await self._ask(node, request)
+        await asyncio.sleep(READINGS_APART_S)
+        after = await self._ask(node, request)
+        at: dict[int, int] = {}
+        size = 0
+        for group in (group for group in groups if group in before and group in after):
+            size += after[group].bytes
+            if at and size > BATCH_BYTES:
+                break
+            last = after[group].last_index
+            at[group] = last + READINGS_AHEAD * max(0, last - before[group].last_index)
+        return at
+
+    async def _ask(self, node: int, request: pb.ListReplicasRequest) -> Mapping[int, pb.ReplicaStatus]:
+        """The replicas on a node, by group. Empty if it does not answer."""
+        answer = pb.ListReplicasResponse()
+        try:
+            if node == self._core.node:
+                answer = await self._own_replicas(request)
+            else:
+                address = self._core.addresses.address(node)
+                answer = await self._forwarder.ask(address, "ListReplicas", request, TIMEOUT_S)
+        except HoldfastError as problem:
+            log.debug("replica.not_compared node=%d: %s", node, problem)
+        replicas = (*answer.replicas, *answer.placement) if answer.node == node else ()
+        return {replica.shard.group: replica for replica in replicas}
+
+
+def _members(entry: MapEntry) -> set[int]:
+    return {replica.node for replica in entry.replicas}
+
+
+def _go_together(one: MapEntry, other: MapEntry) -> bool:
+    """The placement group goes alone: a node computes its digest before it waits for the shards' indexes."""
+    return _members(one) == _members(other) and bool(one.namespace) == bool(other.namespace)

@@ -1,0 +1,122 @@
+"""The results of this node's comparisons of replicas: when each group was compared, and which ones differ.
+
+Invariant: a difference is reported until its keys have been compared again and are equal. It outlasts a
+restart of this node, and passes to the groups that take over the keys in a split, merge or move.
+
+status/comparison.py makes the comparisons.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from holdfast.shardmap import Shard as MapEntry
+
+from holdfast_node.node.data_directory import DataDirectory
+
+log = logging.getLogger(__name__)
+
+
+class Difference(NamedTuple):
+    """Replicas whose states differ at one index. Stored as JSON.
+
+    Attributes:
+        nodes: those that differ from the majority; all if no majority agrees.
+        start, end: the group's span, in hex.
+    """
+
+    group: int
+    log_index: int
+    nodes: list[int]
+    start: str
+    end: str
+    text: str
+
+    def overlaps(self, entry: MapEntry) -> bool:
+        """Whether the entry has some of its keys."""
+        start, end = entry.span()
+        return start < bytes.fromhex(self.end) and bytes.fromhex(self.start) < end
+
+
+class Differences:
+    """See the module docstring.
+
+    Attributes:
+        found: by the group that has the keys now.
+        compared_at: by group, in seconds of the wall clock. 0: it is this node's turn, without a result yet.
+    """
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._directory = directory
+        self.compared_at: dict[int, float] = {}
+        self.found: dict[int, Difference] = {}
+        try:
+            saved = json.loads(directory.saved_differences() or b"[]")
+            self.found = {group: Difference(*fields) for group, fields in saved}
+        except (OSError, ValueError, TypeError) as problem:  # the next comparison finds them again
+            log.warning("replica.differences_unreadable: %s", problem)
+
+    def record(self, entry: MapEntry, index: int, digests: Mapping[int, str], wall_s: float) -> None:
+        """Takes the digests of all replicas of a group at one index, by node."""
+        group, known = entry.group, self.found.get(entry.group)
+        self.compared_at[group] = wall_s
+        votes = Counter(digests.values())
+        odd = sorted(node for node, digest in digests.items() if 2 * votes[digest] <= len(digests))
+        if odd and (known is None or (known.group, known.nodes) != (group, odd)):
+            start, end = entry.span()
+            new = Difference(group, index, odd, start.hex(), end.hex(), _describe(entry, index, odd))
+            log.error("replica.differs group=%d index=%d nodes=%s: %s", group, index, odd, new.text)
+            self._replace({**self.found, group: new})
+        elif known is not None and not odd:
+            log.info("replica.equal_again group=%d index=%d", group, index)
+            self._replace({number: other for number, other in self.found.items() if number != group})
+
+    def follow(self, groups: Mapping[int, MapEntry]) -> None:
+        """Forgets the groups that have ended, and passes their differences on. groups: all present ones."""
+        self.compared_at = {group: at for group, at in self.compared_at.items() if group in groups}
+        ended = [difference for group, difference in self.found.items() if group not in groups]
+        if ended:
+            passed = {group: old for old in ended for group, entry in groups.items() if old.overlaps(entry)}
+            self._replace(passed | {group: kept for group, kept in self.found.items() if group in groups})
+
+    def _replace(self, found: dict[int, Difference]) -> None:
+        self.found = found
+        try:
+            self._directory.save_differences(json.dumps(list(found.items())).encode())
+        except OSError as problem:
+            log.warning("replica.differences_not_kept: %s", problem)
+
+    def problems(self) -> list[str]:
+        """One sentence for each difference."""
+        return sorted({difference.text for difference in self.found.values()})
+
+    def samples(self) -> Iterator[tuple[str, tuple[int, ...], float]]:
+        """See metrics.Facts.labelled_figures."""
+        for group, wall_s in self.compared_at.items():
+            yield "replicas_compared_timestamp_seconds", (group,), wall_s
+        for group, difference in self.found.items():
+            for node in difference.nodes:
+                yield "replica_differs_at_index", (group, node), difference.log_index
+
+
+def _describe(entry: MapEntry, index: int, odd: list[int]) -> str:
+    name = f"placement group {entry.group}"
+    if entry.namespace:
+        kind, show = ("keys", _key_text) if entry.units is None else ("hashes", bytes.hex)
+        start, end = show(entry.range.start), show(entry.range.end)
+        keys = f"{kind} from {start or 'the first'} to {end or 'the last'}"
+        name = f"shard {entry.group} ({entry.namespace}, {keys})"
+    nodes = " and ".join(f"node {node}" for node in odd)
+    verdict = "no majority agrees" if len(odd) == len(entry.replicas) else "the others agree"
+    return (
+        f"the replica of {name} differs on {nodes} at index {index}; {verdict}. Keep the data directories,"
+        ' and follow "A replica differs" in the maintenance guide'
+    )
+
+
+def _key_text(key: bytes) -> str:
+    return repr(key)[1:] if key else ""

@@ -1,0 +1,283 @@
+"""Asks all nodes and the placement leader for GetStatus, and shares the result between callers.
+
+Invariants:
+- Only a call starts a gathering. Without callers nothing runs.
+- At most one runs at a time, and it waits at most twice ANSWER_S. Unconnected nodes are not asked.
+- The node asks in its own name. answer.py applies the rights of each caller.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.documents.store import Store
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.status.advice import rank_of
+from holdfast._shared.status.overview import NodeReplica, Overview
+from holdfast._shared.status.problems import Problem, plan_problems
+from holdfast.errors import HoldfastError, Reason
+from holdfast.keys import KeyRange
+from holdfast.shardmap import ShardMap
+from holdfast.v1 import placement_pb2 as pb
+
+from holdfast_node.access.gate import NODE
+from holdfast_node.access.identity import Holder
+from holdfast_node.jobs import listing as jobs
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.caller import Credentials
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.rpc.placement.convert import known_namespaces
+from holdfast_node.rpc.placement.service import PlacementService
+from holdfast_node.status import checks
+from holdfast_node.status.picture import Picture, Report
+
+ANSWER_S: Final = 1.0
+SETTLE_S: Final = 0.4
+"""Nodes answer at slightly different times. So a split or a transfer of leadership can look like a shard
+without a leader. An outage that is new is looked at again after this time."""
+
+# Callers are told to ask less often as the answer grows, so that each costs a fixed share of a core.
+# `python -m bench.open_page` measures it.
+REFRESH_MS_MIN: Final = 1000
+SHARD_MS, NAMESPACE_MS, NODE_MS = 4, 25, 50
+CALM_FACTOR: Final = 2.5
+"""While nothing happens, the placement leader, and the nodes of a large cluster, are asked less often."""
+JOBS_S_MIN, JOB_S = 2.0, 0.02
+"""The pause after reading the jobs, and what each job adds to it."""
+OVERDUE_S: Final = 10.0
+"""What the cluster stores is known from the last answer, until the next one is this late."""
+SHARED_FOR: Final = 0.9
+"""Of the time between gatherings. So a caller that waits all of it gets a new one."""
+
+_REQUEST: Final = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_OMITTED, for_status=True)
+
+
+class Stored(NamedTuple):
+    """The answers of the placement leader.
+
+    Attributes:
+        at: when they were asked for, in monotonic seconds.
+        namespaces: with the figures of their consumers. Empty if there is no consumer.
+    """
+
+    at: float
+    nodes: dict[int, pb.Node]
+    plans: list[pb.Plan]
+    namespaces: list[pb.Namespace]
+
+
+class Gathered(NamedTuple):
+    """The result of a gathering.
+
+    Attributes:
+        problems: the gravest first, and those of one kind together.
+        namespaces: by this node's copy, without sizes.
+    """
+
+    picture: Picture
+    problems: list[Problem]
+    map: ShardMap
+    namespaces: list[pb.Namespace]
+    stored: Stored | None
+    placement_problem: str
+    wall_ms: int
+    refresh_ms: int
+
+
+class Gatherer:
+    """See the module docstring."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        core: NodeCore,
+        placement: PlacementService,
+        forwarder: Forwarder,
+        store: Callable[[str, Call], Store],
+    ) -> None:
+        self._context, self._core, self._placement = context, core, placement
+        self._forwarder, self._store = forwarder, store
+        self._caller = context.caller(Credentials(holder=Holder(NODE)))
+        self._task: asyncio.Task[Gathered] | None = None
+        self._last: Picture | None = None
+        self._signs: object = None
+        self._shared_until = self._calm_until = self._stored_until = -math.inf
+        self._stored: Stored | None = None
+        self._is_led = False
+        self._job_problems: list[Problem] = []
+        self._jobs_until = -math.inf
+
+    async def latest(self) -> Gathered:
+        """The running gathering, or the last one if it is recent, or else a new one."""
+        if self._task is None or (self._task.done() and self._is_due()):
+            self._task = asyncio.create_task(self._gather())
+        return await asyncio.shield(self._task)  # others wait for it, too
+
+    async def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def _is_due(self) -> bool:
+        now = self._context.now()
+        return now >= self._shared_until and (now >= self._calm_until or self._local_signs() != self._signs)
+
+    def _local_signs(self) -> object:
+        """Changes when this node sees an election, a new map, or a node that comes or goes."""
+        context = self._context
+        terms = sum(group.term for group in self._core.driver.groups.values())
+        peers = self._core.addresses.peers_of(context.node)
+        return terms, context.routing.map.epoch, [*filter(context.is_connected, peers)]
+
+    async def _gather(self) -> Gathered:
+        context, signs, began = self._context, self._local_signs(), self._context.now()
+        asks_stored = began >= self._stored_until or signs != self._signs
+        others = [self._ask_placement()] if asks_stored else []
+        wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
+        picture, shards = await self._look(stored)
+        known = self._last.outages if self._last is not None else set()
+        if picture.outages - known and context.now() < began + ANSWER_S:  # later, a node is really silent
+            await asyncio.sleep(began + SETTLE_S - context.now())
+            wall_ms, signs = context.wall_ms(), self._local_signs()
+            picture, shards = await self._look(stored)
+        self._last, self._signs = picture, signs
+
+        spaces = known_namespaces(self._core.namespaces, shards)
+        nodes = picture.overview.nodes
+        work_ms = SHARD_MS * len(shards.shards) + NAMESPACE_MS * len(spaces) + NODE_MS * len(nodes)
+        refresh_ms, now = max(REFRESH_MS_MIN, round(work_ms)), context.now()
+        is_calm = self._is_led and picture.is_served and not (self._stored and self._stored.plans)
+        self._shared_until = now + SHARED_FOR * refresh_ms / 1000
+        self._calm_until = now + is_calm * SHARED_FOR * CALM_FACTOR * work_ms / 1000
+        picture.next_at = self._calm_until + refresh_ms / 1000
+        if asks_stored:
+            self._stored_until = began + is_calm * CALM_FACTOR * refresh_ms / 1000
+        found = self._problems(picture, shards, spaces, wall_ms)
+        problems = sorted(found, key=lambda each: (rank_of(each), each.kind))
+        why = self._why_not_led(picture)
+        return Gathered(picture, problems, shards, spaces, self._stored, why, wall_ms, refresh_ms)
+
+    def _problems(
+        self, picture: Picture, shards: ShardMap, spaces: list[pb.Namespace], now_ms: int
+    ) -> Iterable[Problem]:
+        yield from picture.problems
+        yield from checks.node_problems(picture.overview.nodes, picture.reports)
+        yield from checks.backup_problems(picture.reports.values(), now_ms)
+        yield from checks.spread_problems(picture.overview)
+        for space in spaces:
+            own = shards.overlapping(space.name, KeyRange(b"", b""))
+            yield from checks.namespace_problems(space, own, picture)
+        yield from checks.mirror_problems(picture)
+        yield from self._stored_problems(spaces, now_ms)
+
+    def _stored_problems(self, spaces: list[pb.Namespace], now_ms: int) -> Iterable[Problem]:
+        """One late answer must not end a finding, and no answer must not look like good health."""
+        oldest, unchecked = self._context.now() - OVERDUE_S, []
+        if self._jobs_until > oldest:
+            yield from self._job_problems
+        else:
+            unchecked.append("jobs and workers")
+        if self._stored is not None and (self._is_led or self._stored.at > oldest):
+            yield from plan_problems(self._stored.plans, now_ms)
+            for space in self._stored.namespaces:
+                yield from checks.queue_problems(space)
+        elif any(space.consumers for space in spaces):
+            unchecked.append("the queues of consumers")
+        for what in unchecked:
+            yield Problem("unchecked", f"{what} are not checked: the cluster did not answer in time")
+
+    # ---- the nodes -------------------------------------------------------------------------------------
+
+    async def _look(self, stored: asyncio.Future[Any]) -> tuple[Picture, ShardMap]:
+        """Asks every node once. stored: ends when the placement leader has answered, or has had its time."""
+        context, shards, at = self._context, self._context.routing.map, self._context.now()
+        numbers = [context.node, *self._core.addresses.peers_of(context.node)]
+        found, _ = await asyncio.gather(asyncio.gather(*map(self._report_of, numbers)), stored)
+        answers = dict(zip(numbers, found, strict=True))
+        reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
+        return Picture(self._overview(shards, answers), reports, at, self._last), shards
+
+    def _overview(self, shards: ShardMap, answers: dict[int, Report | str]) -> Overview:
+        nodes = self._placement.nodes_with(self._stored.nodes if self._stored else {})
+        # The stored nodes may be old, and include one that was removed since.
+        nodes = [node for node in nodes if node.id in answers or node.expected]
+        replicas: list[NodeReplica] = []
+        reported: list[tuple[int, str]] = []
+        unanswered = {}
+        for node in nodes:
+            if isinstance(found := answers.get(node.id), Report):
+                answer, number = found.answer, node.id
+                replicas += [NodeReplica(number, each) for each in (*answer.replicas, *answer.placement)]
+                reported += [(number, text) for text in answer.problems]
+            elif found and not node.expected:
+                unanswered[node.id] = found
+        group = self._core.placement_entry()
+        return Overview(
+            self._context.cluster_id, shards.epoch, list(shards.shards), nodes, replicas,
+            group if group.replicas else None, unanswered, tuple(reported),
+        )  # fmt: skip
+
+    async def _report_of(self, node: int) -> Report | str:
+        """Its answer, or else the end of a sentence about the node."""
+        context = self._context
+        if node == context.node:
+            return Report(await self._placement.list_replicas(_REQUEST, self._call()), context.now())
+        if not context.is_connected(node):
+            return "is down"
+        try:
+            answer = await self._forwarder.ask(context.address_of(node), "ListReplicas", _REQUEST, ANSWER_S)
+        except HoldfastError as problem:
+            if problem.reason is Reason.DEADLINE:
+                return f"did not answer within {ANSWER_S:g} s"
+            is_closed = problem.reason is Reason.STOPPED
+            return "does not answer on its main port" if is_closed else f"gave no status: {problem.message}"
+        return Report(answer, context.now()) if answer.node == node else "has another node at its address"
+
+    def _call(self) -> Call:
+        return Call(self._caller, self._context.now(), ANSWER_S)
+
+    # ---- what the cluster stores -----------------------------------------------------------------------
+
+    async def _ask_placement(self) -> None:
+        """Keeps the earlier answers if the leader gives none."""
+        admin, call, self._is_led = self._placement.admin, self._call(), False
+        handlers = admin.handlers()
+        asking: list[Awaitable[Any]] = [
+            admin.kept_nodes(pb.ListNodesRequest(), call),
+            handlers["ListPlans"](pb.ListPlansRequest(), call),
+        ]
+        if any(space.consumers for space in self._core.namespaces.values()):
+            asking.append(handlers["ListNamespaces"](pb.ListNamespacesRequest(), call))
+        with contextlib.suppress(HoldfastError, TimeoutError):
+            async with asyncio.timeout(ANSWER_S):
+                nodes, plans, *listings = await asyncio.gather(*asking)
+            if nodes and not any(listing.warning for listing in listings):
+                spaces = [space for listing in listings for space in listing.namespaces]
+                self._stored, self._is_led = Stored(call.began, nodes, list(plans.plans), spaces), True
+
+    def _why_not_led(self, picture: Picture) -> str:
+        """As `placement_problem` in cluster.proto."""
+        if self._is_led:
+            return ""
+        group = picture.overview.placement
+        if group is not None and (leader := picture.shards[group.group].leader):
+            return f"the placement leader, node {leader}, has not answered within {ANSWER_S:g} s"
+        return self._placement.leader.why_no_leader()
+
+    async def _read_jobs(self) -> None:
+        """If that is due. Keeps the earlier problems if their shard gives no answer."""
+        now = self._context.now()
+        if JOBS_NAMESPACE not in self._core.namespaces:
+            self._job_problems, self._jobs_until = [], now
+        elif now >= self._jobs_until:
+            with contextlib.suppress(HoldfastError, TimeoutError):
+                async with asyncio.timeout(ANSWER_S):
+                    stored = await jobs.read_jobs(self._store(JOBS_NAMESPACE, self._call()))
+                self._job_problems = list(jobs.job_problems(stored))
+                self._jobs_until = now + JOBS_S_MIN + JOB_S * len(stored.entries)

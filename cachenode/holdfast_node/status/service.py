@@ -1,0 +1,44 @@
+"""The handlers of holdfast.v1.Cluster. Any user may call them: they answer with what the caller may see."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from holdfast._shared.documents.store import Store
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast.v1 import cluster_pb2 as pb
+
+from holdfast_node.jobs import listing as jobs
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.status.answer import status_message
+from holdfast_node.status.gathering import Gatherer
+
+
+class ClusterService:
+    """See the module docstring."""
+
+    def __init__(self, context: NodeContext, gatherer: Gatherer, store: Callable[[str, Call], Store]) -> None:
+        self._context, self._gatherer, self._store = context, gatherer, store
+
+    def methods(self) -> list[Method]:
+        """What the ports serve."""
+        return methods_of(pb, "Cluster", {"GetStatus": self._get_status, "ListJobs": self._list_jobs})
+
+    async def _get_status(self, request: pb.GetStatusRequest, call: Call) -> pb.GetStatusResponse:
+        context, found = self._context, await self._gatherer.latest()
+        answer = status_message(found, request, call.caller.grants("Cluster/GetStatus"), context.incarnation)
+        answer.node = context.node
+        if found.stored is not None:
+            answer.placement_age_ms = int(1000 * (context.now() - found.stored.at))
+        return answer
+
+    async def _list_jobs(self, request: pb.ListJobsRequest, call: Call) -> pb.ListJobsResponse:
+        namespace = request.namespace and checked_namespace(request.namespace)
+        grants = call.caller.grants("Cluster/ListJobs")
+        if not grants.to_keys(JOBS_NAMESPACE).read:
+            return pb.ListJobsResponse()
+        await self._context.formed()
+        return jobs.jobs_message(await jobs.read_jobs(self._store(JOBS_NAMESPACE, call)), grants, namespace)

@@ -1,0 +1,249 @@
+"""Imports devices: reads and checks all files, then writes, and says what it did.
+
+Invariants:
+- Nothing is written unless every device of every file has passed.
+- Each device is written whole or not at all, and writing it again changes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import closing
+from itertools import islice
+from typing import Final
+
+from holdfast._shared.documents import methods, patches
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.retry import may_pass
+from holdfast.client import Client
+from holdfast.errors import HoldfastError
+from holdfast.types import Outcome
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    EXIT_REFUSED,
+    EXIT_UNKNOWN,
+    CommandError,
+    InterruptedCommandError,
+    Options,
+    note,
+)
+from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.files.devices.entries import shown
+from holdfast_cli.files.devices.sources import Mistake, Sources
+from holdfast_cli.files.devices.spreadsheets import TableOptions
+from holdfast_cli.files.devices.staging import Staging
+from holdfast_cli.files.load_progress import LoadProgress
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.output import count_text, print_json, print_table
+
+CALLS_IN_FLIGHT: Final = 256
+BYTES_IN_FLIGHT: Final = 2 << 20
+PATIENCE_S: Final = 30.0
+"""The time limit of a call unless the user gives one: an import outlasts an election or a busy node."""
+SHOWN: Final = 10
+MISTAKES_MAX: Final = 1000
+REMARKS_MAX: Final = 100
+
+_RESULT = pb.DevicesImportResponse.Result
+_OUTCOMES: Final = {
+    _RESULT.RESULT_CREATED: "created", _RESULT.RESULT_REPLACED: "replaced",
+    _RESULT.RESULT_UNCHANGED: "unchanged", _RESULT.RESULT_KEPT: "kept",
+}  # fmt: skip
+_AZURE_LIST_DEFAULT: Final = 1000
+
+
+class Import:
+    """One run of `holdfast device import`."""
+
+    def __init__(self, options: Options, namespace: str, *, overwrite: bool, dry_run: bool) -> None:
+        self._options, self._namespace = options, namespace
+        self._overwrite, self._dry_run = overwrite, dry_run
+        self._timeout_s = options.timeout_s if "timeout_s" in options.given else PATIENCE_S
+        self._sources: Sources
+        self._remarks: Counter[str] = Counter()
+        self._first_places: dict[str, str] = {}
+        self._counts: Counter[str] = Counter()
+        self._kept: list[str] = []
+        self._is_online = True
+
+    def run(self, paths: Sequence[str], encoding: str | None, table: TableOptions) -> None:
+        """Raises CommandError."""
+        began = time.monotonic()
+        self._sources = Sources(paths, encoding, table, self._remark)
+        try:
+            with closing(Staging(self._schema(), self._remark)) as staging:
+                self._read(staging)
+                if self._is_online:
+                    self._write(staging)
+                self._summarize(staging, time.monotonic() - began)
+        except sqlite3.Error as problem:
+            text = f"cannot keep the devices in a temporary file: {problem}. Set TMPDIR to a folder with room"
+            raise CommandError(f"{text}\nNothing was imported") from None
+
+    def _remark(self, text: str) -> None:
+        if text not in self._remarks and len(self._remarks) >= REMARKS_MAX:
+            text = "left out: further fields"
+        self._remarks[text] += 1
+        self._first_places.setdefault(text, self._sources.place)
+
+    def _schema(self) -> str:
+        """Comes first, so that a wrong namespace does not cost the reading of a large export."""
+        try:
+            rules = ask_cluster(
+                self._options, self._namespace, None, lambda client: client.devices.get_schema()
+            )
+        except CommandError as problem:
+            if not (self._dry_run and problem.cause and may_pass(problem.cause.reason)):
+                raise
+            note(f"only the files are checked, not the schema or which devices exist: {problem.cause}")
+            self._is_online = False
+            return ""
+        return "" if rules is None else patches.dumps(rules)
+
+    # ---- reading ----
+
+    def _read(self, staging: Staging) -> None:
+        sources, mistakes = self._sources, []
+        try:
+            with LoadProgress(sources.size(), lambda: sources.bytes_read, "checking", "devices") as progress:
+                for count, entry in enumerate(sources, 1):
+                    try:
+                        if isinstance(entry, Mistake):
+                            mistakes.append(f"{sources.place}: {entry.text}")
+                        else:
+                            staging.add(entry, sources.place)
+                    except RowError as problem:
+                        mistakes.append(f"{sources.place}: {problem}")
+                    if len(mistakes) == MISTAKES_MAX:
+                        break
+                    progress.show(count)
+        except KeyboardInterrupt:
+            raise InterruptedCommandError("interrupted: nothing was imported") from None
+        if mistakes:
+            lines = mistakes[:SHOWN]
+            if (more := len(mistakes) - SHOWN) > 0:
+                lines.append(f"and {'at least ' * (len(mistakes) == MISTAKES_MAX)}{more} more")
+            text = "\n".join([*lines, "Nothing was imported"])
+            raise CommandError(text, EXIT_REFUSED, invalid("file", mistakes[0]))
+        if staging.forms["Azure twin"] == _AZURE_LIST_DEFAULT:
+            self._remark(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you say --top -1")
+
+    # ---- writing ----
+
+    def _write(self, staging: Staging) -> None:
+        total, names = staging.forms.total(), staging.outer_names()
+        ask_cluster(self._options, self._namespace, None, lambda client: self._try(client, names))
+        try:
+            with LoadProgress(total, self._counts.total, "importing", "devices") as progress:
+                failures = ask_cluster(
+                    self._options, self._namespace, None, lambda client: self._send(client, staging, progress)
+                )
+        except InterruptedCommandError:
+            text = f"interrupted after at least {self._counts.total()} of {total} devices. Run it again"
+            raise InterruptedCommandError(text, EXIT_ERROR if self._dry_run else EXIT_UNKNOWN) from None
+        if not failures:
+            return
+        where, cause = failures[0]
+        if any(each.outcome is not Outcome.REFUSED for _, each in failures) and not self._dry_run:
+            code = EXIT_UNKNOWN
+        elif self._dry_run or not self._counts["created"] + self._counts["replaced"]:
+            raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
+        else:
+            code = EXIT_ERROR
+        done = f"Stopped after {self._counts.total()} of {total} devices, each of which is whole"
+        raise CommandError(
+            f"{where}: {cause}\n{done}. When the cause is gone, run it again to go on", code, cause
+        )
+
+    async def _try(self, client: Client, outer_names: set[str]) -> None:
+        """A right to a prefix that covers the outer names covers all, so it stops no import midway."""
+        for name in sorted(outer_names):
+            request = pb.DevicesImportRequest(device=name, dry_run=True)
+            try:
+                await client.devices._call("Import", request, self._timeout_s)
+            except HoldfastError as problem:
+                if problem.field in ("method", "document"):  # of an earlier release, or of a node beside one
+                    raise methods.unfinished_upgrade("device import") from None
+                raise
+
+    async def _send(
+        self, client: Client, staging: Staging, progress: LoadProgress
+    ) -> list[tuple[str, HoldfastError]]:
+        """Sends until the first failure, and waits for the calls in flight. Returns the failures."""
+        failures: list[tuple[str, HoldfastError]] = []
+        has_ended = asyncio.Event()
+        calls = size = 0
+
+        async def send(place: str, request: pb.DevicesImportRequest, its_size: int) -> None:
+            nonlocal calls, size
+            request.overwrite, request.dry_run = self._overwrite, self._dry_run
+            request.request_id = secrets.token_urlsafe(6)
+            try:
+                outcome = _OUTCOMES[(await client.devices._call("Import", request, self._timeout_s)).result]
+            except HoldfastError as problem:
+                failures.append((f"{place}: device {shown(request.device)}", problem))
+            else:
+                self._counts[outcome] += 1
+                if outcome == "kept" and len(self._kept) < SHOWN:
+                    self._kept.append(request.device)
+                progress.show(self._counts.total())
+            calls, size = calls - 1, size - its_size
+            has_ended.set()
+
+        async with asyncio.TaskGroup() as group:
+            for place, request in staging:
+                while calls >= CALLS_IN_FLIGHT or size >= BYTES_IN_FLIGHT:
+                    has_ended.clear()
+                    await has_ended.wait()
+                if failures:
+                    break
+                calls, size = calls + 1, size + request.ByteSize()
+                group.create_task(send(place, request, request.ByteSize()))
+        return failures
+
+    # ---- reporting ----
+
+    def _summarize(self, staging: Staging, seconds: float) -> None:
+        counts = {name: self._counts[name] if self._is_online else None for name in _OUTCOMES.values()}
+        if self._options.is_json:
+            notes = [
+                {"note": text, "count": count, "first": self._first_places[text]}
+                for text, count in self._remarks.items()
+            ]
+            read = {"devices": staging.forms.total(), "formats": staging.forms}
+            print_json(
+                {**read, **counts, "notes": notes, "dry_run": self._dry_run, "seconds": round(seconds, 3)}
+            )
+            return
+        if self._dry_run:
+            rows = (_preview(request) for _, request in islice(staging, SHOWN))
+            print_table(("DEVICE", "VERSION", "DESIRED", "REPORTED", "LABELS"), rows)
+        read_text = ", ".join(count_text(count, form) for form, count in staging.forms.items())
+        done = ", ".join(f"{count} {name}" for name, count in counts.items() if count)
+        if not staging.forms:
+            note("the input has no devices")
+        elif not self._is_online:
+            note(f"read {read_text}: all are valid. Nothing was written")
+        elif self._dry_run:
+            note(f"read {read_text}. An import would give: {done}. Nothing was written")
+        else:
+            note(f"read {read_text}: {done}, in {seconds:.1f} s")
+        if self._kept:
+            names = ", ".join(map(shown, self._kept[:3])) + ", ..." * (len(self._kept) > 3)
+            note(f"  kept, because they exist with other values: {names}. --overwrite replaces them")
+        for text, count in self._remarks.items():
+            note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
+
+
+def _preview(request: pb.DevicesImportRequest) -> list[object]:
+    document = request.document
+    texts = [patches.printable(each.json) for each in (document.desired, document.reported, document.labels)]
+    cut = [text[:60] + "..." * (len(text) > 60) for text in texts]
+    return [patches.printable(request.device), document.version or 1, *cut]

@@ -1,0 +1,128 @@
+"""The value in a cell of a table, as spreadsheets of any country write it, and the cell for a value.
+
+Invariant: a cell that has two readings is refused, and the message names what decides.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from holdfast._shared.documents import patches
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.files.devices.entries import shown
+from holdfast_cli.files.problems import RowError
+from holdfast_cli.files.rows import BLANKS
+from holdfast_cli.files.tables import ROUNDED, TOTALS
+
+_TRUE: Final = (
+    "true True TRUE WAHR VRAI VERDADERO VERO WAAR VERDADEIRO SANT SAND SANN TOSI PRAWDA PRAVDA IGAZ ИСТИНА"
+)
+_FALSE: Final = (
+    "false False FALSE FALSCH FAUX FALSO ONWAAR FALSKT FALSK USANN EPÄTOSI FAŁSZ NEPRAVDA HAMIS ЛОЖЬ"
+)
+WORDS: Final = {"null": None} | dict.fromkeys(_TRUE.split(), True) | dict.fromkeys(_FALSE.split(), False)
+_SIGNS: Final = str.maketrans({"\u2212": "-", "\xa0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'"}) | {
+    ord(sign) + 0xFEE0: sign
+    for sign in "0123456789.,+-"  # in full width
+}
+_SCIENTIFIC: Final = re.compile(r"-?[1-9]\.[0-9]+E[-+][0-9]{2}")
+_ROUNDED_FROM: Final = 11  # the exponent from which a spreadsheet drops digits by itself
+_NUMBERS: Final = {
+    decimal: re.compile(
+        rf"[-+]?([0-9]+|[1-9][0-9]{{0,2}}([{group} '][0-9]{{3}})+)([{decimal}][0-9]+)?([eE][-+]?[0-9]+)?"
+    )
+    for decimal, group in (".,", ",.")
+}
+_CODE: Final = re.compile(r"\+.*|-?0[0-9].*|[0-9]{1,3}(\.[0-9]{3}){2,}|[0-9]{1,3}( [0-9]{3}){2,}")
+"""Telephone numbers, serial numbers and addresses are text."""
+_DIGITS_MAX: Final = 309  # of the greatest double
+_ERROR: Final = re.compile(r"#[¡¿]?[^\W\da-z_]{3,}(/0)?[!?]|#(NV|N/[ABD]|Н/Д|###+)")  # noqa: RUF001 - Russian
+"""Spreadsheets translate their errors: #VALUE! is #WERT! or #¡VALOR!. Hashes fill a narrow column."""
+_FORMULA: Final = re.compile(r"=[-+($]*[\w']")
+
+
+def text_of(cell: str) -> str:
+    """The text in a cell. Raises RowError for what a spreadsheet has put in its place."""
+    cell = cell.strip(BLANKS)
+    if _ERROR.fullmatch(cell):
+        raise RowError(f"{cell} is an error of the spreadsheet")
+    if ROUNDED.match(cell) and int(cell[-2:]) >= _ROUNDED_FROM:
+        raise RowError(f"{cell} is a long number that a spreadsheet has rounded", "format the column as text")
+    if _FORMULA.match(cell):
+        raise RowError(f"{shown(cell)} is a formula", 'save its value, or write text as ="TEXT"')
+    if cell.startswith('="') and cell.endswith('"'):
+        return cell[2:-1].replace('""', '"')
+    return str(_json(cell)) if re.fullmatch(r'"([^"\\]|\\.)*"', cell) else cell
+
+
+def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
+    """JSON, or else text. Raises RowError.
+
+    Args:
+        cell: not empty, and without blanks around it.
+        kind: text, number or auto, as the column's name says.
+        decimal: the decimal sign, if the user has named one.
+        has_commas: commas separate the cells, as in countries that have a decimal point.
+    """
+    if kind == "text":
+        return text_of(cell)
+    if kind == "auto":
+        if cell in WORDS:
+            return WORDS[cell]
+        if cell.startswith(("{", "[", '"')):
+            return _json(cell)
+    text, digits = text_of(cell), cell.translate(_SIGNS)
+    signs = [sign for sign in decimal or ".," if _NUMBERS[sign].fullmatch(digits)]
+    if kind == "auto" and (not signs or _CODE.fullmatch(digits)):
+        return text
+    if not signs or len(digits) > _DIGITS_MAX:
+        raise RowError(f"{shown(cell)} is no number")
+    plain = {_plain(digits, sign) for sign in signs}
+    if has_commas and not decimal and "," not in digits:
+        plain = {_plain(digits, signs[0])}
+    if len(plain) > 1:
+        raise RowError(
+            f"the sign in {cell} may separate decimals or thousands",
+            "say --decimal point or --decimal comma, or end the column's name with :text",
+        )
+    return _number(cell, plain.pop(), kind)
+
+
+def _plain(digits: str, decimal: str) -> str:
+    return re.sub(rf"[^-+0-9eE{decimal}]", "", digits).replace(",", ".")
+
+
+def _number(cell: str, plain: str, kind: str) -> int | float:
+    number = int(plain) if plain.lstrip("-+").isdigit() else float(plain)
+    if (
+        kind == "auto"
+        and not _SCIENTIFIC.fullmatch(plain)
+        and plain
+        not in (
+            repr(number),
+            f"{number:.{len(plain.partition('.')[2])}f}".rstrip("0"),
+        )
+    ):
+        raise RowError(  # perhaps a version or a serial number
+            f"{cell} would become {number}", "end the column's name with :text or with :number"
+        )
+    return number
+
+
+def _json(cell: str) -> Any:
+    try:
+        (value,) = patches.parsed(f'{{"cell":{cell}}}', "cell").values()
+    except (HoldfastError, ValueError):
+        raise RowError(
+            f"{shown(cell)} is not JSON", "correct it, or end the column's name with :text"
+        ) from None
+    return value
+
+
+def cell_of(value: Any) -> str:
+    """What `value_of` and `text_of` read as this value. A spreadsheet never takes it for a formula."""
+    is_word = type(value) is str and value[:1].isalpha() and value.isprintable() and value not in WORDS
+    is_plain = is_word and value == value.strip(BLANKS) and value.lower().encode() not in TOTALS
+    return value if is_plain else patches.dumps(value)

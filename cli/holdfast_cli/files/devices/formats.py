@@ -1,0 +1,314 @@
+"""Recognises the JSON of AWS IoT, Azure IoT Hub, Eclipse Ditto and Holdfast, and takes the devices from it.
+
+Invariant: only the parts that are named here are taken, so keys and certificates never are. Every other part
+that holds something is reported by its name.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator
+from decimal import Decimal
+from typing import Any, Final, NoReturn
+
+from holdfast._shared.documents import patches
+from holdfast._shared.documents.patches import Json
+
+from holdfast_cli.files.devices import times
+from holdfast_cli.files.devices.entries import (
+    AZURE_NAMES,
+    MORE,
+    OWN_FEATURE,
+    Entry,
+    Remark,
+    labels_of,
+    object_at,
+    shown,
+)
+from holdfast_cli.files.problems import RowError
+
+_ROWS: Final = ("things", "items", "devices")
+_NEXT_PAGE: Final = ("nextToken", "NextToken", "cursor", "nextPageOffset")
+PAGE: Final = re.compile(
+    rf'\{{\s*(?:"(?:{"|".join(_NEXT_PAGE)})"\s*:\s*(?:"[^"]*"|[-\w]+)\s*,\s*)*"(?:{"|".join(_ROWS)})"\s*:\s*\['
+)
+"""The beginning of an object around an array of devices, such as the results of a search in AWS or Ditto."""
+
+_SECTIONS: Final = ("desired", "reported")
+_NAMES: Final = ("thingName", "thing_name", "thing", "device", "deviceId", "name", "id")
+_TOPIC: Final = re.compile(r"\$aws/things/([^/]+)/shadow(?:/name/([^/]+))?/(get/accepted|update/documents)")
+_DOUBLE_DIGITS: Final = 15
+
+# What is taken, and what only describes the answer, the connection or the copy that was read.
+_OF_SHADOWS: Final = frozenset(
+    ("state", "metadata", "version", "timestamp", "clientToken", "hasDelta", "delta", "previous", "current")
+).union(_NAMES, _SECTIONS, ("shadow", "payload", "shadowName", "topic", "attributes", "thingId", "thingArn"))
+_OF_REGISTRY: Final = frozenset(
+    "thingName thingId thingArn thingTypeName thingGroupNames billingGroupName defaultClientId"  # noqa: SIM905 - a list would take a line for each
+    " attributes connectivity deviceDefender shadow version".split()
+)
+_OF_TWINS: Final = frozenset(
+    "deviceId id moduleId tags properties desired reported version etag eTag twinETag deviceEtag status"  # noqa: SIM905 - a list would take a line for each
+    " statusReason statusUpdateTime connectionState lastActivityTime cloudToDeviceMessageCount importMode"
+    " authenticationType".split()
+)
+_OF_THINGS: Final = frozenset(
+    ("thingId", "attributes", "features", "_revision", "_modified", "_created", "_namespace")
+)
+_OF_OURS: Final = frozenset(
+    "device desired reported labels version times stamps delta revisions created_ms heard_ms point".split()  # noqa: SIM905 - a list would take a line for each
+)
+
+
+class Formats:
+    """Reads the JSON values of all files of an import.
+
+    Attributes:
+        decoder: refuses a name that is given twice, and reports numbers that lose digits.
+        is_more_announced: the last device was not the last of our export.
+    """
+
+    def __init__(self, remark: Remark) -> None:
+        self._remark = remark
+        self._pages_go_on: set[bool] = set()
+        self._has_rounded = self.is_more_announced = False
+        self.decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_float=self._float)
+
+    @property
+    def lacks_last_page(self) -> bool:
+        """Whether each page of a search has named a further one."""
+        return self._pages_go_on == {True}
+
+    def entries(self, value: Any, name_of_file: Callable[[], str]) -> Iterator[Entry]:
+        """The devices in one value. Raises RowError.
+
+        name_of_file: names a shadow that has no name of its own, or raises RowError.
+        """
+        if type(value) is not dict:
+            raise RowError("a device must be a JSON object", f"not {shown(value)}")
+        self.is_more_announced = value.get(MORE) is True
+        yield from self._recognised(value, name_of_file)
+        if self._has_rounded:
+            self._has_rounded = False
+            self._remark("rounded: numbers with more digits than a double has")
+
+    def _recognised(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
+        keys = value.keys()
+        if type(value.get("devices")) is dict and not keys & {*_NAMES, "thingId"}:
+            yield from self._hub(value)
+        elif keys & _ROWS and not keys & {*_NAMES, "thingId"}:
+            yield from self._page(value)
+        elif keys & {"shadow", "thingName", "current", "payload"} or type(value.get("state")) is dict:
+            yield from self._shadows(value, name_of_file)
+        elif "thingId" in keys:
+            yield self._thing(value)
+        elif "deviceId" in keys or ("id" in keys and keys & {"properties", "tags", "authentication", "eTag"}):
+            yield self._twin(value)
+        elif "device" in keys and keys & {*_SECTIONS, "labels"}:
+            yield self._ours(value)
+        elif value and all(type(each) is dict and type(each.get("state")) is dict for each in value.values()):
+            things = [{"thingName": name, "shadow": shadow} for name, shadow in value.items()]
+            yield from (entry for thing in things for entry in self._shadows(thing, name_of_file))
+        elif keys & {*_SECTIONS}:  # only the state of a shadow
+            yield from self._shadows(value, name_of_file)
+        else:
+            raise _unknown(value)
+
+    def _page(self, page: Json) -> Iterator[Entry]:
+        self._pages_go_on.add(any(page.get(name) not in (None, "", -1) for name in _NEXT_PAGE))
+        rows: Any = next(filter(None, map(page.get, _ROWS)), [])
+        if type(rows) is not list:
+            raise RowError("the results of a search must be an array")
+        for row in rows:
+            yield from self.entries(row, no_name)
+
+    def _float(self, text: str) -> float:
+        number = float(text)
+        may_round = len(text) > _DOUBLE_DIGITS or (not number and text.strip("-0."))
+        if may_round and (not number or Decimal(text) != Decimal(repr(number))):
+            self._has_rounded = True
+        return number
+
+    def _leave_out(self, value: Json, known: Iterable[str]) -> None:
+        for name in sorted(value.keys() - known):
+            if name != MORE and _holds_something(value[name]):
+                self._remark(f"left out: {patches.printable(name[:60])}")
+
+    # ---- AWS ----
+
+    def _shadows(self, value: Json, name_of_file: Callable[[], str]) -> Iterator[Entry]:
+        """Of get-thing-shadow, a message of update/documents, or a thing in the fleet index."""
+        self._leave_out(value, _OF_SHADOWS)
+        name, labels = _name_of_shadow(value), _labels(value, "attributes")
+        if name is None:
+            name = no_name() if value.keys() & _NAMES else name_of_file()
+        shadow = value.get("shadow") or value.get("payload") or value
+        if type(shadow) is str:
+            try:
+                shadow = self.decoder.decode(shadow)
+            except ValueError as problem:
+                raise RowError(f"the shadow of {shown(name)} is not JSON", str(problem)) from None
+        if type(shadow) is not dict:
+            raise RowError(f"the shadow of {shown(name)} must be a JSON object", f"not {shown(shadow)}")
+        named = object_at(shadow, "name") if shadow is not value and "state" not in shadow else {}
+        if is_message := "current" in shadow:
+            shadow = object_at(shadow, "current")
+        if shadow.keys() & {"state", *_SECTIONS} or (shadow is not value and "version" in shadow):
+            yield _shadow(name, shadow, labels, is_message=is_message)
+        elif shadow.keys() - (_OF_REGISTRY if shadow is value else ("name", "hasDelta")):
+            raise _unknown(shadow)
+        elif not named:
+            self._remark("things without a shadow bring only their attributes")
+            yield Entry("AWS thing", name, labels=labels)
+        for each in named:
+            yield _shadow(f"{name}/{each}", object_at(named, each), labels)
+
+    # ---- Azure ----
+
+    def _hub(self, hub: Json) -> Iterator[Entry]:
+        """Of `az iot hub state export`: devices by name, each with its twin and its modules."""
+        self._leave_out(hub, ("devices",))
+        for name in (devices := hub["devices"]):
+            device = object_at(devices, name)
+            if "twin" not in device:
+                raise RowError(f"devices has {shown(name)} without a twin", "make devices an array")
+            self._leave_out(device, ("twin", "identity", "modules"))
+            yield self._twin({**object_at(device, "identity"), **object_at(device, "twin"), "deviceId": name})
+            for module in (modules := object_at(device, "modules")):
+                twin = object_at(object_at(modules, module), "twin")
+                yield self._twin({**twin, "deviceId": name, "moduleId": module})
+
+    def _twin(self, twin: Json) -> Entry:
+        """Of a twin, a query that selects parts of one, or a line of the export job."""
+        name = twin.get("deviceId", twin.get("id"))
+        if str(twin.get("importMode")).lower().startswith("delete"):
+            raise RowError(f"{shown(name)} has the importMode delete, but an import deletes nothing")
+        if not twin.keys() & {"properties", "tags", "status", "authentication", *_SECTIONS}:
+            raise RowError(f"{shown(name)} has neither properties nor tags", "query with select *")
+        self._leave_out(twin, _OF_TWINS)
+        if str(twin.get("status")).lower() == "disabled":
+            self._remark("disabled in Azure, and imported all the same: give them no credentials")
+        if twin.get("moduleId") and type(name) is str:
+            name = f"{name}/{twin['moduleId']}"
+        entry = Entry("Azure twin", name, labels=_labels(twin, "tags"))
+        if entry.labels:
+            entry.labels.pop("$etag", None)
+        properties, versions = object_at(twin, "properties"), [twin.get("version")]
+        self._leave_out(properties, _SECTIONS)
+        for section in _SECTIONS:
+            if section not in (properties or twin):
+                self._remark(f"the twin comes without its {section} properties")
+                continue
+            given = object_at(properties or twin, section)
+            values = {key: value for key, value in given.items() if key not in AZURE_NAMES}
+            setattr(entry, section, values)
+            entry.times[section] = times.of_fields(values, given.get("$metadata"), times.of_azure)
+            versions.append(given.get("$version"))
+        # Firmware may compare any of the three, so the highest is kept. One that is no number gets refused.
+        known = [each for each in versions if each is not None]
+        entry.version = max(known, key=lambda each: each if type(each) is int else 2**64, default=None)
+        return entry
+
+    # ---- Ditto ----
+
+    def _thing(self, thing: Json) -> Entry:
+        self._leave_out(thing, _OF_THINGS)
+        entry = Entry("Ditto thing", thing["thingId"], labels=_labels(thing, "attributes"))
+        entry.version = thing.get("_revision")
+        if "features" in thing:
+            entry.desired, entry.reported = {}, {}
+            parts = {"desiredProperties": entry.desired, "properties": entry.reported}
+            for name in (features := object_at(thing, "features")):
+                self._leave_out(feature := object_at(features, name), parts)
+                for part, section in parts.items():
+                    if feature.get(part) is not None:
+                        _add_feature(section, name, object_at(feature, part))
+        if modified_ms := times.of_text(thing.get("_modified")):
+            entry.times = {section: {"": modified_ms} for section in (*_SECTIONS, "labels")}
+        return entry
+
+    # ---- Holdfast ----
+
+    def _ours(self, value: Json) -> Entry:
+        """Of `device export`, or `device list` or `show` with -o json."""
+        self._leave_out(value, _OF_OURS)
+        entry = Entry("Holdfast device", value["device"], version=value.get("version"))
+        for section in value.keys() & {*_SECTIONS, "labels"}:
+            setattr(entry, section, object_at(value, section))
+            stamps = object_at(object_at(value, "stamps"), section)
+            of_stamps: Json = {path: object_at(stamps, path).get("time_ms") for path in stamps}
+            entry.times[section] = object_at(object_at(value, "times"), section) or of_stamps
+        return entry
+
+
+def no_name() -> NoReturn:
+    """For a shadow that its file cannot name."""
+    raise RowError(
+        "the shadow does not name its thing", "add thingName, or save each alone in a file called THING.json"
+    )
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> Json:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        seen: set[str] = set()
+        for name, _ in pairs:
+            if name in seen:
+                raise RowError(f"an object has the field {shown(name)} twice")
+            seen.add(name)
+    return found
+
+
+def _holds_something(value: Any) -> bool:
+    return any(map(_holds_something, value.values())) if type(value) is dict else value not in (None, "", [])
+
+
+def _labels(value: Json, name: str) -> Json | None:
+    return labels_of(object_at(value, name)) if name in value else None
+
+
+def _add_feature(section: Json, name: str, properties: Json) -> None:
+    added = properties if name == OWN_FEATURE else {name: properties}
+    if twice := section.keys() & added.keys():
+        raise RowError(f"{shown(min(twice))} is a feature, and a property of the feature {OWN_FEATURE}")
+    section |= added
+
+
+def _unknown(value: Json) -> RowError:
+    if said := value.get("message") or value.get("Message"):
+        return RowError("this is an error message, not a device", shown(said))
+    return RowError(
+        f"an object with the fields {shown([*value])} is no device",
+        "an AWS shadow has state, an Azure twin deviceId, a Ditto thing thingId, and ours device and desired",
+    )
+
+
+def _name_of_shadow(value: Json) -> Any:
+    """THING, or THING/SHADOW for a named shadow. None: the value does not tell."""
+    name, shadow = next((value[key] for key in _NAMES if key in value), None), value.get("shadowName")
+    if str(value.get("topic")).startswith("$aws/things/"):
+        if not (topic := _TOPIC.fullmatch(value["topic"])):
+            raise RowError(
+                f"a message of {shown(value['topic'])} has no whole shadow", "take update/documents"
+            )
+        name, shadow = topic[1], topic[2]
+    if shadow and type(name) is not str:
+        raise RowError(f"the shadow {shown(shadow)} has no thingName")
+    return f"{name}/{shadow}" if shadow else name
+
+
+def _shadow(name: Any, shadow: Json, labels: Json | None, *, is_message: bool = False) -> Entry:
+    state = object_at(shadow, "state") if "state" in shadow else shadow
+    if state is not shadow and (others := state.keys() - {*_SECTIONS, "delta"}):
+        raise RowError(
+            f"state has {shown(sorted(others))} in place of desired and reported",
+            "a message of update/delta is no whole shadow",
+        )
+    desired, reported = object_at(state, "desired"), object_at(state, "reported")
+    metadata = object_at(shadow, "metadata")
+    changed = {
+        "desired": times.of_fields(desired, metadata.get("desired"), times.of_aws),
+        "reported": times.of_fields(reported, metadata.get("reported"), times.of_aws),
+    }
+    return Entry("AWS shadow", name, desired, reported, labels, shadow.get("version"), changed, is_message)

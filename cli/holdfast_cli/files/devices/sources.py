@@ -1,0 +1,200 @@
+"""Finds the files of an import, and reads each as JSON or as a table, by its content and not by its name."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+from holdfast._shared.documents import patches
+from holdfast._shared.text_files import TextFileError, TextLines, undecoded
+
+from holdfast_cli.files import json_rows, layout
+from holdfast_cli.files.devices.entries import MORE, Entry, Remark, shown
+from holdfast_cli.files.devices.formats import PAGE, Formats, no_name
+from holdfast_cli.files.devices.spreadsheets import Spreadsheet, TableOptions
+from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.rows import BLANKS, BadRow
+
+STDIN: Final = "-"
+_PACKING_MAX: Final = 2000  # beyond what deflate reaches: the documents of a fleet are nearly the same
+_BLOCK_CHARACTERS: Final = 64 << 10
+_FIRST_BLOCK_PAUSE_S: Final = 3600.0  # nothing is written before the end, so there is no hurry
+_JSON_BEGINS: Final = re.compile(r"\s*[\[{]")
+_ENDINGS: Final = re.compile(r"(\.shadow)?(\.(json|jsonl|ndjson|txt|csv|tsv))?(\.gz)?\Z", re.IGNORECASE)
+_ENDINGS_TEXT: Final = ".json, .jsonl, .ndjson, .txt, .csv, .tsv or .gz"
+# TextLines gives bytes that are no text as surrogates.
+_HALF_CHARACTER_AT_END: Final = re.compile(r"[^\ud800-\udfff]*[\ud800-\udfff]{1,3}\Z")
+_COPY_OR_ESCAPED: Final = re.compile(r"[ ()]|%[0-9A-Fa-f]{2}")  # AWS allows none of these in a name
+
+
+class Mistake(NamedTuple):
+    """What is wrong with a file, or with a device in it."""
+
+    text: str
+
+
+class Sources:
+    """The files, folders and standard input of one import.
+
+    Attributes:
+        place: of what was read last, for messages.
+        bytes_read: of all files.
+    """
+
+    def __init__(
+        self, paths: Sequence[str], encoding: str | None, table: TableOptions, remark: Remark
+    ) -> None:
+        self._paths, self._encoding, self._table, self._remark = paths, encoding, table, remark
+        self._formats = Formats(remark)
+        self.place = ""
+        self.bytes_read = 0
+
+    def size(self) -> int | None:
+        """The bytes of all files. None: there is a pipe or a folder among them."""
+        paths = [Path(path) for path in self._paths]
+        return sum(path.stat().st_size for path in paths) if all(map(Path.is_file, paths)) else None
+
+    def __iter__(self) -> Iterator[Entry | Mistake]:
+        for given in self._paths:
+            is_folder, file = given != STDIN and Path(given).is_dir(), ""
+            for file, is_nested in self._files_in(given) if is_folder else [(given, False)]:
+                self.place = shown_file = "standard input" if file == STDIN else patches.printable(file)
+                try:
+                    with nullcontext(sys.stdin.buffer) if file == STDIN else Path(file).open("rb") as opened:
+                        yield from self._read(opened, _ShadowName(file, is_nested, self._remark))
+                except (FileError, TextFileError, OSError) as problem:
+                    self.place = shown_file
+                    yield Mistake(getattr(problem, "strerror", None) or str(problem))
+            if not file:
+                self.place = patches.printable(given)
+                yield Mistake(f"the folder has no file that ends with {_ENDINGS_TEXT}")
+        if self._formats.lacks_last_page:
+            yield Mistake(
+                "each page of the search names a further one, so the export is cut off: add the other pages."
+                " To import only these, take their arrays with jq '.things // .items'"
+            )
+
+    def _files_in(self, folder: str, *, is_nested: bool = False) -> Iterator[tuple[str, bool]]:
+        for name in sorted(os.listdir(folder)):  # noqa: PTH208 - a Path for each of 100,000 files takes 30 MB
+            path = Path(folder, name)
+            self.place = patches.printable(str(path))
+            if name.startswith("."):
+                self._remark("left out: hidden files")
+            elif path.is_dir() and not path.is_symlink():
+                yield from self._files_in(str(path), is_nested=True)
+            elif _stem(name) == name and "." in name:
+                self._remark(f"left out: files that do not end with {_ENDINGS_TEXT}")
+            elif path.is_file() or not path.exists():  # a broken link is a mistake, which opening reports
+                yield str(path), is_nested
+            else:
+                self._remark("left out: links to folders, and what is no regular file")
+
+    def _read(self, file: BinaryIO, shadow_name: _ShadowName) -> Iterator[Entry | Mistake]:
+        lines = TextLines(file, encoding=self._encoding, packing_max=_PACKING_MAX)
+        block = lines.first_block(_FIRST_BLOCK_PAUSE_S, _JSON_BEGINS)
+        first = next((line.strip(BLANKS) for line in block if line.strip(BLANKS)), "")
+        if not first:
+            raise FileError("it is empty: has the export failed?")
+        before = self.bytes_read
+        is_json = layout.is_json(first) or first.startswith(("//", "/*", "```json"))  # to name that cause
+        for item in self._of_json(lines, block, shadow_name) if is_json else self._of_table(lines, block):
+            self.bytes_read = before + lines.bytes_read
+            yield item
+
+    def _of_table(self, lines: TextLines, block: Sequence[str]) -> Iterator[Entry | Mistake]:
+        shown_file = self.place
+        for found in Spreadsheet(block, self._table, self._remark).entries(_checked(lines)):
+            self.place = f"{shown_file}: line {found[0]}"
+            yield Mistake(found.problem) if isinstance(found, BadRow) else found[1]
+
+    def _of_json(
+        self, lines: TextLines, block: Sequence[str], shadow_name: _ShadowName
+    ) -> Iterator[Entry | Mistake]:
+        shown_file, line_before = self.place, 0
+        head = "".join(block).lstrip(BLANKS)
+        has_many = head.startswith("[") or PAGE.match(head)
+        lines.read_in_pieces()
+        self._formats.is_more_announced = False
+        values = json_rows.across_lines(_blocks(_checked(lines)), decoder=self._formats.decoder, page=PAGE)
+        for number, found in enumerate(values, 1):
+            self.place = f"{shown_file}: line {found[0]}" + f", entry {number}" * (found[0] == line_before)
+            line_before = found[0]
+            if isinstance(found, BadRow):
+                yield Mistake(found.problem)
+                return  # what follows a mistake in the syntax cannot be trusted
+            if shadow_name.is_taken:
+                yield Mistake("the first shadow does not name its thing, and is not alone in its file")
+                return
+            try:
+                yield from self._formats.entries(
+                    found[1], no_name if has_many or number > 1 else shadow_name.take
+                )
+            except RowError as problem:
+                yield Mistake(str(problem))
+            except RecursionError:
+                yield Mistake(f"it has more than {patches.LEVELS_MAX} levels")
+        if self._formats.is_more_announced:
+            yield Mistake(
+                f'the file is cut off: its last device has "{MORE}": true. If it is whole, remove that'
+            )
+
+
+class _ShadowName:
+    """What get-thing-shadow writes does not name its thing, so the file does."""
+
+    def __init__(self, file: str, is_nested: bool, remark: Remark) -> None:
+        self._file, self._is_nested, self._remark = file, is_nested, remark
+        self.is_taken = False
+
+    def take(self) -> str:
+        """Raises RowError."""
+        path = Path(self._file)
+        if self._file in (STDIN, "/dev/stdin") or not path.is_file():
+            no_name()
+        self.is_taken, name = True, _stem(path.name)
+        if self._is_nested:
+            thing = path.parent.name
+            if not (path.parent.parent / (thing + path.name.removeprefix(name))).is_file():
+                raise RowError(
+                    f"this may be the thing {shown(name)}, or a named shadow of {shown(thing)}",
+                    "import its folder directly for the first, or add thingName and shadowName",
+                )
+            name = f"{thing}/{name}"
+        if _COPY_OR_ESCAPED.search(name):
+            raise RowError(
+                f"the shadow is named after its file, but no thing can be called {shown(name)}",
+                "if the file is a copy, remove it; otherwise rename it, or add thingName",
+            )
+        self._remark("a shadow without thingName is named after its file")
+        return name
+
+
+def _stem(name: str) -> str:
+    return _ENDINGS.sub("", name, count=1)
+
+
+def _checked(lines: TextLines) -> Iterator[str]:
+    for line in lines:
+        if not line.isascii() and (problem := undecoded(line, lines.encoding)):
+            place = f"line {max(1, lines.line)}"
+            if _HALF_CHARACTER_AT_END.match(line) and not next(lines, ""):
+                raise FileError(f"{place}: the file ends inside a character: it is cut off, or is not UTF-8")
+            raise FileError(f"{place}: {problem}, or name its code page with --encoding")
+        yield line
+
+
+def _blocks(pieces: Iterable[str]) -> Iterator[str]:
+    """Joins the short lines of indented JSON, which would be slow to parse one by one."""
+    waiting: list[str] = []
+    size = 0
+    for piece in pieces:
+        waiting.append(piece)
+        if (size := size + len(piece)) >= _BLOCK_CHARACTERS:
+            yield "".join(waiting)
+            waiting, size = [], 0
+    yield "".join(waiting)

@@ -1,0 +1,124 @@
+"""Checks every device of an import as the nodes will, and keeps it until all have passed.
+
+They wait in a temporary SQLite database, so that a pipe is read once and memory does not grow with the fleet.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+import statistics
+import time
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final
+
+from holdfast._shared.documents import methods, patches, schema
+from holdfast._shared.documents.document import SECTIONS
+from holdfast._shared.documents.edits import IMPORTED_VERSION_MAX
+from holdfast.errors import HoldfastError
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_cli.files.devices.entries import Entry, Remark, shown
+from holdfast_cli.files.problems import RowError
+
+_DAY_MS: Final = 86_400_000
+
+
+class Staging:
+    """The requests of an import. Methods raise sqlite3.Error if the disk is full.
+
+    Attributes:
+        forms: the number of devices in each format.
+    """
+
+    def __init__(self, rules: str, remark: Remark) -> None:
+        """rules: the schema of the namespace; empty: none."""
+        self._rules, self._remark = rules, remark
+        self._latest_ms = round(1000 * time.time()) + _DAY_MS
+        self.forms: Counter[str] = Counter()
+        # The empty name makes a file that is gone when the process ends, however it ends.
+        self._database = sqlite3.connect("", check_same_thread=False)
+        self._database.execute(
+            "CREATE TABLE devices (name TEXT UNIQUE, place TEXT, request BLOB, message_version INTEGER)"
+        )
+
+    def close(self) -> None:
+        self._database.close()
+
+    def add(self, entry: Entry, place: str) -> None:
+        """Raises RowError."""
+        if type(entry.name) is not str or not entry.name:
+            raise RowError("a device needs a name that is text", f"not {shown(entry.name)}")
+        try:
+            request = self._request(entry)
+        except HoldfastError as problem:
+            raise RowError(f"device {shown(entry.name)}", problem.message) from None
+        except UnicodeError:
+            raise RowError(f"device {shown(entry.name)} has half a character (a lone surrogate)") from None
+        except RecursionError:
+            raise RowError(f"device {shown(entry.name)} has more than {patches.LEVELS_MAX} levels") from None
+        version = request.document.version if entry.is_message else 0
+        row = entry.name, place, request.SerializeToString(), version
+        if self._database.execute("INSERT OR IGNORE INTO devices VALUES (?, ?, ?, ?)", row).rowcount:
+            self.forms[entry.form] += 1
+            return
+        first_place, first_version = self._database.execute(
+            "SELECT place, message_version FROM devices WHERE name = ?", (entry.name,)
+        ).fetchone()
+        if not (version and first_version):
+            raise RowError(f"device {shown(entry.name)} is given twice", f"first in {first_place}")
+        self._remark("left out: messages about a device other than that with the highest version")
+        if version > first_version:
+            self._database.execute("REPLACE INTO devices VALUES (?, ?, ?, ?)", row)
+
+    def outer_names(self) -> set[str]:
+        """The lowest and the highest name."""
+        # Not by the index: SQLite writes its last pages when it reads others, and a full disk must show now.
+        found = self._database.execute("SELECT min(name), max(name) FROM devices NOT INDEXED").fetchone()
+        return set(filter(None, found))
+
+    def __iter__(self) -> Iterator[tuple[str, pb.DevicesImportRequest]]:
+        """Each request with its place, in the order of the files."""
+        for place, data in self._database.execute("SELECT place, request FROM devices ORDER BY rowid"):
+            yield place, pb.DevicesImportRequest.FromString(data)
+
+    def _request(self, entry: Entry) -> pb.DevicesImportRequest:
+        request, version = pb.DevicesImportRequest(device=entry.name), entry.version
+        methods.check_request(request)
+        if entry.name != entry.name.strip():
+            self._remark("names that begin or end with blanks keep them")
+        if isinstance(version, str | float) and re.fullmatch(r"[0-9]{1,10}(\.0)?", str(version)):
+            version = int(float(version))
+        if version is not None and not (type(version) is int and 0 <= version <= IMPORTED_VERSION_MAX):
+            raise RowError(
+                f"device {shown(entry.name)}",
+                f"version must be from 0 to {IMPORTED_VERSION_MAX}, not {shown(version)}",
+            )
+        request.document.version = version or 0
+        for name in SECTIONS:
+            values, section = getattr(entry, name), getattr(request.document, name)
+            if values is None:
+                continue
+            text = patches.dumps(values)
+            if "null" in text and (without := patches.merged({}, values)) != values:
+                self._remark("left out: fields that are null")
+                values, text = without, patches.dumps(without)
+            section.json = text
+            if values:
+                patches.patch_of(text, name)
+                self._add_times(section, values, entry.times.get(name, {}))
+            if values and name == "desired" and self._rules:
+                schema.check(self._rules, values)
+        return request
+
+    def _add_times(self, section: pb.DeviceSection, values: patches.Json, times: dict[str, Any]) -> None:
+        valid = {path: at for path, at in times.items() if type(at) is int and 0 < at < self._latest_ms}
+        if len(valid) < len(times):
+            self._remark("left out: times of fields that are not between 1970 and now")
+        if valid and len(valid) == len(patches.fields(values)):
+            # The usual time is given once, for the whole section: each path is work for the node.
+            usual = statistics.mode(valid.values())
+            valid = {"": usual} | {path: at for path, at in valid.items() if at != usual}
+        for path, time_ms in valid.items():
+            section.fields.add(path=path, time_ms=time_ms)

@@ -1,0 +1,58 @@
+"""The times of fields in the metadata of other systems, in ms since 1970. 0: there is none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any
+
+from holdfast._shared.documents.patches import Json
+
+from holdfast_cli.files.devices.entries import shown
+from holdfast_cli.files.problems import RowError
+
+
+def of_fields(values: Json, metadata: Any, time_of: Callable[[Any], int], above: str = "") -> dict[str, int]:
+    """The time of each field by its JSON Pointer, from metadata that have the shape of the values."""
+    _refuse_text(metadata)
+    found: dict[str, int] = {}
+    for name, value in values.items() if type(metadata) is dict else ():
+        path = f"{above}/{name.replace('~', '~0').replace('/', '~1')}"
+        if type(value) is dict and value:
+            found |= of_fields(value, metadata.get(name), time_of, path)
+        elif time_ms := time_of(metadata.get(name)):
+            found[path] = time_ms
+        else:
+            _refuse_text(metadata.get(name))
+    return found
+
+
+def _refuse_text(metadata: Any) -> None:
+    """Values that have become text look valid. Their metadata, which lie as deep, show the damage."""
+    if type(metadata) is str and metadata.startswith(("@{", "System.")):
+        raise RowError(
+            f"PowerShell has turned inner objects into text such as {shown(metadata)}",
+            "say ConvertTo-Json -Depth 100",
+        )
+
+
+def of_aws(metadata: Any) -> int:
+    """An array has a time for each value in it."""
+    if type(metadata) is dict:
+        if type(seconds := metadata.get("timestamp")) is int:
+            return 1000 * seconds
+        metadata = list(metadata.values())
+    return max(map(of_aws, metadata), default=0) if type(metadata) is list else 0
+
+
+def of_azure(metadata: Any) -> int:
+    return of_text(metadata.get("$lastUpdated")) if type(metadata) is dict else 0
+
+
+def of_text(text: Any) -> int:
+    """Of ISO 8601. Azure says never with the year 1."""
+    try:
+        moment = datetime.fromisoformat(text)
+    except (TypeError, ValueError):
+        return 0
+    return max(0, round(1000 * moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()))

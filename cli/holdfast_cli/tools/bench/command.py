@@ -1,0 +1,207 @@
+"""`holdfast bench`: measures rates and latencies of a cluster under a load that the user describes.
+
+Invariant: a bench only deletes keys that it wrote. It writes under its prefixes only, and refuses to start if
+there are other keys under them.
+
+Method: as in YCSB, it writes all keys first and then runs a mix of operations, with Zipf-distributed keys on
+request. As in wrk2, a fixed rate measures without coordinated omission.
+"""
+
+from __future__ import annotations
+
+import shlex
+import signal
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+from holdfast.errors import HoldfastError
+
+from holdfast_cli.commands import (
+    EXIT_ERROR,
+    EXIT_REFUSED,
+    CommandError,
+    InterruptedCommandError,
+    Options,
+    cluster_options,
+    explain,
+    note,
+    run,
+    verb,
+)
+from holdfast_cli.data.client import open_client
+from holdfast_cli.lazy import asyncio
+from holdfast_cli.output import bytes_text, print_json, print_table
+from holdfast_cli.tools.bench import screen, summary, workers
+from holdfast_cli.tools.bench.options import bench_options, plan_of
+
+if TYPE_CHECKING:
+    from holdfast.client import Client
+
+    from holdfast_cli.tools.bench.plan import Plan
+    from holdfast_cli.tools.bench.timeline import Timeline
+    from holdfast_cli.tools.bench.workers import Workers
+
+EXAMPLES = """
+# Half puts and half gets, 64 callers, ten seconds
+$ holdfast bench
+
+# Mostly reads, which any caught-up replica may answer, by 256 callers
+$ holdfast bench --put 5 --get 95 --level session --callers 256 --seconds 30s
+
+# Latencies at a fixed rate of 2000 operations per second
+$ holdfast bench --rate 2000 --seconds 1m
+
+# Reads of 4 KiB values with some popular keys, from four processes
+$ holdfast bench --get 100 --zipf 0.99 --keys 1000000 --value-bytes 4KiB --processes 4
+
+# Load on all shards: use a hashed namespace, or one prefix per shard
+$ holdfast bench -n devices
+$ holdfast bench --key-prefix b-bench- --key-prefix m-bench- --key-prefix z-bench-
+
+# In a script: exit code 1 if more than 0.1 % of the operations failed
+$ holdfast bench --count 100000 --errors-max 0.1 -o json | jq '.operations_per_s, .p99_ms'
+"""
+
+
+# Time limit for deleting a page of keys. Longer than --timeout, because the cluster may still be overloaded.
+DELETE_S = 30.0
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "bench", EXAMPLES)(bench)
+
+
+class Measured(NamedTuple):
+    """The result. is_clean: the keys of the bench are deleted, or were to be kept."""
+
+    timeline: Timeline
+    is_interrupted: bool
+    loop: str
+    is_clean: bool
+
+
+@bench_options
+@cluster_options
+@click.pass_context
+def bench(ctx: click.Context, options: Options, /, **values: Any) -> None:
+    """Measures the throughput and latency of the cluster.
+
+    The bench writes its keys, warms up, measures, and deletes its keys. Progress goes to stderr, the summary
+    to stdout. Ctrl-C ends it early and still prints the summary.
+
+    Without --rate, each caller starts its next operation as soon as the last one is answered. With --rate,
+    operations are due at equal intervals, and latency counts from the due time. If the cluster stops for a
+    second, the latency of every operation in that second shows it. Operations that never started are counted.
+
+    Failed operations are counted by reason and do not end the bench. Latencies only include answered
+    operations.
+
+    All keys are in one shard, unless the namespace is hashed or --key-prefix is repeated.
+
+    Exit code: 1 if more than --errors-max percent of the operations failed or never started, or if the keys
+    could not be deleted; 3 if no node answers or if there already are keys with the prefix (nothing is
+    written).
+    """
+    plan = plan_of(options, values)
+    processes = values["processes"]
+    keeps_keys = values["keep"] or values["reuse"]
+    measured = run(_bench(options, plan, processes, keeps_keys=keeps_keys, expects_none=not values["reuse"]))
+    counts = measured.timeline.whole
+    if measured.is_interrupted and not counts.seconds:
+        raise InterruptedCommandError("interrupted: nothing was measured")
+    if options.is_json:
+        fields = summary.summary_fields(measured.timeline)
+        settings = summary.setting_fields(plan, processes, measured.loop)
+        print_json({**fields, "interrupted": measured.is_interrupted, "settings": settings})
+    else:
+        for number, table in enumerate(summary.tables(counts)):
+            if number:
+                click.echo()
+            print_table(table.columns, table.rows)
+        for sentence in summary.remarks(plan, counts):
+            note(sentence)
+        if measured.is_interrupted:
+            note(f"interrupted after {counts.seconds:.1f} s")
+    missed = summary.missed_percent(counts)
+    if missed > values["errors_percent_max"]:
+        limit = f"--errors-max {values['errors_percent_max']:g}"
+        note(f"{missed:.1f} % of the operations failed or never started, more than {limit}")
+    if missed > values["errors_percent_max"] or not measured.is_clean:
+        ctx.exit(EXIT_ERROR)
+
+
+async def _bench(
+    options: Options, plan: Plan, processes: int, *, keeps_keys: bool, expects_none: bool
+) -> Measured:
+    async with open_client(options, plan.namespace) as client:
+        if expects_none:
+            await _expect_none(client, plan)
+        load = workers.Workers(plan.split(processes))
+        is_clean = keeps_keys
+        try:
+            timeline = await _measure(load, plan)
+        finally:
+            if not keeps_keys:
+                is_clean = await _delete_all(client, plan)
+        return Measured(timeline, load.is_stopped, load.loop, is_clean)
+
+
+async def _measure(load: Workers, plan: Plan) -> Timeline:
+    loop = asyncio.get_running_loop()
+
+    def restore_signals() -> None:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+    def stop(*_: object) -> None:
+        restore_signals()  # a second Ctrl-C ends the bench immediately
+        loop.call_soon_threadsafe(load.stop)
+
+    # Not `add_signal_handler`, which the loops of Windows lack.
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    for number in handlers:
+        signal.signal(number, stop)
+    try:
+        with screen.Screen(plan) as shown:
+            await load.prepare(shown.filled)
+            if load.is_stopped:
+                raise InterruptedCommandError("interrupted: nothing was measured")
+            shown.begins()
+            return await load.measure(shown.second)
+    finally:
+        restore_signals()
+        await load.close()
+
+
+async def _expect_none(client: Client, plan: Plan) -> None:
+    for prefix in plan.prefixes:
+        async for item in client.scan(prefix=prefix, limit=1, keys_only=True):
+            raise CommandError(
+                f"there already are keys with the prefix {bytes_text(prefix)}, such as"
+                f" {bytes_text(item.key)}; nothing was changed"
+                "\nNext: choose another --key-prefix. If an earlier bench left the keys, use --reuse, or"
+                f" delete them: {_delete_command(plan, prefix)}",
+                EXIT_REFUSED,
+            )
+
+
+async def _delete_all(client: Client, plan: Plan) -> bool:
+    """Deletes the keys of the bench. Returns False, and prints how to delete them, if that fails."""
+    note("deleting the keys of the bench")
+    try:
+        for prefix in plan.prefixes:
+            await client.delete_range(prefix=prefix, timeout_s=DELETE_S)
+    except BaseException as problem:
+        why = explain(problem) if isinstance(problem, HoldfastError) else "interrupted"
+        commands = "; ".join(_delete_command(plan, prefix) for prefix in plan.prefixes)
+        note(f"the keys of the bench could not be deleted ({why}). Delete them with: {commands}")
+        if not isinstance(problem, HoldfastError):
+            raise
+        return False
+    return True
+
+
+def _delete_command(plan: Plan, prefix: bytes) -> str:
+    """The command that deletes the keys of a prefix."""
+    return f"holdfast del -n {plan.namespace} --paged --prefix {shlex.quote(bytes_text(prefix))}"

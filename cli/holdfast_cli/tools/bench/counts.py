@@ -1,0 +1,93 @@
+"""The operations of a bench by outcome: counted for each second, and added up over seconds and processes."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from holdfast_cli.tools.bench.latencies import Latencies
+
+
+class Failure(NamedTuple):
+    """A kind of failure: the operation, the reason, and whether it may have been applied."""
+
+    operation: str
+    reason: str
+    outcome: str  # refused | unknown | done (applied, but its previous value is lost)
+
+
+class Counts:
+    """Counts over a period of time.
+
+    Attributes:
+        seconds: length of the period.
+        latencies: kind of operation -> latencies of those that were answered.
+        failed: number of failures of each kind.
+        served: (node, level) -> number of reads that the node answered at this level.
+        found: reads that found their key.
+        not_begun: operations that were due, but for which no caller was free until the end.
+    """
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        self.latencies: defaultdict[str, Latencies] = defaultdict(Latencies)
+        self.failed: Counter[Failure] = Counter()
+        self.served: defaultdict[tuple[int, int], int] = defaultdict(int)
+        self.found = 0
+        self.not_begun = 0
+
+    def merge(self, other: Counts) -> None:
+        """Adds other counts, but not their time: processes run at the same time."""
+        for kind, latencies in other.latencies.items():
+            self.latencies[kind].merge(latencies)
+        self.failed.update(other.failed)
+        for whom, count in other.served.items():
+            self.served[whom] += count
+        self.found += other.found
+        self.not_begun += other.not_begun
+
+    def all_latencies(self) -> Latencies:
+        """The latencies of all kinds of operations."""
+        whole = Latencies()
+        for latencies in self.latencies.values():
+            whole.merge(latencies)
+        return whole
+
+    def error_count(self) -> int:
+        """The number of operations that failed."""
+        return sum(self.failed.values())
+
+    def by_reason(self) -> dict[str, int]:
+        """Reason -> number of failures, the most frequent first."""
+        reasons: Counter[str] = Counter()
+        for failed, count in self.failed.items():
+            reasons[failed.reason] += count
+        return dict(reasons.most_common())
+
+    def wire(self) -> dict[str, Any]:
+        """The counts as JSON."""
+        return {
+            "seconds": self.seconds,
+            "latencies": {kind: latencies.wire() for kind, latencies in self.latencies.items()},
+            "failed": [[*failed, count] for failed, count in self.failed.items()],
+            "served": [[*whom, count] for whom, count in self.served.items()],
+            "found": self.found,
+            "not_begun": self.not_begun,
+        }
+
+    @classmethod
+    def from_wire(cls, wire: Mapping[str, Any]) -> Counts:
+        """Converts the result of `wire` back."""
+        made = cls()
+        made.seconds, made.found, made.not_begun = wire["seconds"], wire["found"], wire["not_begun"]
+        made.latencies.update(
+            (kind, Latencies.from_wire(received)) for kind, received in wire["latencies"].items()
+        )
+        made.failed = Counter({Failure(*failed): count for *failed, count in wire["failed"]})
+        made.served.update(((node, level), count) for node, level, count in wire["served"])
+        return made
+
+    def __repr__(self) -> str:
+        answered = {kind: latencies.count for kind, latencies in self.latencies.items()}
+        return f"<Counts {answered}, {self.error_count()} errors, {self.seconds:.1f} s>"

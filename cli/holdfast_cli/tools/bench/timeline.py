@@ -1,0 +1,55 @@
+"""Combines the counts that the processes of a bench report, second by second.
+
+A second is complete when every process has reported it or has ended. One process may be seconds ahead of
+another.
+"""
+
+from __future__ import annotations
+
+from holdfast_cli.tools.bench.counts import Counts
+
+
+class Timeline:
+    """The counts of a bench over time.
+
+    Attributes:
+        whole: the sum of everything reported so far. Its duration is that of the process that ran longest.
+        seconds: the complete seconds, in order.
+    """
+
+    def __init__(self, processes: int) -> None:
+        self.whole = Counts()
+        self.seconds: list[Counts] = []
+        self._seconds_of = [0] * processes
+        self._took_s = [0.0] * processes
+        self._running = set(range(processes))
+        self._open: dict[int, Counts] = {}
+
+    def add(self, process: int, counts: Counts) -> list[Counts]:
+        """Adds the next second of a process. Returns the seconds that this completes."""
+        second = self._seconds_of[process]
+        self._seconds_of[process] += 1
+        self._took_s[process] += counts.seconds
+        merged = self._open.setdefault(second, Counts())
+        merged.merge(counts)
+        merged.seconds = max(merged.seconds, counts.seconds)
+        self.whole.merge(counts)
+        self.whole.seconds = max(self._took_s)
+        return self._complete()
+
+    def end(self, process: int) -> list[Counts]:
+        """Marks a process as ended. Returns the seconds that this completes."""
+        self._running.discard(process)
+        return self._complete()
+
+    def _complete(self) -> list[Counts]:
+        complete = []
+        while (second := len(self.seconds)) in self._open:
+            if any(self._seconds_of[process] <= second for process in self._running):
+                break
+            complete.append(self._open.pop(second))
+            self.seconds.append(complete[-1])
+        return complete
+
+    def __repr__(self) -> str:
+        return f"<Timeline of {len(self._seconds_of)} processes, {len(self.seconds)} seconds>"

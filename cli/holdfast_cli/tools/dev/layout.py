@@ -1,0 +1,264 @@
+"""The data directory of `holdfast dev`: the cluster's shape, and a directory for each node.
+
+    cluster.json            the shape: cluster id, nodes, splits, base port; whether the nodes were created
+    LOCK                    locked (flock) while the supervisor runs; contains its pid
+    node-1/config.toml      written from the shape at every start
+    node-1/data/            the node's data directory
+    node-1/log              the node's output
+    worker.*                see worker.py
+
+Invariant: the shape is fixed at the first start, except for the base port. A later start that asks for
+another shape is refused.
+
+supervisor.py starts the processes.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from holdfast_cli.commands import CommandError
+from holdfast_cli.output import bytes_text, count_text
+
+HOST = "127.0.0.1"
+HTTP_OFFSET = 100
+PEER_OFFSET = 10_000  # as in holdfast_node.config
+NODES_MAX = 9
+SHARDS_MAX = 256
+# `even_splits` spreads keys that start with these characters evenly.
+ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
+
+SHAPE_FILE = "cluster.json"
+LOCK_FILE = "LOCK"
+
+
+class Shape(NamedTuple):
+    """The shape of a dev cluster. made: its nodes have their data directories."""
+
+    cluster_id: str
+    nodes: int
+    splits: tuple[bytes, ...]
+    base_port: int
+    made: bool
+    secure: bool = False  # with TLS and rights
+
+    def node_ids(self) -> range:
+        """Node ids, from 1."""
+        return range(1, self.nodes + 1)
+
+    def address(self, node: int) -> str:
+        """The gRPC address of a node."""
+        return f"{HOST}:{self.base_port + node - 1}"
+
+    def http(self, node: int) -> str:
+        """The HTTP address of a node: /metrics, /healthz, /readyz."""
+        return f"{HOST}:{self.base_port + HTTP_OFFSET + node - 1}"
+
+    def peer(self, node: int) -> str:
+        """The address at which a node listens for the other nodes."""
+        return f"{HOST}:{self.base_port + PEER_OFFSET + node - 1}"
+
+
+class RequestedShape(NamedTuple):
+    """The shape that the command line asks for. None: as at the first start, or the default."""
+
+    nodes: int | None = None
+    shards: int | None = None
+    split_at: tuple[bytes, ...] = ()
+    base_port: int | None = None
+    secure: bool = False
+
+
+def even_splits(shards: int) -> tuple[bytes, ...]:
+    """The `shards` - 1 keys that split names of digits and small letters into equal parts."""
+    width = len(ALPHABET)
+    places = (i * width * width // shards for i in range(1, shards))
+    return tuple((ALPHABET[p // width] + ALPHABET[p % width]).rstrip("0").encode() or b"0" for p in places)
+
+
+def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
+    """The stored shape, or at the first start a new one. Raises CommandError if `requested` differs."""
+    splits = _requested_splits(requested)
+    stored = _read(folder)
+    if stored is None:
+        nodes = requested.nodes or 3
+        return Shape(
+            f"dev-{secrets.token_hex(4)}",
+            nodes,
+            splits or (),
+            requested.base_port or 7400,
+            False,
+            requested.secure,
+        )
+    if requested.nodes not in (None, stored.nodes):
+        raise CommandError(f"{folder} has a cluster of {stored.nodes} nodes, not {requested.nodes}{_ADVICE}")
+    if splits is not None and splits != stored.splits:
+        splits_text = f" (split at {', '.join(map(bytes_text, stored.splits))})" if stored.splits else ""
+        raise CommandError(
+            f"{folder} has a cluster of {count_text(len(stored.splits) + 1, 'shard')}{splits_text}. Shards"
+            f" are fixed at the first start{_ADVICE}"
+        )
+    return stored._replace(
+        base_port=requested.base_port or stored.base_port, secure=requested.secure or stored.secure
+    )
+
+
+_ADVICE = ". Leave the option out, choose another --data, or delete the directory"
+
+
+def _requested_splits(requested: RequestedShape) -> tuple[bytes, ...] | None:
+    if requested.split_at:
+        cuts = tuple(sorted(set(requested.split_at)))
+        if requested.shards not in (None, len(cuts) + 1):
+            raise CommandError(
+                f"--split-at makes {len(cuts) + 1} shards, which contradicts --shards {requested.shards}"
+            )
+        return cuts
+    return None if requested.shards is None else even_splits(requested.shards)
+
+
+def _read(folder: Path) -> Shape | None:
+    file = folder / SHAPE_FILE
+    try:
+        document = json.loads(file.read_text(encoding="utf-8"))
+        return Shape(
+            cluster_id=str(document["cluster_id"]),
+            nodes=int(document["nodes"]),
+            splits=tuple(bytes.fromhex(cut) for cut in document["splits"]),
+            base_port=int(document["base_port"]),
+            made=bool(document["made"]),
+            secure=bool(document.get("secure")),
+        )
+    except FileNotFoundError:
+        if folder.exists() and any(entry.name != LOCK_FILE for entry in folder.iterdir()):
+            raise CommandError(
+                f"{folder} is not empty and has no {SHAPE_FILE}: choose another --data"
+            ) from None
+        return None
+    except OSError as problem:
+        raise CommandError(f"cannot read {file}: {problem.strerror}") from None
+    except (KeyError, TypeError, ValueError) as problem:
+        raise CommandError(f"{file} is damaged ({problem}): restore it, or choose another --data") from None
+
+
+def write(folder: Path, shape: Shape) -> None:
+    """Writes the shape and the configuration of every node."""
+    document = {
+        "cluster_id": shape.cluster_id,
+        "nodes": shape.nodes,
+        "splits": [cut.hex() for cut in shape.splits],
+        "base_port": shape.base_port,
+        "made": shape.made,
+        **({"secure": True} if shape.secure else {}),
+    }
+    _write_file(folder / SHAPE_FILE, json.dumps(document, indent=2) + "\n")
+    for node in shape.node_ids():
+        home = node_home(folder, node)
+        home.mkdir(exist_ok=True)
+        _write_file(home / "config.toml", config_text(shape, node, home / "data"))
+
+
+def _write_file(file: Path, text: str) -> None:
+    """Writes a file only if it changes, so that a restart works on a full disk. Raises CommandError."""
+    new = file.with_name(file.name + ".new")
+    try:
+        if file.exists() and file.read_text(encoding="utf-8") == text:
+            return
+        new.write_text(text, encoding="utf-8")
+        new.replace(file)
+    except OSError as problem:
+        with suppress(OSError):
+            new.unlink(missing_ok=True)
+        raise CommandError(f"cannot write {file}: {problem.strerror}") from None
+
+
+def node_home(folder: Path, node: int) -> Path:
+    """The directory of a node."""
+    return folder / f"node-{node}"
+
+
+def certs_home(folder: Path) -> Path:
+    """The directory of the CA of a secure cluster."""
+    return folder.absolute() / "certs"
+
+
+def config_text(shape: Shape, node: int, data: Path) -> str:
+    """The node's configuration as TOML."""
+    lines = [
+        "# Written by `holdfast dev` at every start: changes are lost. Settings: docs/reference/config.md",
+        f"cluster_id = {_quoted(shape.cluster_id)}",
+        f"node = {node}",
+        f"data_dir = {_quoted(str(data.absolute()))}",
+        "",
+        "[web]",
+        'mode = "on"',
+        "",
+    ]
+    if shape.secure:
+        files = {"ca_file": "ca.crt", "cert_file": "node.crt", "key_file": "node.key"}
+        certs = certs_home(data.parents[1])
+        lines += ["[tls]", *(f"{key} = {_quoted(str(certs / name))}" for key, name in files.items())]
+        lines += ["require_client_cert = false", ""]
+    for other in shape.node_ids():
+        lines += [
+            "[[nodes]]",
+            f"id = {other}",
+            f"address = {_quoted(shape.address(other))}",
+            f"http = {_quoted(shape.http(other))}",
+            "",
+        ]
+    splits = ", ".join(_quoted(bytes_text(cut)) for cut in shape.splits)
+    lines += ["[[namespaces]]", 'name = "default"', 'eviction = "adaptive"', f"splits = [{splits}]", ""]
+    return "\n".join(lines)
+
+
+def _quoted(text: str) -> str:
+    # A JSON string is a valid TOML string if DEL is escaped too, and if there are no surrogate pairs.
+    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
+def ports_in_use(shape: Shape) -> list[str]:
+    """The addresses of the cluster on which another process listens, each with its purpose."""
+    found = []
+    for node in shape.node_ids():
+        ports = (("gRPC", shape.address(node)), ("HTTP", shape.http(node)), ("peers", shape.peer(node)))
+        for purpose, address in ports:
+            host, _, port = address.rpartition(":")
+            with socket.socket() as probe:
+                # As the servers do: a port with connections in TIME_WAIT is free.
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                try:
+                    probe.bind((host, int(port)))
+                    probe.listen(1)
+                except OSError:
+                    found.append(f"{address} ({purpose} of node {node})")
+    return found
+
+
+@contextmanager
+def locked(folder: Path) -> Iterator[None]:
+    """Locks the directory for one supervisor. Raises CommandError if another one has it."""
+    import fcntl  # exists on Unix only, and other commands load this module everywhere
+
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        lock = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    except OSError as problem:
+        raise CommandError(f"cannot use {folder}: {problem.strerror}") from None
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with suppress(OSError):  # on a full disk: the pid is only used in a message
+            os.pwrite(lock, f"{os.getpid()}\n".encode().ljust(16), 0)
+        yield
+    except BlockingIOError:
+        holder = os.pread(lock, 32, 0).decode("ascii", "replace").strip()
+        raise CommandError(f"{folder} is in use by another `holdfast dev` (pid {holder})") from None
+    finally:
+        os.close(lock)

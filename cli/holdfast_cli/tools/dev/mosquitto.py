@@ -1,0 +1,82 @@
+"""Mosquitto as a child process on loopback, for `holdfast dev` and tests. Debian has it as `mosquitto`."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import subprocess
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Self
+
+from holdfast_cli.tools.fleet.firmware import allow_many_connections
+
+HOST: Final = "127.0.0.1"
+START_S: Final = 30.0
+PROGRAM: Final = shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/local/sbin:/usr/sbin")
+"""None: it is not installed."""
+MISSING: Final = "Mosquitto is not installed: run `apt-get install mosquitto`, or put it on the PATH"
+OPEN: Final = """
+listener {port} {host}
+allow_anonymous true
+set_tcp_nodelay true
+max_queued_messages 100000
+max_inflight_messages 4000
+log_dest stderr
+log_dest topic
+persistence true
+persistence_location {folder}/
+"""
+"""Lets everybody use every topic. Sessions outlast `stop`, but not `stop(kill=True)`."""
+_BOUND: Final = ("setpriv", "--pdeathsig", "KILL", "--") if shutil.which("setpriv") else ()
+"""Makes the kernel end the broker when the thread that has started it ends, even by a kill."""
+
+
+class Mosquitto:
+    """A broker that keeps its port and its files from one start to the next. `with` starts and stops it."""
+
+    def __init__(self, folder: Path, config: str = OPEN, *, port: int = 0) -> None:
+        """config: its file, with the placeholders of OPEN. port: 0 for any. Raises OSError."""
+        with socket.create_server((HOST, port)) as free:
+            self.port: int = free.getsockname()[1]
+        self.url = f"mqtt://{HOST}:{self.port}"
+        self.log = folder / "mosquitto.log"
+        self._file = folder / "mosquitto.conf"
+        self._process: subprocess.Popen[bytes] | None = None
+        folder.mkdir(parents=True, exist_ok=True)
+        # Started by root, it would become a user who cannot read the folder. It ignores `user` otherwise.
+        self._file.write_text("user root\n" + config.format(port=self.port, host=HOST, folder=folder))
+
+    def start(self) -> None:
+        """Returns when it accepts connections. Raises RuntimeError."""
+        if PROGRAM is None:
+            raise RuntimeError(MISSING)
+        allow_many_connections()
+        with self.log.open("ab") as log:
+            command = [*_BOUND, PROGRAM, "-c", str(self._file)]
+            # In its own session, Ctrl-C does not end it before the bridge.
+            self._process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)  # noqa: S603 - no input
+        deadline = time.monotonic() + START_S
+        while self._process.poll() is None and time.monotonic() < deadline:
+            with socket.socket() as probe:
+                if not probe.connect_ex((HOST, self.port)):
+                    return
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(0.01)
+        self.stop(kill=True)
+        raise RuntimeError(f"Mosquitto has not started: {self.log.read_text()[-1000:]}")
+
+    def stop(self, *, kill: bool = False) -> None:
+        """Returns when it has ended."""
+        if self._process is not None:
+            (self._process.kill if kill else self._process.terminate)()
+            self._process.wait()
+            self._process = None
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop(kill=True)

@@ -1,0 +1,62 @@
+"""`holdfast dev --secure`: makes the certificates, turns rights on, and gives the worker a token."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from datetime import timedelta
+from pathlib import Path
+
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.network.settings import Tls
+from holdfast.errors import ConditionFailedError, UnauthenticatedError
+
+from holdfast_cli.certs.authority import Authority
+from holdfast_cli.certs.command import NODE_NAME
+from holdfast_cli.placement.access import AccessClient
+from holdfast_cli.placement.client import PlacementClient
+from holdfast_cli.tools.dev.layout import HOST, Shape, certs_home, node_home
+
+VALID_FOR = timedelta(days=3650)
+TIMEOUT_S = 15.0
+ATTEMPTS = 20
+
+
+def make_certificates(folder: Path) -> None:
+    """Unless an earlier start has made them."""
+    authority = Authority(certs_home(folder))
+    if not (authority.folder / "node.crt").exists():
+        authority.create(VALID_FOR)
+        authority.issue("node", NODE_NAME, (HOST, "localhost"), VALID_FOR)
+
+
+async def enable_rights(folder: Path, shape: Shape) -> str | None:
+    """Returns the administrator's token; None if rights were on. Raises HoldfastError."""
+    attempts = ATTEMPTS
+    async with AccessClient(shape.address(1), TIMEOUT_S, Tls(certs_home(folder) / "ca.crt")) as client:
+        while True:
+            try:
+                return str((await client.ask("EnableAccess", {}, writes=True))["secret"])
+            except UnauthenticatedError:
+                return None
+            except ConditionFailedError:  # nodes are ready before all of them are connected
+                if not (attempts := attempts - 1):
+                    raise
+            await asyncio.sleep(0.2)
+
+
+async def token_for_worker(folder: Path) -> str | None:
+    """A new one of the administrator, by the socket of node 1. None: there has never been a job."""
+    data = os.open(node_home(folder, 1) / "data", os.O_PATH)
+    socket = f"unix:/proc/self/fd/{data}/admin.sock"  # its real path may be too long for a socket
+    try:
+        async with PlacementClient(socket, TIMEOUT_S) as placement:
+            if all(
+                each.name != JOBS_NAMESPACE for each in (await placement.ask("ListNamespaces")).namespaces
+            ):
+                return None
+        async with AccessClient(socket, TIMEOUT_S) as client:
+            fields = {"user": "admin", "description": "the worker of holdfast dev"}
+            return str((await client.ask("CreateToken", fields, writes=True))["secret"])
+    finally:
+        os.close(data)

@@ -1,0 +1,144 @@
+"""The worker of `holdfast dev`: its files, when it starts, and how other commands give it a destination.
+
+    worker.toml     its destinations; kept from one start to the next
+    worker.log      its output
+    worker.token    with --secure: its API token
+
+A command finds the directory of the dev cluster on a port by asking the supervisor, over an abstract socket.
+That leaves no file behind, and the kernel tells whose process answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import re
+import socket
+import struct
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+import holdfast
+import tomlkit
+from holdfast._shared.network.settings import Tls
+from holdfast.errors import HoldfastError, UnauthenticatedError
+from holdfast_worker.config import Config, ConfigError
+from holdfast_worker.destinations import Database
+from holdfast_worker.store import Jobs
+
+from holdfast_cli import safe_files
+from holdfast_cli.commands import CommandError
+from holdfast_cli.tools.dev import security as dev_security
+from holdfast_cli.tools.dev.layout import HOST, Shape, certs_home
+
+CONFIG_FILE: Final = "worker.toml"
+LOG_FILE: Final = "worker.log"
+TOKEN_FILE: Final = "worker.token"  # noqa: S105 - the name of a file
+POLL_S: Final = 0.5
+_HEADER: Final = "# The destinations of jobs. Changes take effect at once. See docs/operations/workers.md\n"
+
+
+def _socket_name(port: int | str) -> str:
+    return f"\0holdfast-dev-{port}"
+
+
+async def tell_folder(folder: Path, shape: Shape) -> None:
+    """Answers `folder_of` until it is cancelled."""
+
+    def answer(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(os.fsencode(folder.absolute()))
+        writer.close()
+
+    with contextlib.ExitStack() as stack:
+        for node in shape.node_ids():
+            with contextlib.suppress(OSError):  # commands then ask for the name of a destination
+                name = _socket_name(shape.base_port + node - 1)
+                stack.callback((await asyncio.start_unix_server(answer, name)).close)
+        await asyncio.Event().wait()
+
+
+def folder_of(addresses: Iterable[str]) -> Path | None:
+    """The directory of this user's `holdfast dev`, if one of these addresses is of its nodes."""
+    system: str = sys.platform  # as text: the type checker knows only one value
+    for host, _, port in (address.rpartition(":") for address in addresses):
+        if system != "linux" or host not in {HOST, "localhost"}:
+            continue
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as link:
+            link.settimeout(5)
+            link.connect(_socket_name(port))
+            _, user, _ = struct.unpack("iII", link.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+            if user == os.geteuid() and (path := link.recv(4096)):
+                return Path(os.fsdecode(path))
+    return None
+
+
+def add_destination(folder: Path, key: str, address: str) -> str:
+    """Returns the name that it has in the worker's file. key: as in GIVEN_AS. Raises CommandError."""
+    file = folder / CONFIG_FILE
+    try:
+        destination = Config(flags=[("new", {key: address})]).bindings["new"].destination
+        if isinstance(destination, Database):
+            address = destination.url  # with an absolute path
+        last_part = address.partition("?")[0].rpartition("@")[2].rpartition("/")[2]
+        stem = "-".join(re.findall("[a-z0-9]+", last_part.lower()[:50])) or destination.type
+        with safe_files.locked(folder):
+            known = Config(file).bindings
+            if same := [name for name, binding in known.items() if binding == (destination, None)]:
+                return same[0]
+            names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
+            name = next(name for name in names if name not in known)
+            document = tomlkit.parse(file.read_text(encoding="utf-8"))
+            document.setdefault("destinations", tomlkit.table(is_super_table=True))[name] = {key: address}
+            safe_files.replace_file(file, tomlkit.dumps(document).encode())
+    except ConfigError as problem:
+        raise CommandError(str(problem).removeprefix("destination 'new': ")) from None
+    except OSError as problem:
+        raise CommandError(f"cannot write {file}: {problem.strerror}") from None
+    return name
+
+
+def write_config(folder: Path) -> None:
+    """Unless it exists. A full disk does not keep the cluster from starting."""
+    if not (folder / CONFIG_FILE).exists():
+        with contextlib.suppress(OSError):
+            safe_files.replace_file(folder / CONFIG_FILE, _HEADER.encode())
+
+
+def arguments(folder: Path, shape: Shape) -> list[str]:
+    """Of the command line that starts the worker."""
+    words = ["worker", "--config", str(folder / CONFIG_FILE)]
+    words += ["--endpoints", ",".join(map(shape.address, shape.node_ids()))]
+    if shape.secure:
+        words += ["--tls-ca", str(certs_home(folder) / "ca.crt"), "--token-file", str(folder / TOKEN_FILE)]
+    return words
+
+
+async def until_a_job_exists(folder: Path, shape: Shape) -> None:
+    """Returns then. Most dev clusters never have one, and do without a worker's memory."""
+    token_file = folder / TOKEN_FILE
+    while True:
+        with contextlib.suppress(HoldfastError, CommandError, OSError):  # as while nodes restart
+            if shape.secure and not token_file.exists():
+                if token := await dev_security.token_for_worker(folder):
+                    safe_files.replace_file(token_file, token.encode())
+            else:
+                try:
+                    return await _poll(folder, shape)
+                except UnauthenticatedError:  # it was revoked
+                    token_file.unlink()
+        await asyncio.sleep(POLL_S)
+
+
+async def _poll(folder: Path, shape: Shape) -> None:
+    tls = shape.secure and Tls(certs_home(folder) / "ca.crt")
+    token = folder / TOKEN_FILE if shape.secure else ""
+    async with holdfast.connect(
+        map(shape.address, shape.node_ids()), tls=tls, api_token=token, name="dev"
+    ) as client:
+        jobs = Jobs(client)
+        while not (await jobs.exist() and await jobs.entries_of(None)):  # noqa: ASYNC110 - as a worker polls
+            await asyncio.sleep(POLL_S)

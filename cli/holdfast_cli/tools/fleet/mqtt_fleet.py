@@ -1,0 +1,69 @@
+"""The simulated fleet behind an MQTT broker. Each device has a connection; the operator uses the SDK."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from functools import partial
+from typing import Any, Final
+
+from holdfast.devices import Changes, Devices
+
+from holdfast_cli.commands import CommandError
+from holdfast_cli.tools.fleet.firmware import Firmware, allow_many_connections
+from holdfast_cli.tools.fleet.fleet import Fleet, Plan, Simulated
+
+ANSWER_S_MAX: Final = 30.0
+
+
+def check_system() -> None:
+    """Raises CommandError on Windows, whose event loop cannot serve the sockets of paho."""
+    system: str = sys.platform  # as text: the type checker knows only one value
+    if system == "win32":
+        raise CommandError("simulated devices speak MQTT only on Linux and macOS")
+
+
+class MqttFleet(Fleet):
+    """Its methods also raise CommandError, if a device gets no answer at the start or at the end."""
+
+    def __init__(self, service: Devices, plan: Plan, broker: tuple[str, int]) -> None:
+        super().__init__(service, plan._replace(watching=plan.devices))
+        self._firmware = {
+            device.name: Firmware(broker, device.name, partial(self._received, device))
+            for device in self._all
+        }
+        allow_many_connections()
+
+    async def join(self) -> None:
+        await super().join()
+        await self._visit(self._all[0])
+
+    async def _watch(self, device: Simulated) -> None:
+        await self._firmware[device.name].run()
+
+    async def _sync(self, device: Simulated, readings: dict[str, Any] | None = None) -> None:
+        """While the fleet runs, the firmware fetches by itself."""
+        if self.phase != "running":
+            await self._visit(device)
+        elif self._hangs(device):  # it reboots again and again
+            self._firmware[device.name].fetch()
+        elif readings:
+            self._firmware[device.name].report(readings)
+            self.counts["syncs"] += 1
+
+    async def _visit(self, device: Simulated) -> None:
+        """Connects, gets its shadow, reports, and leaves."""
+        firmware = self._firmware[device.name]
+        async with asyncio.TaskGroup() as tasks:
+            connection = tasks.create_task(firmware.run())
+            try:
+                await asyncio.wait_for(firmware.settled.wait(), ANSWER_S_MAX)
+            except TimeoutError:
+                advice = "check the broker, and that `holdfast job list` has a running job of the kind mqtt"
+                raise CommandError(f"{device.name}: {firmware.problem}; {advice}") from None
+            connection.cancel()
+
+    def _received(self, device: Simulated, changes: Changes) -> dict[str, Any] | None:
+        self.counts["full" if changes.full else "pushed"] += 1
+        self._take(device, changes)
+        return None if self._hangs(device) else device.settings

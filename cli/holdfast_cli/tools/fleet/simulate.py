@@ -1,0 +1,234 @@
+"""`holdfast simulate-devices`: its options, its namespace and its report."""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+import click
+
+from holdfast_cli.commands import (
+    CommandError,
+    Function,
+    InterruptedCommandError,
+    Options,
+    cluster_options,
+    note,
+    run,
+    verb,
+)
+from holdfast_cli.data.client import open_client
+from holdfast_cli.devices import assignments
+from holdfast_cli.lazy import asyncio
+from holdfast_cli.output import print_json
+from holdfast_cli.parameters import SECONDS
+from holdfast_cli.placement import client as placement
+from holdfast_cli.tools.fleet import fleet, mqtt_fleet
+
+if TYPE_CHECKING:
+    from holdfast.devices import Devices
+
+NAMESPACE = "fleet"
+SHARDS = 3
+REPORT_S = 5.0
+BAD = {"firmware": "2.6.0"}
+BAD_ROLLOUT = (
+    "holdfast rollout start bad firmware=2.6.0 --label simulated=yes --canary 10 --deadline 10s --wait"
+)
+"""By the label, because the namespace may have real devices too."""
+DEVICES_MAX = 2_000_000
+MQTT_DEVICES_MAX = 10_000
+
+EXAMPLES = """
+# A living fleet in the namespace fleet, until Ctrl-C
+$ holdfast simulate-devices --devices 100000 --offline 10%
+
+# For a minute; then all return, and each is compared with its document
+$ holdfast simulate-devices --duration 1m
+
+# They speak MQTT; first run `holdfast mqtt create`
+$ holdfast simulate-devices --mqtt mqtt://127.0.0.1:1883
+"""
+
+
+def register(root: click.Group) -> None:
+    """Registers the command."""
+    verb(root, "simulate-devices", EXAMPLES)(simulate_devices)
+
+
+def _share(_ctx: click.Context, _parameter: click.Parameter, text: str) -> float:
+    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?%|0", text)
+    if found is None or float(found[1] or 0) > 100:
+        raise click.BadParameter(f"{text!r} is not a share from 0% to 100%")
+    return float(found[1] or 0) / 100
+
+
+def _bad(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> dict[str, Any] | None:
+    return BAD if text is None else assignments.patch_of((text,), None, "desired") or None
+
+
+def _broker(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, int] | None:
+    if text is None:
+        return None
+    with suppress(ValueError):
+        url = urlsplit(text)
+        if url.scheme == "mqtt" and url.hostname and url.username is None and url.path in {"", "/"}:
+            return url.hostname, url.port or 1883
+    raise click.BadParameter("write it as mqtt://HOST:PORT; simulated devices have no TLS and no password")
+
+
+def _number(name: str, least: int, greatest: int, default: int, text: str) -> Callable[[Function], Function]:
+    return click.option(
+        name, type=click.IntRange(least, greatest), default=default, show_default=True, help=text
+    )
+
+
+@_number("--devices", 1, DEVICES_MAX, 1000, "Number of devices.")
+@click.option(
+    "--offline",
+    default="10%",
+    callback=_share,
+    show_default=True,
+    help="Share of the devices that are offline at any time.",
+)
+@_number("--watching", 0, 5000, 100, "Number of devices that keep a watch open; the others only sync.")
+@_number("--rate", 1, 100_000, 50, "Regular syncs a second, of all devices together.")
+@_number("--changes", 0, 100_000, 5, "Changes of settings a second.")
+@click.option(
+    "--duration", type=SECONDS, help="After this time, check all devices and end. Default: until Ctrl-C."
+)
+@click.option(
+    "--prefix", default="sim-", show_default=True, help="Start of the devices' names; a number follows."
+)
+@click.option(
+    "--bad", metavar="PATH=VALUE", callback=_bad,
+    help="A device with this setting hangs: it fetches, but reports nothing. Default: firmware=2.6.0.",
+)  # fmt: skip
+@click.option(
+    "--mqtt", "broker", metavar="URL", callback=_broker,
+    help=f"Each device connects to this broker, and uses the topics of shadows. At most {MQTT_DEVICES_MAX}.",
+)  # fmt: skip
+@click.option("--seed", type=int, default=1, help="Seed of the random choices.")
+@click.option(
+    "-n",
+    "--namespace",
+    default=NAMESPACE,
+    show_default=True,
+    help="Namespace of the devices. Created if missing.",
+)
+@cluster_options
+def simulate_devices(
+    options: Options, /, namespace: str, duration: float | None, broker: tuple[str, int] | None, **plan: Any
+) -> None:
+    """Runs devices that sync, watch, report, fail and return.
+
+    Their documents are made anew, with the label simulated=yes, and stay afterwards. Exit code 1: a device
+    ends with wrong settings.
+    """
+    if broker is not None:
+        _check_broker(broker, plan["devices"])
+    options.note_cluster()
+    try:
+        figures, wrong = run(simulate(options, namespace, fleet.Plan(**plan), duration, broker))
+    except InterruptedCommandError:
+        if duration is not None:
+            raise
+        note("stopped; with --duration, the devices are checked at the end")
+        return
+    if options.is_json:
+        print_json({**figures, "wrong": len(wrong)})
+    else:
+        click.echo(_line({**figures, "wrong": len(wrong)}))
+    if wrong:
+        note(f"these differ from their documents: {wrong[:10]}")
+        click.get_current_context().exit(1)
+
+
+def _check_broker(broker: tuple[str, int], devices: int) -> None:
+    if devices > MQTT_DEVICES_MAX:
+        raise click.UsageError(f"with --mqtt, --devices may be {MQTT_DEVICES_MAX}, not {devices}")
+    mqtt_fleet.check_system()
+    try:
+        socket.create_connection(broker, timeout=5).close()
+    except OSError as problem:
+        raise CommandError(f"no broker answers at {broker[0]}:{broker[1]}: {problem}") from None
+
+
+def _line(figures: dict[str, int]) -> str:
+    return ", ".join(f"{count} {name.replace('_', ' ')}" for name, count in figures.items())
+
+
+async def create_namespace(options: Options, namespace: str) -> None:
+    """Unless it exists."""
+    async with placement.PlacementClient(
+        options.endpoints, options.timeout_s, **options.credentials
+    ) as admin:
+        if namespace not in [each.name for each in (await admin.ask("ListNamespaces")).namespaces]:
+            wanted = {
+                "name": namespace,
+                "eviction": "EVICTION_NOEVICT",
+                "unit_separator": b"/",
+                "hashed": True,
+            }
+            await admin.ask("CreateNamespace", namespace=wanted, shards=SHARDS)
+            note(f"namespace {namespace} is created")
+
+
+def _fleet_of(service: Devices, plan: fleet.Plan, broker: tuple[str, int] | None) -> fleet.Fleet:
+    if broker is None:
+        return fleet.Fleet(service, plan)
+    return mqtt_fleet.MqttFleet(service, plan, broker)
+
+
+async def simulate(
+    options: Options,
+    namespace: str,
+    plan: fleet.Plan,
+    seconds: float | None,
+    broker: tuple[str, int] | None,
+    *,
+    is_quiet: bool = False,
+) -> tuple[dict[str, int], list[str]]:
+    """Returns the figures and the wrong devices. Raises HoldfastError, CommandError.
+
+    is_quiet: once the devices are running, it prints no figures.
+    """
+    await create_namespace(options, namespace)
+    async with open_client(options, namespace) as client:
+        async for found in client.devices.list(plan.prefix):
+            if found.labels.get("simulated") != "yes" and found.name.removeprefix(plan.prefix).isdecimal():
+                raise CommandError(f"{found.name!r} is not a simulated device: choose another --prefix")
+        devices = _fleet_of(client.devices, plan, broker)
+        reporter = asyncio.create_task(_report(devices))
+        try:
+            await devices.join()
+            if is_quiet:
+                reporter.cancel()
+            note(f"{plan.devices} devices are running; try: holdfast device list --differs -n {namespace}")
+            if plan.bad == BAD:
+                note(f"to see a bad rollout stop: {BAD_ROLLOUT} -n {namespace}")
+            await devices.live(seconds)
+            wrong = await devices.check()
+        except ExceptionGroup as group:
+            problem: Exception = group
+            while isinstance(problem, ExceptionGroup):
+                problem = problem.exceptions[0]
+            raise problem from None
+        finally:
+            reporter.cancel()
+    return devices.figures(), wrong
+
+
+async def _report(devices: fleet.Fleet) -> None:
+    while True:
+        await asyncio.sleep(REPORT_S)
+        figures = devices.figures()
+        note(
+            _line(figures)
+            if devices.phase == "running"
+            else f"{devices.phase}: {devices.done} of {figures['devices']}"
+        )

@@ -1,0 +1,182 @@
+"""Whole nodes in virtual time, whose memory the test sets."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Mapping
+
+from holdfast.errors import HoldfastError, Reason
+from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.policy import Consumer
+from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.limits import MIB
+from holdfast_node.monitoring.memory import Use
+from holdfast_node.placement.commands import SetNamespace
+from holdfast_node.process.memory_keeper import MemoryKeeper
+
+from tests.unit.holdfast_node.cores import LEFT, SOURCE, Core, Cores, copy_of, moved_to
+from tests.unit.holdfast_node.scripted import delete_range, put
+
+SMALL = 4 * MIB
+"""A limit that leaves half a MiB for keys, and 256 KiB for logs."""
+VALUE = bytes(32 << 10)
+
+
+class KeptCore(Core):
+    """A node with a keeper. It is its own data directory."""
+
+    limit_bytes = 1 << 40
+    limits: Mapping[int, int] = {}
+
+    def start(self) -> None:
+        super().start()
+        driver = self.core.driver
+        keeper = MemoryKeeper(self.core, self, self.measure, lambda _: True, lambda _: None)
+
+        def check() -> None:
+            keeper.check()
+            driver.call_later(0.05, check)
+
+        check()
+
+    def measure(self, _least_bytes: int) -> Use:
+        return Use(0, self.limit_bytes)
+
+    def saved_memory_limits(self) -> dict[int, int]:
+        return dict(self.limits)
+
+    def save_memory_limits(self, limits: Mapping[int, int]) -> None:
+        self.limits = dict(limits)
+
+
+class KeptCores(Cores):
+    def make_node(self, number: int) -> Core:
+        return KeptCore(self, number)
+
+    def limit(self, limit_bytes: int, *numbers: int) -> None:
+        for node in self.on(*numbers):
+            assert isinstance(node, KeptCore)
+            node.limit_bytes = limit_bytes
+        self.world.run_for(1.0)
+
+    def is_refused_within(self, writes: int) -> bool:
+        """Whether new keys fill the first shard."""
+        for number in range(writes):
+            outcome = self.write(b"a%d" % number, value=VALUE)
+            if isinstance(outcome, HoldfastError) or outcome.error:
+                return True
+            self.world.run_for(0.1)
+        return False
+
+
+def test_a_node_that_is_down_bounds_its_shards_after_the_others_restart() -> None:
+    """Otherwise they outgrow it, and it ends at each return."""
+    cluster = KeptCores(eviction="noevict")
+    cluster.limit(SMALL, 3)
+    cluster.nodes[3].kill()
+    for node in cluster.on(1, 2):
+        node.restart()
+
+    assert cluster.is_refused_within(20)
+
+
+def test_a_queue_stops_growing_on_a_full_node() -> None:
+    """Its namespace evicts, and its own bound is far away."""
+    cluster = KeptCores(placement=True, level=LEVEL_MAX)
+    cluster.ask(SetNamespace("default", set_consumer=Consumer(0, "db", stores=True, copies=False)))
+    cluster.until(lambda: bool(cluster.led().hosted(SOURCE).state.queues))
+    cluster.limit(SMALL, 3)
+
+    assert cluster.is_refused_within(30)
+    assert "the memory of a node" in cluster.write(b"a").message
+
+
+def test_the_halves_of_a_shard_are_bounded_from_their_start() -> None:
+    """Otherwise their leaders would lift the budget until the next check."""
+    cluster = KeptCores(eviction="noevict")
+    cluster.limit(SMALL, 3)
+    assert cluster.is_refused_within(20)
+
+    cluster.seal()
+
+    assert all(node.hosted(LEFT).memory_bound.budget_bytes for node in cluster.on())
+
+
+def test_entries_for_a_copy_are_kept_beyond_the_budget_for_logs() -> None:
+    """Otherwise the copy of a shard under writes starts over again and again. They pause no write."""
+    cluster = KeptCores(nodes=4)
+    cluster.limit(SMALL, 1, 2, 3)
+    cluster.write(b"k", value=VALUE)
+    source = cluster.nodes[1].hosted(SOURCE).group
+    slow = copy_of(moved_to(1, 2, 4), from_nodes=(1,))._replace(bytes_per_s=8 << 10)
+    cluster.nodes[4].core.agent.execute(slow)
+    cluster.until(lambda: source.snapshots.is_copied)
+    needed = source.applied_index
+
+    for _ in range(12):
+        cluster.write(b"k", value=VALUE)
+    source.want_snapshot()
+    cluster.world.run_for(1.0)
+
+    assert source.journal.base_index <= needed < source.snapshots.position.index
+    assert not cluster.nodes[1].core.agent.memory.paused_groups
+
+
+def test_a_shard_that_has_dropped_its_state_is_empty() -> None:
+    """It stays so if the next state cannot be read, and reports and metrics still look at it."""
+    cluster = Cores()
+    cluster.write(b"k")
+    shard = cluster.led().hosted(SOURCE)
+
+    shard.drop_state()
+
+    assert (shard.state.key_count, shard.state.middle_key()) == (0, None)
+
+
+def test_new_keys_for_a_full_shard_are_refused_before_the_log() -> None:
+    """Otherwise a client that ignores refusals would make every replica write snapshots without end."""
+    cluster = KeptCores(eviction="noevict")
+    cluster.limit(SMALL, 3)
+    assert cluster.is_refused_within(20)
+    journal = cluster.led().hosted(SOURCE).group.journal
+    before = journal.last_index
+
+    refusal = cluster.write(b"new", value=VALUE)
+
+    assert (refusal.reason, journal.last_index) == (Reason.OUT_OF_SPACE, before)
+    assert refusal.retry_after_ms
+    assert "node 3 has no memory" in str(refusal)
+    assert not cluster.write(b"a0", value=VALUE).error
+
+
+def test_a_put_gets_the_room_that_a_delete_before_it_makes() -> None:
+    """It is not judged by the state until the entries before it are applied."""
+    cluster = KeptCores(eviction="noevict")
+    cluster.limit(SMALL, 3)
+    assert cluster.is_refused_within(20)
+    node = cluster.led()
+    shard, told = node.hosted(SOURCE), []
+
+    for op in (delete_range(b"a0", stamp_ms=shard.stamp_ms()), put(b"b0", VALUE, stamp_ms=shard.stamp_ms())):
+        data = op.SerializeToString()
+        shard.write(b"", 0, [data], [decode_operation(data)], node.monotonic() + 5, lambda *o: told.append(o))
+    cluster.until(lambda: len(told) == 2)
+
+    assert shard.state.get(b"b0") is not None
+
+
+def test_an_answered_write_does_not_hold_its_caller() -> None:
+    """A frame holds its writes. A node died because frames with large values waited for the collector."""
+    cluster = Cores()
+    node = cluster.led()
+    shard = node.hosted(SOURCE)
+    data = put(b"k", VALUE, stamp_ms=shard.stamp_ms()).SerializeToString()
+
+    def done(*_: object) -> None: ...
+
+    write = shard.write(b"", 0, [data], [decode_operation(data)], node.monotonic() + 5, done)
+    caller = weakref.ref(done)
+    del done
+    cluster.until(lambda: write.settled)
+
+    assert caller() is None

@@ -1,0 +1,183 @@
+"""Limits on bytes and keys in whole nodes in virtual time: shards ask, and the placement leader divides."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+import pytest
+from holdfast.errors import Reason
+from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.feature_levels import LIMITS_LEVEL
+from holdfast_node.placement.cluster import Policy
+from holdfast_node.placement.commands import SetNamespace, SetPlanning, StartPlan
+from holdfast_node.placement.plan import Kind, Part, Shape
+from holdfast_node.quotas.slices.holder import FULL_FOR, IDLE_AFTER
+
+from tests.unit.holdfast_node.cores import Cores
+from tests.unit.holdfast_node.scripted import put
+
+SIZE = 1000  # what each key counts for
+CUTS = tuple("bcdefgh")
+OK, FULL, BUSY = 0, Reason.OUT_OF_SPACE, Reason.BUSY
+
+
+class Limited(Cores):
+    """A cluster with one limited namespace. Each shard is named by the letter with which its keys start."""
+
+    def __init__(self, splits: tuple[str, ...] = CUTS, **space: Any) -> None:
+        super().__init__(placement=True, splits=splits, level=LIMITS_LEVEL, **space)
+        self.ask(SetPlanning(pause=tuple(Policy)))
+        self.written = 0
+        self.results: list[Any] = []
+
+    def rows(self) -> list[Any]:
+        return list(self.conducting().core.placement.state.row("default"))  # type: ignore[union-attr]
+
+    def states(self) -> list[Any]:
+        return [self.led(row.group).hosted(row.group).state for row in self.rows()]
+
+    def counts(self) -> list[int]:
+        return [state.key_count for state in self.states()]
+
+    def load(self, letters: str, count: int, size: int = SIZE) -> Counter[int]:
+        """Sends a frame of new keys for each letter, all at once. Returns how often each error occurred."""
+        told: list[Any] = []
+        groups = [max((r.start, r.group) for r in self.rows() if r.start <= c.encode())[1] for c in letters]
+        for letter, group, node in zip(letters, groups, list(map(self.led, groups)), strict=True):
+            shard = node.hosted(group)
+            keys = [f"{letter}{self.written + i:05}".encode() for i in range(count)]
+            self.written += count
+            data = [put(key, bytes(size - 70), stamp_ms=shard.stamp_ms()).SerializeToString() for key in keys]
+            ops = list(map(decode_operation, data))
+            shard.write(b"", 0, data, ops, node.monotonic() + 5, lambda results, _: told.append(results))
+        self.until(lambda: len(told) == len(letters))
+        self.results = [result for results in told for result in results]
+        return Counter(result.error for result in self.results)
+
+    def rest(self, seconds: float) -> None:
+        self.world.run_until(lambda: False, seconds)
+
+    def reshape(self, kind: Kind, sources: list[Any], cuts: list[bytes]) -> None:
+        state = self.conducting().core.placement.state  # type: ignore[union-attr]
+        bounds = [sources[0].start, *cuts, sources[-1].end]
+        parts = tuple(Part(*bounds[i : i + 2], sources[0].replicas) for i in range(len(cuts) + 1))
+        self.ask(StartPlan(Shape(kind, tuple(row.group for row in sources), parts, state.epoch), "test", 0))
+        self.until(lambda: not state.plans, 30)
+
+
+@pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
+@pytest.mark.parametrize("letters", ["aaaaaaaa", "abcdefgh"])
+def test_a_bulk_load_fills_the_limit_exactly_and_is_refused_only_then(limit, letters):
+    """Into one shard of eight, or into all. The refusal names the use of the whole namespace."""
+    cluster = Limited(eviction="noevict", **limit)
+
+    outcomes = sum((cluster.load(letters, 20) for _ in range(4)), Counter())
+
+    assert outcomes == {OK: 400, FULL: 240}
+    assert sum(cluster.counts()) == 400
+    cluster.rest(2 * FULL_FOR)
+    assert cluster.load("h", 1) == {FULL: 1}
+    ((name, most),) = limit.items()
+    unit = name.removeprefix("max_")
+    assert f"holds {most} {unit} and its limit is {most} {unit}" in cluster.results[0].message
+
+
+@pytest.mark.parametrize("limit", [{"max_bytes": 400 * SIZE}, {"max_keys": 400}])
+@pytest.mark.parametrize("eviction", ["clock", "adaptive"])
+def test_nothing_is_evicted_before_the_namespace_is_full_and_then_it_stays_at_its_limit(limit, eviction):
+    """A shard that fills up takes the room of the others, and later that of keys that nobody uses."""
+    cluster = Limited(eviction=eviction, **limit)
+    for _ in range(13):
+        assert cluster.load("a", 30) == {OK: 30}
+    assert cluster.counts()[0] == 390
+
+    cluster.rest(2 * IDLE_AFTER)
+    for _ in range(40):
+        assert cluster.load("h", 20) == {OK: 20}
+        assert sum(cluster.counts()) <= 400
+        cluster.rest(0.1)
+
+    assert cluster.counts()[-1] >= 360
+
+
+@pytest.mark.parametrize("limit", [{"max_bytes": 3 * SIZE + 500}, {"max_keys": 3}])
+@pytest.mark.parametrize(("eviction", "accepted"), [("clock", 8), ("adaptive", 8), ("noevict", 3)])
+def test_a_limit_with_room_for_fewer_values_than_there_are_shards_is_used(limit, eviction, accepted):
+    """Equal slices would be too small for any value."""
+    cluster = Limited(eviction=eviction, **limit)
+
+    assert cluster.load("abcdefgh", 1) == +Counter({OK: accepted, FULL: 8 - accepted})
+    assert 2 <= sum(cluster.counts()) <= 3
+
+
+def test_splits_and_merges_neither_add_room_nor_lose_it():
+    """Also in the moment before the placement leader has seen the new shards."""
+    cluster = Limited((), eviction="noevict", max_bytes=100 * SIZE)
+    assert cluster.load("az", 20) == {OK: 40}
+
+    cluster.reshape(Kind.SPLIT, cluster.rows(), [b"m"])
+    assert sum(state.policy.slice.bytes for state in cluster.states()) <= 100 * SIZE
+    cluster.reshape(Kind.SPLIT, cluster.rows()[1:], [b"t"])
+    assert cluster.load("n", 20) == {OK: 20}
+    cluster.reshape(Kind.MERGE, cluster.rows()[:2], [])
+
+    assert cluster.load("az", 50) == {OK: 40, FULL: 60}
+
+
+def test_slices_outlast_every_process():
+    """They are in the shards' logs, so new leaders and a new placement leader continue with them."""
+    cluster = Limited(eviction="noevict", max_keys=100)
+    assert cluster.load("a", 90) == {OK: 90}
+
+    for node in cluster.on():
+        node.restart()
+    cluster.until(lambda: all(node.core.epoch for node in cluster.on()))
+
+    assert cluster.load("bc", 20) == {OK: 10, FULL: 30}
+
+
+def test_without_the_placement_group_each_shard_keeps_its_slice():
+    """A write beyond it is refused BUSY, as the namespace may have room. Only the first one waits."""
+    cluster = Limited(eviction="noevict", max_keys=80)
+    cluster.until(lambda: all(state.policy.slice.keys == 10 for state in cluster.states()))
+    rows = cluster.rows()
+    cluster.rows = lambda: rows  # type: ignore[method-assign]
+    for node in cluster.on():
+        node.core.controller.stop()  # type: ignore[union-attr]
+
+    assert cluster.load("a", 15) == {OK: 10, BUSY: 5}
+    before = cluster.world.now
+    assert cluster.load("a", 1) == {BUSY: 1}
+    assert cluster.world.now - before < 0.5
+
+
+@pytest.mark.parametrize(
+    ("eviction", "kept", "outcome"), [("clock", 50, OK), ("adaptive", 50, OK), ("noevict", 120, FULL)]
+)
+def test_a_limit_below_the_use_evicts_or_stops_the_growth(eviction, kept, outcome):
+    """A namespace that never evicts keeps every key. Without the limit it grows again."""
+    cluster = Limited(eviction=eviction)
+    cluster.load("abc", 40)
+
+    cluster.ask(SetNamespace("default", limits={"bytes": 50 * SIZE}))
+    cluster.rest(3)
+    assert kept - 3 <= sum(cluster.counts()) <= kept
+    assert cluster.load("h", 1) == {outcome: 1}
+
+    cluster.ask(SetNamespace("default", limits={"bytes": 0}))
+    cluster.rest(1)
+    before = sum(cluster.counts())
+    assert cluster.load("h", 100) == {OK: 100}
+    assert sum(cluster.counts()) == before + 100
+
+
+@pytest.mark.parametrize("eviction", ["clock", "adaptive", "noevict"])
+def test_a_value_larger_than_the_limit_is_refused_and_evicts_nothing(eviction):
+    """The message has both sizes."""
+    cluster = Limited(eviction=eviction, max_bytes=10 * SIZE)
+    cluster.load("a", 5)
+
+    assert cluster.load("a", 1, 11 * SIZE) == {FULL: 1}
+    assert "11000 bytes is larger than the namespace's limit of 10000" in cluster.results[0].message
+    assert sum(cluster.counts()) == 5

@@ -1,0 +1,136 @@
+"""holdfast_node.status.picture: rates and shards from the answers of nodes. Also checks.py."""
+
+from __future__ import annotations
+
+import pytest
+from holdfast._shared.status.overview import NodeReplica, Overview
+from holdfast._shared.status.rates import percentile_ms
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Replica, Shard
+from holdfast.v1 import placement_pb2 as pb
+from holdfast_node.monitoring.histogram import SECONDS
+from holdfast_node.status import checks
+from holdfast_node.status.picture import Picture, Report
+
+NODES = (1, 2, 3)
+SHARD = Shard("shop", KeyRange(b"", b""), 2, 1, tuple(Replica(node, f"host:{node}") for node in NODES), 0)
+
+
+def picture(at, totals, before=None, size=0, marked=None):
+    """totals: the counters of the nodes that answer. The first of them leads. marked: those 10 s ago."""
+    reports, replicas = {}, []
+    for node, total in totals.items():
+        figures = {"shop": {"total": total, "earlier": marked, "earlier_ms_ago": 10_000}} if total else {}
+        reports[node] = Report(pb.ListReplicasResponse(figures={"namespaces": figures}), at)
+        role = "ROLE_FOLLOWER" if replicas else "ROLE_LEADER"
+        status = pb.ReplicaStatus(shard={"group": 2}, role=role, has_quorum=True, bytes=size)
+        replicas.append(NodeReplica(node, status))
+    nodes = [pb.Node(id=node, state="STATE_UP") for node in NODES]
+    unanswered = dict.fromkeys(set(NODES) - set(totals), "is down")
+    return Picture(Overview("test", 1, [SHARD], nodes, replicas, None, unanswered), reports, at, before)
+
+
+def reads(count):
+    return {"reads": [count]}
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "per_s"),
+    [
+        pytest.param({1: 1000, 2: 500}, {1: 1200, 2: 600}, 150, id="steady"),
+        pytest.param({1: 1000, 2: 0}, {2: 200, 1: 1000}, 100, id="a new leader has its first reads"),
+        pytest.param({1: 1000, 2: 500}, {1: 1200, 2: 100}, 150, id="a node has restarted"),
+        pytest.param({1: 1000, 2: 500}, {1: 1200}, 100, id="a node has died"),
+        pytest.param({1: 1000}, {1: 1200, 2: 500}, 150, id="a node is back, with its last 10 s"),
+    ],
+)
+def test_rates_make_no_leap(earlier, later, per_s):
+    """The pictures are 2 s apart."""
+    earlier, later = ({node: n and reads(n) for node, n in each.items()} for each in (earlier, later))
+
+    assert picture(12, later, picture(10, earlier)).rates["shop"]["reads"] == per_s
+
+
+def test_the_first_picture_has_the_rates_of_the_last_seconds():
+    """So has one after a long pause, not those of the pause."""
+    old = picture(10, {1: reads(1)})
+
+    for before in (None, old):
+        assert picture(500, {1: reads(9000)}, before, marked=reads(8000)).rates["shop"]["reads"] == 100
+
+
+def test_rates_span_the_long_pauses_of_a_large_cluster():
+    """Its callers are told to ask rarely."""
+    old = picture(10, {1: reads(1000)})
+    old.next_at = 30
+
+    assert picture(30, {1: reads(3000)}, old).rates["shop"]["reads"] == 100
+
+
+def test_percentiles_are_those_of_all_operations_together():
+    """One node has served 95 reads within 0.1 ms, another 5 in 0.5 to 1 ms."""
+    rates = picture(10, {1: reads(95), 2: {"reads": [0, 0, 0, 5]}}).rates["shop"]
+
+    assert [percentile_ms(rates, "reads", SECONDS, percent) for percent in (50, 99)] == [0.053, 0.9]
+
+
+def test_a_shard_whose_nodes_are_all_down_is_unavailable():
+    """Although nobody reports it. Its size is not known, and not 0."""
+    found = picture(10, {})
+
+    assert (found.shards[2].state, found.shards[2].HasField("keys")) == (
+        found.shards[2].STATE_UNAVAILABLE,
+        False,
+    )
+    assert "no-majority" in {problem.kind for problem in found.problems}
+
+
+def test_a_replica_on_a_full_disk_degrades_its_shard():
+    """It takes no writes, however small its lag still is. The finding names the node once."""
+    well = picture(10, dict.fromkeys(NODES))
+    assert well.shards[2].state == well.shards[2].STATE_HEALTHY
+    well.reports[3].answer.own_problems["disk-full"] = "node 3 refuses writes"
+    found = Picture(well.overview, well.reports, 11, None)
+
+    assert found.shards[2].state == found.shards[2].STATE_DEGRADED
+    problems = checks.node_problems(found.overview.nodes, found.reports)
+    assert [problem.text for problem in problems] == ["node 3 refuses writes"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "refused_by", "kinds"),
+    [
+        ({"budget_bytes": 1000, "limits": {"bytes": 1000}}, "", []),
+        ({"budget_bytes": 1000, "eviction": "EVICTION_NOEVICT"}, "", ["shard-full"]),
+        ({"limits": {"bytes": 1000}, "eviction": "EVICTION_NOEVICT"}, "", ["near-limit"]),
+        ({}, "operations_per_s", ["at-limit"]),
+        ({"replicas": 5}, "", ["few-replicas"]),
+    ],
+)
+def test_problems_of_a_namespace(settings, refused_by, kinds):
+    """It has 950 bytes, and refusals, which only count if a limit is their cause."""
+    found = picture(10, {1: {"refusals": [{"reason": "BUSY", "limit": refused_by, "count": 3}]}}, size=950)
+    problems = checks.namespace_problems(pb.Namespace(name="shop", **settings), [SHARD], found)
+
+    assert [problem.kind for problem in problems] == kinds
+
+
+def test_a_node_that_is_full_of_cached_keys_has_no_problem():
+    """It holds itself at about 85 % of its memory, and at times a little above."""
+    node = pb.Node(id=1, memory_used_bytes=87, memory_limit_bytes=100)
+
+    assert list(checks.node_problems([node], {1: Report(pb.ListReplicasResponse(figures={}), 0)})) == []
+
+
+def test_problems_of_queues_memory_and_backups():
+    """A node that has missed the latest backup does not make it old. One without figures is of b4bf8ea."""
+    queues = [{"fullness": 0.5}, {"oldest_ms": 400_000}, {"fullness": 0.3, "oldest_ms": 1000, "refused": 1}]
+    space = pb.Namespace(consumers=[{"figures": figures} for figures in queues])
+    answer = pb.ListReplicasResponse(own_problems={"disk-full": "no room"}, backup_ms=1)
+    stale, fresh = Report(answer, 0), Report(pb.ListReplicasResponse(backup_ms=10**12), 0)
+    node = pb.Node(id=1, memory_used_bytes=91, memory_limit_bytes=100)
+    problems = [*checks.queue_problems(space), *checks.node_problems([node], {1: stale})]
+    problems += [*checks.backup_problems([stale], 10**12), *checks.backup_problems([stale, fresh], 10**12)]
+
+    kinds = ["queue-full", "queue-stuck", "set-aside", "unchecked", "disk-full", "memory-high", "backup-old"]
+    assert [problem.kind for problem in problems] == kinds
