@@ -10,8 +10,9 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import click
 from holdfast._shared.text import BASE64 as BASE64  # noqa: PLC0414 - commands import it here
@@ -23,9 +24,17 @@ from holdfast._shared.text import range_text as range_text  # noqa: PLC0414 - co
 from holdfast._shared.text import size_text as size_text  # noqa: PLC0414 - commands import it here
 from holdfast._shared.text import text_of as text_of  # noqa: PLC0414 - commands import it here
 
+from holdfast_cli.commands import Options, note
+
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
     from holdfast.types import Served
+
+Item = TypeVar("Item")
+Fields: TypeAlias = dict[str, Any]
+"""An object of the JSON output."""
+Columns: TypeAlias = Mapping[str, str | tuple[str, Callable[[Any], object]] | Callable[[Item], object]]
+"""Heading -> cell: a JSON field, a field and how to write it if not null, or a function of the item."""
 
 # Control characters but TAB and the ends of lines, other ends of lines, and marks that reverse text.
 _CONTROLS = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
@@ -108,7 +117,65 @@ def namespace_text(namespace: str) -> str:
     return namespace or "(placement)"
 
 
+def time_text(ms: int) -> str:
+    """A point in time. Empty for 0."""
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ms / 1000)) if ms else ""
+
+
 # ---- printing ----------------------------------------------------------------------
+
+
+def print_rows(
+    options: Options,
+    items: Iterable[Item],
+    columns: Columns[Item],
+    fields: Callable[[Item], Fields] | None = None,
+    *,
+    document: object = None,
+    empty: str | None = None,
+) -> None:
+    """Prints items as a JSON list, or as a table whose columns name their JSON fields.
+
+    Args:
+        options: say which of the two.
+        items: one for each row.
+        columns: of the table.
+        fields: makes the JSON fields of an item. Default: the items are their fields.
+        document: the JSON output, if it is not the list.
+        empty: what to say in place of a table without rows.
+    """
+    fields_of: Callable[[Any], Fields] = fields or dict
+    rows = [(item, fields_of(item)) for item in items]
+    if options.is_json:
+        print_json([row for _, row in rows] if document is None else document)
+    elif rows or empty is None:
+        print_table(list(columns), (_cells(columns, item, row) for item, row in rows))
+    else:
+        remark(options, empty)
+
+
+def _cells(columns: Columns[Item], item: Item, row: Fields) -> list[object]:
+    cells = []
+    for cell in columns.values():
+        if isinstance(cell, tuple):
+            name, text = cell
+            cells.append(None if row[name] is None else text(row[name]))
+        else:
+            cells.append(row[cell] if isinstance(cell, str) else cell(item))
+    return cells
+
+
+def print_result(options: Options, document: object, *sentences: str | None) -> None:
+    """Prints a JSON document for a program, or sentences for a person."""
+    if options.is_json:
+        print_json(document)
+    remark(options, *sentences)
+
+
+def remark(options: Options, *sentences: str | None) -> None:
+    """Prints to stderr what a program finds in the JSON. Empty sentences are left out."""
+    for text in () if options.is_json else filter(None, sentences):
+        note(text)
 
 
 def print_json(document: Any) -> None:
