@@ -64,9 +64,10 @@ class Channels(ChannelPool):
         token: ApiToken | None = None,
         *,
         direct: bool = True,
+        options: Sequence[tuple[str, Any]] = OPTIONS,
     ) -> None:
         self.may_go_direct = direct
-        super().__init__(OPTIONS, credentials)
+        super().__init__(options, credentials)
         self._token = token or ApiToken()
         self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
         self._without_grpcio: Callable[..., Any] | None = None
@@ -119,7 +120,7 @@ class Channels(ChannelPool):
         )
 
     async def call(
-        self, address: str, method: str, request: bytes, timeout_s: float, headers: Metadata = ()
+        self, address: str, method: str, request: bytes, timeout_s: float | None, headers: Metadata = ()
     ) -> bytes:
         """One unary call. Raises grpc.aio.AioRpcError."""
         call = self.channel(address).unary_unary(method)

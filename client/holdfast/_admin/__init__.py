@@ -1,0 +1,5 @@
+"""The one typed client for the administration of a cluster: command line, worker, harness, `holdfast.admin`.
+
+`methods.Admin` lists the calls. `connection.Connection` sends them to endpoints and needs no session, so it
+works on a broken cluster. `clients.admin_of` sends them over the session of a `Client`.
+"""

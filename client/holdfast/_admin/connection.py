@@ -1,0 +1,236 @@
+"""Sends requests to any of the given endpoints. It needs no session, so it works on a broken cluster.
+
+- A query changes nothing, so it goes to one endpoint after the other until one answers. An endpoint that is
+  silent delays the next one by HEDGE_S only. The one that answers is asked first from then on.
+- A change goes to the first endpoint that can be reached, and only once: after a failure it may have been
+  applied.
+- A refusal that names the leader is followed to the leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import math
+import os
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from typing import Final, Self
+
+from grpc import ChannelConnectivity, StatusCode, aio
+
+from holdfast._admin.failures import TLS_FAILED, Failures, error_of_change, unreachable
+from holdfast._admin.methods import Admin, Method, Request, Response
+from holdfast._process import fork_guard
+from holdfast._shared import retry
+from holdfast._shared.network.api_token import ApiToken
+from holdfast._shared.network.channel_pool import keepalive
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
+from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
+from holdfast._shared.network.settings import Tls
+from holdfast._shared.protocol.method_paths import path_of
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1.backup_pb2 import ReadShardRequest, ReadShardResponse
+
+ENDPOINT_TIMEOUT_S: Final = 2.0
+"""How long one endpoint may take to answer a query, or to accept a connection."""
+HEDGE_S: Final = 0.5
+# Nodes wait for an election themselves.
+_POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
+
+CHANNEL_OPTIONS: Final = (
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    *keepalive(timeout_ms=15_000),  # on a slow link, a ping waits behind the pages of a backup
+    # A caller that polls keeps its connections. gRPC's usual pauses between attempts grow from 1 s to
+    # 2 minutes, so the caller would find a restarted node late.
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.min_reconnect_backoff_ms", int(1000 * ENDPOINT_TIMEOUT_S)),  # in fact the timeout of an attempt
+    ("grpc.max_reconnect_backoff_ms", 200),
+)
+
+
+class Connection(Admin):
+    """Connections to the endpoints. Use as an async context manager.
+
+    Attributes:
+        endpoints: the one that is asked first comes first.
+        routes: for the address of a node, another way to it, such as its admin.sock.
+    """
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        timeout_s: float,
+        credentials: Callable[[], Credentials] | None = None,
+        token: ApiToken | None = None,
+    ) -> None:
+        fork_guard.start_grpc()
+        self.endpoints = list(endpoints)
+        self.timeout_s = timeout_s
+        self.routes: dict[str, str] = {}
+        self._follows_leader = True
+        self._channels = Channels(credentials, token, options=CHANNEL_OPTIONS)
+
+    @classmethod
+    def to(
+        cls,
+        endpoints: str | Iterable[str],
+        timeout_s: float,
+        tls: Tls | bool = False,
+        api_token: str | os.PathLike[str] = "",
+    ) -> Self:
+        """From arguments as `holdfast.connect` takes them, without the environment. Raises InvalidError."""
+        addresses, credentials = parse_endpoints(endpoints), find_credentials(tls, endpoints)
+        return cls(addresses, timeout_s, credentials, find_token(api_token, has_tls=bool(tls)))
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} to {','.join(self.endpoints)}>"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes all channels and cancels their calls."""
+        await self._channels.close()
+
+    def at(self, address: str) -> Self:
+        """Calls only this node, with one attempt, over the same channels. Do not close it."""
+        one = copy.copy(self)
+        one.endpoints, one._follows_leader = [self.routes.get(address, address)], False
+        return one
+
+    async def call(
+        self, method: Method[Request, Response], request: Request, *, timeout_s: float | None = None
+    ) -> Response:
+        """Raises HoldfastError; `failures.UnansweredError` if no node has considered the request.
+
+        timeout_s: how long one node may take; math.inf: no limit. Default: that of the connection, but at
+        most ENDPOINT_TIMEOUT_S for a query.
+        """
+        is_change = method.changes(request)
+        if timeout_s is None:
+            timeout_s = self.timeout_s if is_change else min(self.timeout_s, ENDPOINT_TIMEOUT_S)
+        send = self._send_once if is_change else self._ask_each
+        attempts = retry.Attempts(_POLICY, began=0.0, deadline=math.inf, is_write=True)
+        while True:
+            try:
+                return await send(method, request, timeout_s)
+            except HoldfastError as refusal:
+                if not (self._follows_leader and refusal.reason is Reason.NOT_LEADER and refusal.leader):
+                    raise
+                if attempts.failed(refusal, now=0.0, jitter=0.0, has_hint=True) == retry.GiveUp():
+                    raise
+                self._prefer(refusal.leader)
+
+    async def read_shard(self, request: ReadShardRequest) -> AsyncGenerator[ReadShardResponse]:
+        """The pages of Backup.ReadShard from the first endpoint. Each may take `timeout_s`.
+
+        Raises HoldfastError. Use it with `contextlib.aclosing`, which ends the call.
+        """
+        address = self.endpoints[0]
+        call = self._channels.open_responses(address, path_of(ReadShardRequest), request.SerializeToString())
+        try:
+            while isinstance(page := await asyncio.wait_for(call.read(), self.timeout_s), bytes):
+                yield ReadShardResponse.FromString(page)
+        except TimeoutError:
+            raise unreachable({address: "has stopped answering"}) from None
+        except aio.AioRpcError as failure:
+            failures = Failures()
+            failures.add_of_query(address, failure, await self._why(address, failure, self.timeout_s))
+            raise failures.error("backups") from None
+        finally:
+            call.cancel()
+
+    def _prefer(self, address: str) -> None:
+        address = self.routes.get(address, address)
+        self.endpoints = [address, *(other for other in self.endpoints if other != address)]
+
+    async def _attempt(
+        self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
+        """Raises AioRpcError."""
+        await self._look_up(address)
+        limit_s = None if timeout_s == math.inf else timeout_s
+        answer = await self._channels.call(address, method.path, request.SerializeToString(), limit_s)
+        return method.response.FromString(answer)
+
+    async def _ask_each(
+        self, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
+        failures = Failures()
+        left = list(self.endpoints)
+        calls: dict[asyncio.Task[Response], str] = {}
+        try:
+            while left or calls:
+                if left:
+                    address = left.pop(0)
+                    calls[asyncio.create_task(self._attempt(address, method, request, timeout_s))] = address
+                done, _ = await asyncio.wait(
+                    calls, timeout=HEDGE_S if left else None, return_when=asyncio.FIRST_COMPLETED
+                )
+                for call in done:
+                    address = calls.pop(call)
+                    try:
+                        answer = call.result()
+                    except aio.AioRpcError as failure:
+                        failures.add_of_query(address, failure, await self._why(address, failure, timeout_s))
+                    else:
+                        self._prefer(address)
+                        return answer
+        finally:
+            for call in calls:
+                if not call.cancel() and not call.cancelled():
+                    call.exception()  # or asyncio logs that nobody has seen it
+        raise failures.error(method.name)
+
+    async def _send_once(
+        self, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response:
+        failures = Failures()
+        for address in self.endpoints:
+            try:
+                if await self._may_connect(address):
+                    return await self._attempt(address, method, request, timeout_s)
+            except aio.AioRpcError as failure:
+                if failure.code() is StatusCode.UNIMPLEMENTED:
+                    failures.too_old.append(address)
+                    continue
+                if not (failure.details() or "").startswith("failed to connect to all addresses"):
+                    raise error_of_change(address, failure) from None
+            cause = await self._channels.diagnose(address)
+            failures.unreachable[address] = TLS_FAILED + cause if cause else "accepts no connection"
+        raise failures.error(method.name)
+
+    async def _look_up(self, address: str) -> None:
+        """Waits for the name server, so that a slow one does not use up the short time of a query."""
+        await self._channels.lookups.wait_for(address, self.timeout_s + ENDPOINT_TIMEOUT_S)
+
+    async def _may_connect(self, address: str) -> bool:
+        """Whether the endpoint can be reached. The first failed attempt decides."""
+        if fork_guard.has_inherited_grpc():  # that channel connects only for a call, and reports its failure
+            return True
+        await self._look_up(address)
+        channel = self._channels.channel(address)
+        try:
+            async with asyncio.timeout(ENDPOINT_TIMEOUT_S):
+                state = channel.get_state(try_to_connect=True)
+                while state not in (ChannelConnectivity.READY, ChannelConnectivity.TRANSIENT_FAILURE):
+                    await channel.wait_for_state_change(state)
+                    state = channel.get_state(try_to_connect=True)
+        except TimeoutError:
+            return False
+        return state is ChannelConnectivity.READY
+
+    async def _why(self, address: str, failure: aio.AioRpcError, timeout_s: float) -> str:
+        """Why a node gave no answer to a query, to follow the node's name in a sentence."""
+        details = failure.details() or failure.code().name
+        if failure.code() is StatusCode.DEADLINE_EXCEEDED or "timed out" in details:
+            return f"did not answer within {timeout_s:g} s"
+        if "Connection refused" in details:
+            return "refuses connections: it is stopped or still starting"
+        cause = await self._channels.diagnose(address, details)
+        return TLS_FAILED + cause if cause else f"did not answer: {details}"
