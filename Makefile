@@ -69,8 +69,8 @@ chaos-hosts: setup ## three hosts, TLS, 1000 operations/s: a kill, new certifica
 	$(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
 	  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --hands 60 \
 	  $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-upgrade: setup ## RELEASE=b4bf8ea to this checkout, back, forward, finalized, under load; no call may fail
-	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),b4bf8ea) --nemesis upgrade,downgrade,upgrade,finalize \
+chaos-upgrade: setup ## the latest release, or RELEASE=0.2.0, to this checkout, back, forward, finalized, under load; no call may fail
+	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
 	  --in-order --no-errors --deadline 5 --workload counter --rate 300 $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-cache: setup ## Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)

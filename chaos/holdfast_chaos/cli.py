@@ -173,7 +173,10 @@ def root() -> None:
     help="Give each node a network namespace, and use TLS. Needs root. [without a value: ipv4]",
 )
 @click.option(
-    "--release", default="", metavar="COMMIT", help="The nodes start with the program of this commit."
+    "--release",
+    default="",
+    metavar="VERSION",
+    help=f"The nodes start with this program: {', '.join(releases.COMMITS)}, latest, or a commit.",
 )
 @click.option("--program", default="", help="Runs a node: the arguments after `python -m`.")
 @click.option("--scenario", type=click.Choice(sorted(SCENARIOS)), help="Replaces --workload and --nemesis.")
@@ -212,7 +215,7 @@ def _check_needs(options: RunOptions) -> None:
     for names, is_met, need in (
         (NEEDS_HOSTS, options.hosts, "--hosts"),
         (NEEDS_PROXIES, not options.hosts, "proxies: leave out --hosts"),
-        (NEEDS_A_RELEASE, options.release and options.in_order, "--release COMMIT and --in-order"),
+        (NEEDS_A_RELEASE, options.release and options.in_order, "--release VERSION and --in-order"),
         (MAINTENANCE, options.side_by_side == 1, "to be alone: leave out --side-by-side"),
     ):
         if not is_met and (unfit := names.intersection(options.nemeses)):
@@ -220,7 +223,7 @@ def _check_needs(options: RunOptions) -> None:
     if options.release and options.max_mib:
         raise click.UsageError("--max-mib needs today's feature level: leave out --release")
     if options.release and not releases.exists(options.release):
-        raise click.UsageError(f"this checkout does not have the commit {options.release}")
+        raise click.UsageError(releases.why_missing(options.release))
     if options.hosts and (obstacle := host_network.obstacle()):
         raise click.UsageError(obstacle)
 

@@ -1,39 +1,47 @@
-"""Describes as plain data what nodes store: kinds of log entries, stored messages and layouts of bytes."""
+"""Describes as plain data what nodes store and send to each other: kinds of entries, messages and layouts."""
 
 from __future__ import annotations
 
+import pkgutil
 import struct
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
 from tests.release import protocol_surface
+from tests.release.comparing import differences
 
-# Every message of these files is stored.
-STORED_FILES = (
-    "holdfast_node.v1.command_pb2",
-    "holdfast_node.v1.placement_pb2",
-    "holdfast_node.v1.snapshot_pb2",
-    "holdfast.v1.device_record_pb2",
-)
+ADDED: Final[dict[str, int]] = {}
+"""What was added since the latest release -> the level from which nodes store or send it.
+
+A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".
+Empty this when a release is recorded.
+"""
+
+# Every message of these packages is stored or sent to peers.
+PACKAGES: Final = ("holdfast_node.v1", "holdfast_raft.v1")
 
 Described = dict[str, Any]
 
 
 def describe() -> Described:
     """The highest feature level, and everything that a program of that level may write."""
+    from holdfast._shared.documents import home
     from holdfast_node import feature_levels
     from holdfast_node.cache.encoding import commands, snapshot
-    from holdfast_node.cache.keyspace import bucket
+    from holdfast_node.cache.keyspace import bucket, change_queue, keyspace
     from holdfast_node.node import data_directory
     from holdfast_node.placement import commands as placement_commands
     from holdfast_node.placement import image
     from holdfast_raft.snapshots import files
+    from holdfast_raft.transport import stream
     from holdfast_raft.wal import committed_index, records
 
-    modules = (commands, snapshot, bucket, image, files, committed_index, records)
+    modules = (commands, snapshot, bucket, change_queue, keyspace, home, image)
+    modules += (files, committed_index, records, stream)
     return {
         "level": feature_levels.LEVEL_MAX,
         "features": {str(level): len(names) for level, names in feature_levels.FEATURES.items()},
+        "levels": {name: level for name, level in vars(feature_levels).items() if name.endswith("_LEVEL")},
         "shard entries": [f"kind {kind}, version {version}" for kind, version in sorted(commands._ENTRIES)],
         "placement entries": [f"kind {kind}" for kind in sorted(placement_commands._READERS)],
         "WAL records": {name: number for number, name in enumerate(records.KIND_NAMES)},
@@ -56,13 +64,39 @@ def describe() -> Described:
     }
 
 
-def _messages() -> Described:
-    """The stored messages with all messages and enums in them."""
-    from holdfast.v1 import access_pb2 as access
+def unassigned(then: Described, now: Described, added: dict[str, int]) -> list[str]:
+    """What differs from the record `then`, and does not belong to a level above that of the record."""
+    later = range(then["level"] + 1, now["level"] + 1)
+    allowed = [path for path, level in added.items() if level in later]
+    allowed += [f"features {level}" for level in later]
+    allowed += [f"levels {name}" for name, level in now["levels"].items() if level in later]
+    return [
+        f"{path}: {difference}"
+        for path, difference in differences(_as_keys(then), _as_keys(now | {"level": then["level"]})).items()
+        if not (
+            difference.startswith("stored nothing") and any(f"{path} ".startswith(f"{a} ") for a in allowed)
+        )
+    ]
 
-    files = (import_module(name).DESCRIPTOR for name in STORED_FILES)
+
+def _as_keys(value: Any) -> Any:
+    """Gives each element of a list a path of its own, and an empty message too."""
+    if isinstance(value, dict):
+        return {key: _as_keys(inner) for key, inner in value.items()} or True
+    return dict.fromkeys(map(str, value), True) if isinstance(value, list) else value
+
+
+def _messages() -> Described:
+    """The messages of nodes, devices' documents, rights and backups, with all messages and enums in them."""
+    from holdfast.v1 import access_pb2 as access
+    from holdfast.v1 import backup_pb2, device_record_pb2
+
+    modules = (m for p in PACKAGES for m in pkgutil.iter_modules(import_module(p).__path__, f"{p}."))
+    files = [import_module(module.name).DESCRIPTOR for module in modules if module.name.endswith("_pb2")]
+    files.append(device_record_pb2.DESCRIPTOR)
     waiting = [message for file in files for message in file.message_types_by_name.values()]
     waiting += [row.DESCRIPTOR for row in (access.User, access.Role, access.ApiToken, access.NamespaceAccess)]
+    waiting.append(backup_pb2.Records.DESCRIPTOR)
     messages: Described = {}
     enums: Described = {}
     while waiting:

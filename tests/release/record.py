@@ -1,6 +1,6 @@
-"""Records what a release offers, with that release's own code: `python -m tests.release.record COMMIT`.
+"""Records what a release offers, with that release's own code: `python -m tests.release.record VERSION`.
 
-Tests compare today's code with the record in tests/release/surfaces/COMMIT. A record is never overwritten,
+Tests compare today's code with the record in tests/release/surfaces/VERSION. A record is never overwritten,
 because a release does not change. A later release may add its own record.
 """
 
@@ -20,6 +20,7 @@ from tests.release import (
     protocol_surface,
     released,
     sdk_surface,
+    worker_surface,
 )
 
 SURFACES: Final = Path(__file__).parent / "surfaces"
@@ -29,6 +30,7 @@ PARTS: Final[Mapping[str, Callable[[], dict[str, Any]]]] = {
     "command_line": command_surface.describe,
     "node": node_surface.describe,
     "protocol": protocol_surface.describe,
+    "worker": worker_surface.describe,
 }
 
 
@@ -83,7 +85,7 @@ def describe_installed(release: str) -> None:
 
 
 def main() -> None:
-    """Extracts a commit from git and describes it in a process that imports its code."""
+    """Extracts a release from git and describes it in a process that imports its code."""
     release, *rest = sys.argv[1:]
     if rest:
         describe_installed(release)

@@ -1,4 +1,4 @@
-"""Runs a module with the code of a release: `python -m tests.release.released COMMIT MODULE ...`.
+"""Runs a module with the code of a release: `python -m tests.release.released VERSION MODULE ...`.
 
 The module imports the release's SDK, command line and node under today's names.
 """
@@ -22,30 +22,30 @@ from tests.repo.sources import ROOT
 EXTRACTED = "--extracted"
 
 
-def require(commit: str) -> None:
+def require(release: str) -> None:
     """Skips the test in a checkout without history."""
-    if not releases.exists(commit):
-        pytest.skip(f"this checkout does not have the commit {commit}")
+    if not releases.exists(release):
+        pytest.skip(releases.why_missing(release))
 
 
-def environment(commit: str, folder: Path) -> dict[str, str]:
-    """The variables with which Python imports the product of a commit. folder: a new one for its code."""
-    variables = releases.extract(commit, folder)
+def environment(release: str, folder: Path) -> dict[str, str]:
+    """The variables with which Python imports the product of a release. folder: a new one for its code."""
+    variables = releases.extract(release, folder)
     # The helpers of the tests need today's harness.
     paths = [path for path in variables["PYTHONPATH"].split(os.pathsep) if Path(path).name != "chaos"]
     return {"PYTHONPATH": os.pathsep.join(paths)}
 
 
-def run(commit: str, module: str, *arguments: str) -> str:
-    """Runs a module in a process that imports the commit. Returns its stdout."""
+def run(release: str, module: str, *arguments: str) -> str:
+    """Runs a module in a process that imports the release. Returns its stdout."""
     with tempfile.TemporaryDirectory() as folder:
-        variables = {**os.environ, **environment(commit, Path(folder) / commit)}
+        variables = {**os.environ, **environment(release, Path(folder) / release)}
         command = [sys.executable, "-m", "tests.release.released", EXTRACTED, module, *arguments]
         return subprocess.check_output(command, cwd=ROOT, env=variables, text=True)
 
 
 def _rename_command_line() -> None:
-    """Up to b4bf8ea, `holdfast_cli` was `holdfast.cli`. Without this, today's would be imported."""
+    """Up to 0.2.0, `holdfast_cli` was `holdfast.cli`. Without this, today's would be imported."""
     if not Path(import_module("holdfast").__path__[0], "cli", "app.py").exists():
         return
     package = sys.modules["holdfast_cli"] = import_module("holdfast.cli")
@@ -55,13 +55,13 @@ def _rename_command_line() -> None:
 
 
 def main() -> None:
-    commit, module, *arguments = sys.argv[1:]
-    if commit == EXTRACTED:
+    release, module, *arguments = sys.argv[1:]
+    if release == EXTRACTED:
         _rename_command_line()
         sys.argv[1:] = arguments
         runpy.run_module(module, run_name="__main__")
     else:
-        sys.stdout.write(run(commit, module, *arguments))
+        sys.stdout.write(run(release, module, *arguments))
 
 
 if __name__ == "__main__":

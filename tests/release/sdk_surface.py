@@ -11,10 +11,12 @@ import ast
 import builtins
 import enum
 import inspect
+import sys
 import textwrap
 from importlib import import_module
 from types import ModuleType
 from typing import Any, TypeVar
+from unittest import mock
 
 PUBLIC_MODULES = (
     "holdfast.testing",
@@ -31,6 +33,7 @@ PUBLIC_MODULES = (
     "holdfast.devices",
     "holdfast.changes",
     "holdfast.rollouts",
+    "holdfast.django",
 )
 # Special methods for `with`, `for` and `in`, and their async versions.
 PROTOCOLS = (
@@ -56,6 +59,28 @@ def describe(*, own_names_only: bool = False) -> Described:
         found[name] = {n: _described(getattr(module, n)) for n in sorted(names)}
     if own_names_only:
         _forget_private_bases(found)
+    return {**found, "Django's OPTIONS": _django_options(), "metrics of caches": _metrics()}
+
+
+def _django_options() -> list[str]:
+    from holdfast.django._options import Options
+
+    return [name.upper() for name in Options._fields if name != "location"]
+
+
+def _metrics() -> Described:
+    """What `export_metrics` adds to a program's registry."""
+    from holdfast.patterns import export_metrics
+
+    found: Described = {}
+
+    class Registry:
+        def register(self, metric: Any) -> None:
+            found[metric._name] = {"type": metric._type, "labels": list(metric._labelnames)}
+
+    # In a copy of the module's state, or all later caches of this process would report to that registry.
+    with mock.patch.dict(sys.modules[export_metrics.__module__]._exported):
+        export_metrics(Registry())
     return found
 
 

@@ -1,10 +1,10 @@
-"""Creates data directories with the nodes of a release: `python -m tests.release.store COMMIT`.
+"""Creates data directories with the nodes of a release: `python -m tests.release.store VERSION`.
 
 It writes three files into stored/, and never overwrites them:
 
-    COMMIT.tar.xz          three data directories after kill -9 of all nodes
-    COMMIT.backup.tar.xz   a backup from just before
-    COMMIT.json            the data that the release itself reads from the directories
+    VERSION.tar.xz          three data directories after kill -9 of all nodes
+    VERSION.backup.tar.xz   a backup from just before
+    VERSION.json            the data that the release itself reads from the directories
 """
 
 from __future__ import annotations
@@ -194,7 +194,7 @@ def without_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
 
 
 def main() -> None:
-    """Extracts a commit from git and creates the data in a process that imports its code."""
+    """Extracts a release from git and creates the data in a process that imports its code."""
     release, *rest = sys.argv[1:]
     if rest:
         make(release)

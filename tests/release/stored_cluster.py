@@ -33,7 +33,7 @@ STORED: Final = Path(__file__).parent / "stored"
 NAMESPACES: Final = ("default", "fleet", "ledger", "small")
 SPLITS: Final = ("m",)
 SMALL_FILES: Final = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
-# The data of 5b9dee7 needs its nodes' addresses.
+# The data of 0.1.0 needs its nodes' addresses.
 # Other tests take ports from 12000 on, and the same + 10000 for peers.
 GRPC_PORT, HTTP_PORT = 1960, 1970
 NINE_YEARS_MS: Final = 9 * 365 * 24 * 3600 * 1000

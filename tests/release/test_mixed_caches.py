@@ -10,7 +10,7 @@ import pytest
 from tests.integration.process_cluster import running
 from tests.release import caching, released
 
-RELEASE = "b4bf8ea"
+RELEASE = "0.2.0"
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from tests.integration.process_cluster import eventually
 from tests.release import released
 from tests.release.stored_cluster import secured
 
-RELEASE = "b4bf8ea"
+RELEASE = "0.2.0"
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,7 @@ from tests.integration.secured_cluster import all_connected, command
 from tests.release import caching, released
 from tests.release.stored_cluster import lead, lead_all
 
-RELEASE = "b4bf8ea"
+RELEASE = "0.2.0"
 OLD, NEW = 1, 2
 KEYS_MAX = 20
 OVERFILL = """

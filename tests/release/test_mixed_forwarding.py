@@ -31,7 +31,7 @@ from tests.release import released, stored_services
 from tests.release.stored_cluster import WITHIN_S, lead_all, secured
 from tests.release.stored_services import LAMPS, SHOP
 
-RELEASE = "b4bf8ea"
+RELEASE = "0.2.0"
 OLD, NEW = 1, 2
 USER, LAMP = "mixed", "mixed-lamp"
 ADMIN = ""  # known by the certificate of the channel

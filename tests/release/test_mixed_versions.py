@@ -21,7 +21,7 @@ from tests.release.released import environment as environment_of
 from tests.release.released import require
 from tests.release.stored_cluster import NAMESPACES, lead_all, on_stored_data, write
 
-RELEASE = "5b9dee7"
+RELEASE = "0.1.0"
 
 
 @pytest.fixture

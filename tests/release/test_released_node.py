@@ -13,7 +13,7 @@ from tests.integration.secured_cluster import command
 from tests.release import released
 from tests.release.stored_cluster import WITHIN_S
 
-RELEASE = "b4bf8ea"
+RELEASE = "0.2.0"
 
 pytestmark = pytest.mark.slow
 

@@ -51,7 +51,7 @@ def test_everything_stored_is_found(record: Found, found: Found, what: str) -> N
 
 
 def test_rights_authors_documents_cached_values_and_columns_are_found(record: Found, found: Found) -> None:
-    """Those in snapshots, and those that are only in the WAL. 5b9dee7 had none of them."""
+    """Those in snapshots, and those that are only in the WAL. 0.1.0 had none of them."""
     for what, stored in record.get("services", {}).items():
         assert differences(stored, found["services"][what], may_grow=what in ("access", "authors")) == {}
 

@@ -6,26 +6,36 @@ The promise is in docs/compatibility.md. tests/release/surfaces describes each r
 from __future__ import annotations
 
 import copy
+import re
 from collections.abc import Callable
 from typing import Any
 
 import pytest
+from holdfast_chaos.cluster import releases
 from holdfast_node.feature_levels import LEVEL_MAX
 
 from tests.release import format_surface, output, record
-from tests.release.comparing import broken, broken_calls, broken_output, differences
+from tests.release.comparing import broken, broken_calls, broken_output
+from tests.repo.sources import ROOT
 
-RELEASES = sorted(path.name for path in record.SURFACES.iterdir())
+RELEASES = list(releases.COMMITS)
+CLOSED = (
+    "Release {} has closed feature level {} (docs/design/feature-levels.md). Keep each old form. Store or"
+    " send a new one only from a higher level of feature_levels.py on, and list it with that level in ADDED"
+    " of tests/release/format_surface.py. Differences:"
+)
 WHAT_TO_DO = (
     "Programs use what release {} offered (docs/compatibility.md). Keep the old form beside the new one, or"
     " make the new argument optional. The record of a release is not edited. Broken:"
 )
 
 
-@pytest.mark.parametrize("part", record.PARTS)
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(
+    ("release", "part"),
+    [(r, part) for r in RELEASES for part in record.PARTS if part != "worker" or r not in RELEASES[:2]],
+)
 def test_the_public_interface_of_a_release_still_exists(release: str, part: str) -> None:
-    """The SDK, command line, settings, metrics and holdfast.v1 may only grow."""
+    """The SDK, command line, settings, metrics, holdfast.v1 and the worker (from 0.3.0 on) may only grow."""
     then = record.read(release, part)
     if "initial_level" in then.get("settings", ()):  # its default is the highest level, whichever that is
         then["settings"]["initial_level"]["default"] = LEVEL_MAX
@@ -42,6 +52,7 @@ def test_the_output_that_scripts_read_still_exists() -> None:
         return {
             f"{release}: {sentence}"
             for release in RELEASES
+            if record.path_of(release, record.OUTPUT).exists()
             for sentence in broken_output(record.read(release, record.OUTPUT), today)
         }
 
@@ -53,17 +64,32 @@ def test_the_output_that_scripts_read_still_exists() -> None:
 
 
 @pytest.mark.parametrize("release", [r for r in RELEASES if record.path_of(r, record.FORMATS).exists()])
-def test_the_feature_level_of_a_release_is_closed(release: str) -> None:
-    """Its nodes would misread a new kind of entry, stored field or layout, so those need a new level."""
-    then, now = record.read(release, record.FORMATS), format_surface.describe()
+def test_the_formats_of_a_release_still_exist(release: str) -> None:
+    """Its data and its nodes use them, so no kind of entry, field or layout may go or change."""
+    then = record.read(release, record.FORMATS)
+    del then["level"]
 
-    has_new_level = now.pop("level") > then.pop("level")
-    found = list(broken(then, now)) if has_new_level else differences(then, now)
+    assert sorted(broken(then, format_surface.describe())) == []
 
-    assert not found, (
-        f"Nodes of {release} must read all that is stored at their level. Keep the old form, and put the new"
-        f" one behind a new level in feature_levels.py (docs/design/feature-levels.md). Changed: {found}"
-    )
+
+def test_the_feature_level_of_the_latest_release_is_closed() -> None:
+    """Its nodes would misread a new kind of entry, field or layout, so each must belong to a higher level."""
+    then = record.read(releases.LATEST, record.FORMATS)
+
+    found = format_surface.unassigned(then, format_surface.describe(), format_surface.ADDED)
+
+    assert not found, "\n".join((CLOSED.format(releases.LATEST, then["level"]), *found))
+
+
+def test_each_release_is_recorded_and_in_the_manual() -> None:
+    """The table in compatibility.md has the same versions, commits and levels."""
+    page = (ROOT / "docs/compatibility.md").read_text()
+    rows = re.findall(r"^\| ([\d.]+) \| `(\w+)` \| (\d+) \|", page, re.MULTILINE)
+
+    assert {version: commit for version, commit, _ in rows} == releases.COMMITS
+    assert {path.name for path in record.SURFACES.iterdir()} == releases.COMMITS.keys()
+    for version, _, level in rows[1:]:  # the first release had no levels
+        assert record.read(version, record.FORMATS)["level"] == int(level)
 
 
 def drop(*path: str | int) -> Callable[[Any], None]:
@@ -218,3 +244,36 @@ def test_additions_are_allowed(part: str, change: Callable[[Any], None]) -> None
 def test_every_call_that_worked_still_works(then: str, now: str, breaks: bool) -> None:
     """A new signature may only allow more calls."""
     assert bool(list(broken_calls(then, now))) == breaks
+
+
+PLAN = ("messages", "holdfast_node.v1.PlacementPlan")
+FIELD = {"number": 99, "type": "bytes", "cardinality": "singular"}
+
+
+@pytest.mark.parametrize(
+    ("change", "path", "is_growth"),
+    [
+        (put(FIELD, *PLAN, "owner"), "messages holdfast_node.v1.PlacementPlan owner", True),
+        (put(FIELD, "messages", "holdfast_raft.v1.Hello", "new"), "messages holdfast_raft.v1.Hello", True),
+        (put({}, "messages", "holdfast_node.v1.New"), "messages holdfast_node.v1.New", True),
+        (lambda formats: formats["shard entries"].append("kind 99"), "shard entries kind 99", True),
+        (put(99, *PLAN, "id", "number"), "messages holdfast_node.v1.PlacementPlan id", False),
+        (drop(*PLAN, "id"), "messages holdfast_node.v1.PlacementPlan id", False),
+        (put(99, "features", "4"), "features 4", False),
+        (put(5, "levels", "QUEUES_LEVEL"), "levels QUEUES_LEVEL", False),
+    ],
+)
+def test_a_format_grows_only_in_a_higher_level(
+    change: Callable[[Any], None], path: str, is_growth: bool
+) -> None:
+    """A higher LEVEL_MAX alone allows nothing: the addition must name that level. Nothing allows a change."""
+    then = record.read(releases.LATEST, record.FORMATS)
+    now, closed = copy.deepcopy(then), then["level"]
+    change(now)
+    higher = now | {"level": closed + 1}
+
+    assert format_surface.unassigned(then, now, {})[0].startswith(path)
+    assert format_surface.unassigned(then, now, {path: closed + 1})
+    assert format_surface.unassigned(then, higher, {})
+    assert format_surface.unassigned(then, higher, {path: closed})
+    assert (format_surface.unassigned(then, higher, {path: closed + 1}) == []) == is_growth

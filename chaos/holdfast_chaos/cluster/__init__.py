@@ -14,7 +14,7 @@
     cluster.py         all of them together
     host_network.py    network namespaces and a firewall, in place of loopback ports and proxies
     host_cluster.py    a cluster on such hosts, with TLS
-    releases.py        the program of an earlier commit
+    releases.py        the versions and their commits; the program of one of them
 
 This package does not import the server: nodes are started by the name of their module.
 """

@@ -1,7 +1,7 @@
 """The ports, directories and configuration files of the nodes.
 
 Each node has three ports: one of its proxy, which everyone else uses, one for gRPC, and one for HTTP. Peers
-connect `PEERS_ABOVE` the gRPC port. Nodes of the release b4bf8ea serve the direct path `DIRECT_ABOVE` it. So
+connect `PEERS_ABOVE` the gRPC port. Nodes of release 0.2.0 serve the direct path `DIRECT_ABOVE` it. So
 these ports are also reserved, for the node and for its proxy.
 """
 

@@ -1,4 +1,7 @@
-"""The program of an earlier commit, taken from the history of this checkout."""
+"""The releases, and the program of a release or any other commit, from the history of this checkout.
+
+The table is here and not in git tags, because a fetch or a mirror may leave tags out.
+"""
 
 from __future__ import annotations
 
@@ -8,20 +11,37 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+COMMITS: Final = {"0.1.0": "5b9dee7", "0.2.0": "b4bf8ea", "0.3.0": "c641a31a"}
+"""Version -> commit, oldest first."""
+LATEST: Final = list(COMMITS)[-1]
+
 _GIT: Final = ("git", "-C", str(Path(__file__).parents[3]))
 _FOLDERS: Final = ("client", "cli", "raft", "cachenode", "worker", "chaos")
 
 
-def exists(commit: str) -> bool:
-    """Whether the checkout has this commit."""
-    command = (*_GIT, "cat-file", "-e", "--", f"{commit}^{{commit}}")
+def commit_of(release: str) -> str:
+    """The commit of a version or of "latest". Any other name is left for git to resolve."""
+    return COMMITS.get(LATEST if release == "latest" else release, release)
+
+
+def exists(release: str) -> bool:
+    """Whether the checkout has this version or commit."""
+    command = (*_GIT, "cat-file", "-e", "--", f"{commit_of(release)}^{{commit}}")
     return (
         bool(shutil.which("git")) and not subprocess.run(command, check=False, capture_output=True).returncode
     )
 
 
-def extract(commit: str, folder: Path) -> dict[str, str]:
-    """Writes the packages of a commit into a new folder; returns the variables that select them."""
+def why_missing(release: str) -> str:
+    """The message for a name that fails `exists`."""
+    if (commit := commit_of(release)) != release:
+        return f"this checkout does not have the commit {commit} of {release}: run `git fetch --unshallow`"
+    return f"this checkout does not have the commit {release}; the releases are {', '.join(COMMITS)}"
+
+
+def extract(release: str, folder: Path) -> dict[str, str]:
+    """Writes the packages of a version or commit into a new folder. Returns variables that select them."""
+    commit = commit_of(release)
     folder.mkdir(parents=True)
     # An older commit lacks some of the folders.
     names = subprocess.check_output((*_GIT, "ls-tree", "--name-only", commit, *_FOLDERS), text=True).split()

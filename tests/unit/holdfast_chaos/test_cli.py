@@ -223,8 +223,8 @@ def test_nodes_that_do_not_start_are_reported_with_their_output(tmp_path):
         ("--nemesis move-node", "needs --hosts"),
         ("--nemesis delay --hosts", "leave out --hosts"),
         ("--nemesis replace-ca --hosts --side-by-side 2", "leave out --side-by-side"),
-        ("--nemesis upgrade", "needs --release COMMIT and --in-order"),
-        ("--release no-such-commit", "does not have the commit"),
+        ("--nemesis upgrade", "needs --release VERSION and --in-order"),
+        ("--release no-such-commit", "does not have the commit no-such-commit; the releases are 0.1.0, "),
     ],
 )
 def test_options_that_do_not_fit_are_refused(tmp_path, monkeypatch, words, remedy):

@@ -123,7 +123,7 @@ def test_a_node_that_is_full_of_cached_keys_has_no_problem():
 
 
 def test_problems_of_queues_memory_and_backups():
-    """A node that has missed the latest backup does not make it old. One without figures is of b4bf8ea."""
+    """A node that has missed the latest backup does not make it old. One without figures is of 0.2.0."""
     queues = [{"fullness": 0.5}, {"oldest_ms": 400_000}, {"fullness": 0.3, "oldest_ms": 1000, "refused": 1}]
     space = pb.Namespace(consumers=[{"figures": figures} for figures in queues])
     answer = pb.ListReplicasResponse(own_problems={"disk-full": "no room"}, backup_ms=1)
