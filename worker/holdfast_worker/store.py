@@ -4,21 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import Any, Final
 
 import msgspec
 from holdfast import Client, Compare, Item, Step
-from holdfast._shared.job_keys import (
-    DEFINITIONS,
-    JOBS_NAMESPACE,
-    LEASES,
-    PARTS,
-    STATES,
-    STATUSES,
-    WORKERS,
-    is_path,
-)
-from holdfast._shared.jobs.entries import Entry, check, decoded, entry_of, workers_of
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, PARTS, STATES, STATUSES, WORKERS
+from holdfast._shared.jobs.entries import Entry, check, decoded, entries_in, entry_of, workers_of
 from holdfast._shared.jobs.records import Job, Worker
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.changes import Backlog
@@ -68,12 +60,10 @@ class Jobs:
         key = DEFINITIONS + job.path
         while True:
             stored = await self.client.get(key)
-            # As plain JSON, so that the fields of newer releases stay.
-            document = decoded(stored.value, dict[str, Any])
-            present = decoded(stored.value, Job)
-            if document is None or present is None or present.id != job.id:
+            present = entry_of(job.path, stored.revision, stored.value or b"", None, None)
+            if present.flaw or present.job.id != job.id:
                 raise invalid("name", f"job {job.path} was deleted or replaced meanwhile")
-            value = msgspec.json.encode(document | fields | {"generation": present.generation + 1})
+            value = msgspec.json.encode(present.changed(**fields))
             unchanged = Compare.revision(key, stored.revision)
             if written := await self.client.txn(
                 [unchanged], [Step.put(key, value), Step.get(LEASES + job.path)]
@@ -100,24 +90,10 @@ class Jobs:
     async def entries_of(self, namespaces: tuple[str, ...] | None) -> list[Entry]:
         """The jobs of these namespaces. None: of all."""
         prefixes = [""] if namespaces is None else [f"{namespace}/" for namespace in namespaces]
-        found: dict[str, dict[str, Item]] = {}
-        # Statuses last: a holder writes its last one before it releases the lease.
+        items: list[Item] = []
         for part in (DEFINITIONS, LEASES, STATUSES):
-            scans = await asyncio.gather(*(self._scan(part + prefix) for prefix in prefixes))
-            found[part] = {
-                item.key.decode(errors="replace").removeprefix(part): item
-                for items in scans
-                for item in items
-            }
-
-        def value(part: str, path: str) -> bytes | None:
-            return found[part][path].value if path in found[part] else None
-
-        return [
-            entry_of(path, item.revision, item.value or b"", value(STATUSES, path), value(LEASES, path))
-            for path, item in found[DEFINITIONS].items()
-            if is_path(path)
-        ]
+            items += chain(*await asyncio.gather(*(self._scan(part + prefix) for prefix in prefixes)))
+        return list(entries_in(items))
 
     async def workers(self) -> list[Worker]:
         """Those that run."""

@@ -1,66 +1,85 @@
-"""Reads all jobs and workers, for ListJobs and for the findings."""
+"""Reads all jobs and workers, for ListJobs, the findings and the metrics."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents.store import Store
-from holdfast._shared.job_keys import (
-    DEFINITIONS,
-    JOBS_NAMESPACE,
-    LEASES,
-    PARTS,
-    STATES,
-    STATUSES,
-    WORKERS,
-    is_path,
-)
-from holdfast._shared.jobs.entries import Entry, Workers, decoded, entry_of, workers_of
+from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS, WORKERS
+from holdfast._shared.jobs.entries import Entry, Workers, decoded, entries_in, workers_of
 from holdfast._shared.jobs.matching import explain
 from holdfast._shared.jobs.records import Progress
 from holdfast._shared.rollouts import KIND, Goal
 from holdfast._shared.status.problems import Problem
 from holdfast._shared.text import age_text, one_line
+from holdfast.errors import HoldfastError, Reason
+from holdfast.types import Item
+from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import cluster_pb2 as pb
 
 from holdfast_node.access.rights import Grants
-from holdfast_node.rollouts.records import scan_jobs
+from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_node.cache.keyspace.buckets import Buckets
 
 LAG_S_MAX: Final = 60.0
-KEYS_IN_A_TURN: Final = 100
+PAGE_KEYS: Final = 500
+JOBS_IN_A_TURN: Final = 100
 """After decoding so many, it lets the node's other work run."""
 _COUNT_MAX: Final = 2**64 - 1
 
 
 class StoredJobs(NamedTuple):
-    """aborted: by path, why a rollout has aborted by itself, unless an operator has acted since."""
+    """What the namespace of jobs holds."""
 
     entries: list[Entry]
     workers: Workers
-    aborted: dict[str, str]
 
 
-async def read_jobs(store: Store) -> StoredJobs:
-    """Raises HoldfastError. Statuses sort after leases: a holder writes its last one before it lets go."""
-    items = await scan_jobs(store, "")
-    found = StoredJobs([], workers_of(item for key, item in items.items() if key.startswith(WORKERS)), {})
-
-    def value(key: str) -> bytes | None:
-        return items[key].value if key in items else None
-
-    for number, (key, item) in enumerate(items.items(), 1):
-        if number % KEYS_IN_A_TURN == 0:
+async def read_jobs(store: Store, prefixes: Iterable[str] = ("",)) -> StoredJobs:
+    """What the keys with these prefixes tell. store: of the namespace of jobs. Raises HoldfastError."""
+    items = [item for prefix in prefixes for item in await _scan(store, prefix)]
+    found = StoredJobs([], workers_of(items))
+    for entry in entries_in(items):
+        found.entries.append(entry)
+        if len(found.entries) % JOBS_IN_A_TURN == 0:
             await asyncio.sleep(0)
-        if key.startswith(DEFINITIONS) and is_path(path := key.removeprefix(DEFINITIONS)):
-            entry = entry_of(path, item.revision, item.value, value(STATUSES + path), value(LEASES + path))
-            found.entries.append(entry)
-            if (entry.job.kind, entry.job.settings.get("goal")) == (KIND, Goal.RUN):
-                state = decoded(value(STATES + path), dict[str, Any]) or {}
-                if state.get("reason"):
-                    found.aborted[path] = one_line(str(state["reason"]))
     return found
+
+
+async def _scan(store: Store, prefix: str) -> list[Any]:
+    found: list[Any] = []
+    scan: Any = {"range": {"prefix": prefix.encode()}, "limit": PAGE_KEYS}
+    while True:
+        try:
+            page = (await store.ask(cache.Operation(sequence=1, scan=scan))).page
+        except HoldfastError as problem:
+            if problem.reason is not Reason.UNKNOWN_NAMESPACE:
+                raise
+            return []
+        found += page.items
+        if not page.next:
+            return found
+        scan["from"] = page.next
+
+
+def job_samples(keys: Buckets) -> Iterator[tuple[str, tuple[str, ...], int]]:
+    """Metrics from the keys of the namespace of jobs. A node reports them, as no worker may be left."""
+    items = (Item(key, record[HEADER_BYTES:], 0, 0) for key, record in keys.items())
+    for entry in entries_in(items):
+        labels = entry.job.namespace, entry.job.name
+        if not entry.holder and entry.phase != "done":
+            yield "job_unheld", (*labels, entry.phase), 1
+        if _abort_reason(entry):
+            yield "rollout_aborted", labels, 1
+
+
+def _abort_reason(entry: Entry) -> str:
+    """Why a rollout has aborted by itself. Empty once an operator has acted, by `abort` or `undo`."""
+    if (entry.job.kind, entry.job.settings.get("goal")) != (KIND, Goal.RUN):
+        return ""
+    return str((decoded(entry.state, dict[str, Any]) or {}).get("reason") or "")
 
 
 def may_read_job(grants: Grants, namespace: str, name: str) -> bool:
@@ -118,9 +137,8 @@ def job_problems(jobs: StoredJobs) -> Iterable[Problem]:
         yield Problem("worker-lost", f"{text}: it has died, is frozen, or cannot reach the cluster")
     for entry in jobs.entries:
         job, found = entry.job, []
-        if job.path in jobs.aborted:
-            text = f"rollout {job.path} has aborted by itself"
-            found.append(("rollout-aborted", text, jobs.aborted[job.path]))
+        if reason := _abort_reason(entry):
+            found.append(("rollout-aborted", f"rollout {job.path} has aborted by itself", one_line(reason)))
         lag_s = (entry.progress or Progress()).lag_s or 0
         if why := _problem_of(entry, jobs):
             state = "has a problem" if entry.phase == "running" else f"is {entry.phase}"

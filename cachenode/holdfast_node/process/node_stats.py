@@ -32,7 +32,7 @@ from holdfast_node.cache.results import QueueFigures
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config
 from holdfast_node.feature_levels import ACCESS_LEVEL, LEVEL_MAX
-from holdfast_node.jobs.unheld import aborted_rollouts, unheld_jobs
+from holdfast_node.jobs.listing import job_samples
 from holdfast_node.monitoring import memory
 from holdfast_node.monitoring.health import NodeFacts, ReplicaFacts
 from holdfast_node.monitoring.other_cluster import OtherCluster
@@ -368,8 +368,7 @@ class NodeStats:
                 for each in shard.queue_figures():
                     queues[each.consumer] = each.plus(queues.get(each.consumer, QueueFigures(0)))
         for state in led.get(JOBS_NAMESPACE, ()):
-            yield from (("job_unheld", labels, 1) for labels in unheld_jobs(state._space.buckets))
-            yield from (("rollout_aborted", labels, 1) for labels in aborted_rollouts(state._space.buckets))
+            yield from job_samples(state._space.buckets)
         for name, space in sorted(self._core.namespaces.items()):
             yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
             yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])

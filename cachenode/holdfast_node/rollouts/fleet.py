@@ -85,8 +85,8 @@ class Fleet:
 
     def __init__(self, store: Store, records: Records, record: Record, rules: str) -> None:
         """rules: the schema of the namespace."""
-        self.change = Change(record.plan, record.name, record.job["id"], rules)
-        self._store, self._records, self.began_ms = store, records, record.job["created_ms"]
+        self.change = Change(record.plan, record.job.name, record.job.id, rules)
+        self._store, self._records, self.began_ms = store, records, record.job.created_ms
         self._is_active, self._is_undone = record.is_active, record.state == "undone"
         self._rules = rules
         self._rivals: dict[int, bool] = {}
@@ -154,7 +154,7 @@ class Fleet:
     async def _is_rival(self, mark: marks.Mark) -> bool:
         if mark.id not in self._rivals:
             other = await self._records.find(mark.name)
-            self._rivals[mark.id] = bool(other and other.is_active and mark_id(other.job["id"]) == mark.id)
+            self._rivals[mark.id] = bool(other and other.is_active and mark_id(other.job.id) == mark.id)
         return self._rivals[mark.id]
 
     async def step(self, step: Step, devices: list[str]) -> pb.RolloutsStepResponse:

@@ -56,17 +56,17 @@ class Methods:
             guard = await records.guard()
             if await records.is_taken(request.name):
                 return pb.RolloutsStartResponse(rollout=await self._repeated(request))
-            others = [
-                each for each in await records.all() if each.is_active and each.job["id"] not in cleared
-            ]
+            others = [each for each in await records.all() if each.is_active and each.job.id not in cleared]
             rivals = [
-                Change(each.plan, each.name, each.job["id"]) for each in others if each.name != request.name
+                Change(each.plan, each.job.name, each.job.id)
+                for each in others
+                if each.job.name != request.name
             ]
             rivals = [each for each in rivals if fleet.change.shared_path(each.values)]
             if rivals or not is_examined:
                 record.set_devices(*await forecast(self._store, fleet, rivals))
             is_examined = True
-            cleared.update(each.job["id"] for each in others)
+            cleared.update(each.job.id for each in others)
             response = pb.RolloutsStartResponse(rollout=record.message())
             if request.dry_run:
                 response.rollout.state, response.rollout.waits_for = "planned", ""
@@ -82,7 +82,7 @@ class Methods:
         if found is None:
             raise invalid("name", f"job {path} already exists, and is no rollout: choose another name")
         if found.plan == request.plan and not request.dry_run:
-            has_id = found.job["settings"].get("request_id") == request.request_id
+            has_id = found.job.settings.get("request_id") == request.request_id
             if has_id and (request.request_id or found.is_active):
                 return await self._shown(found)
         advice = f"choose another name, or give up its undo with `holdfast job delete {path}`"
@@ -99,7 +99,7 @@ class Methods:
             record = await self._records.get(request.name)
             goal, is_paused = _wanted(record, request.action)
             is_stuck = record.state != "paused" and bool(await self._records.problem(record))
-            is_new = (goal, is_paused) != (record.goal, bool(record.job.get("paused")))
+            is_new = (goal, is_paused) != (record.goal, record.job.paused)
             if not (is_new or is_stuck or record.state == "undone"):
                 return pb.RolloutsChangeResponse(rollout=await self._shown(record))
             if await self._records.change(record, goal, is_paused=is_paused):
@@ -146,9 +146,9 @@ class Methods:
     async def _with_step(self, request: pb.RolloutsStepRequest) -> Record:
         """The rollout. Raises CONDITION_FAILED unless it has saved this step, and still allows it."""
         record = await self._records.get(request.name)
-        if (record.job["id"], record.saved.get("step")) != (request.id, request.step):
+        if (record.job.id, record.saved.get("step")) != (request.id, request.step):
             raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
-        if record.job.get("paused") or (record.saved["action"] == Action.GIVE and not record.is_active):
+        if record.job.paused or (record.saved["action"] == Action.GIVE and not record.is_active):
             raise error(Reason.CONDITION_FAILED, f"rollout {request.name} is {record.state}")
         return record
 
@@ -170,7 +170,7 @@ def _wanted(record: Record, action: int) -> tuple[str, bool]:
     if action == _Change.ACTION_ABORT and record.goal != Goal.UNDO:
         return Goal.ABORT, False
     if not record.is_active:
-        raise invalid("name", f"rollout {record.name} is {record.state}: to go on, start a new one")
+        raise invalid("name", f"rollout {record.job.name} is {record.state}: to go on, start a new one")
     return Goal.RUN, action == _Change.ACTION_PAUSE
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, PARTS
+from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import InvalidError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -18,13 +18,14 @@ from holdfast_node import limits
 from holdfast_node.cache.policy import NO_MIRROR, Eviction
 from holdfast_node.devices.store import ClusterStore
 from holdfast_node.feature_levels import ROLLOUTS_LEVEL
+from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rollouts.methods import Methods, check_name
-from holdfast_node.rollouts.records import Records, listed, scan_jobs
+from holdfast_node.rollouts.records import Records, listed
 
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
 POLL_S: Final = 0.05
@@ -74,9 +75,8 @@ class RolloutsService:
         grants, jobs = call.caller.grants("Rollouts/List"), self._store(JOBS_NAMESPACE, call)
         if not (names := set(filter(grants.administers, self._core.namespaces))):
             return pb.RolloutsListResponse()
-        parts = {part: await scan_jobs(jobs, part) for part in PARTS}
-        paths = (path for path in parts[DEFINITIONS] if path.partition("/")[0] in names)
-        return pb.RolloutsListResponse(rollouts=await listed(parts, paths, request.limit))
+        entries = (each for each in (await read_jobs(jobs, PARTS)).entries if each.job.namespace in names)
+        return pb.RolloutsListResponse(rollouts=await listed(entries, request.limit))
 
     def _check_namespace(self, namespace: str, *, is_primary: bool) -> None:
         space = self._core.namespaces.get(namespace)

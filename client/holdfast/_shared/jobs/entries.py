@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from holdfast._shared.job_keys import JOBS_NAMESPACE, phase_of
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, STATES, STATUSES, WORKERS
 from holdfast._shared.jobs.records import Job, Progress, Status, Worker
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.arguments import checked_namespace
@@ -24,13 +24,15 @@ Record = TypeVar("Record")
 
 
 class Entry(NamedTuple):
-    """A job with all that is stored about it but its state.
+    """A job with all that is stored about it.
 
     Attributes:
         revision: of the definition.
         status: the latest, which may be of an earlier definition. None: no worker has held the job.
         holder: the worker that has the lease. Empty: none.
         flaw: why the definition cannot be read. `job` then has only namespace and name.
+        definition: as it is stored, with the fields of newer releases.
+        state: as it is stored. Empty: there is none, or its key was not read.
     """
 
     job: Job
@@ -38,6 +40,8 @@ class Entry(NamedTuple):
     status: Status | None = None
     holder: str = ""
     flaw: str = ""
+    definition: bytes = b""
+    state: bytes = b""
 
     @property
     def latest(self) -> Status | None:
@@ -48,7 +52,11 @@ class Entry(NamedTuple):
     def phase(self) -> str:
         """A phase of `Status`, or: waiting (for a worker), pausing, paused."""
         latest = self.latest.phase if self.latest else ""
-        return phase_of(latest, is_paused=self.job.paused, is_held=bool(self.holder))
+        if self.job.paused:
+            return "pausing" if self.holder else "paused"
+        if latest in {"stopped", "done"}:
+            return latest
+        return (latest or "starting") if self.holder else "waiting"
 
     @property
     def progress(self) -> Progress | None:
@@ -57,9 +65,32 @@ class Entry(NamedTuple):
             return self.status.progress if self.status else None
         return msgspec.structs.replace(self.status.progress, lag_s=None)
 
+    def changed(self, **fields: Any) -> dict[str, Any]:
+        """The next definition, as plain JSON, so that the fields of newer releases stay."""
+        stored = msgspec.json.decode(self.definition, type=dict[str, Any])
+        return stored | fields | {"generation": self.job.generation + 1}
+
+
+def entries_in(items: Iterable[Any]) -> Iterator[Entry]:
+    """The jobs among keys of the namespace of jobs, each decoded when it is asked for.
+
+    items: each with key, value and revision, as a scan gives them. Read the statuses after the leases:
+    a holder writes its last one before it releases the lease.
+    """
+    found = {item.key.decode(errors="replace"): item for item in items}
+    for key, item in found.items():
+        namespace, _, name = (path := key.removeprefix(DEFINITIONS)).partition("/")
+        # A key with another end is no job: no command could name it.
+        if key.startswith(DEFINITIONS) and NAMESPACE.match(namespace) and NAMESPACE.match(name):
+            status, lease, state = (
+                found[part + path].value if part + path in found else None
+                for part in (STATUSES, LEASES, STATES)
+            )
+            yield entry_of(path, item.revision, item.value or b"", status, lease)._replace(state=state or b"")
+
 
 def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, lease: bytes | None) -> Entry:
-    """Decodes the values of a job's keys."""
+    """Decodes the values of one job's keys."""
     namespace, _, name = path.partition("/")
     try:
         job = msgspec.json.decode(definition, type=Job)
@@ -69,7 +100,7 @@ def entry_of(path: str, revision: int, definition: bytes, status: bytes | None, 
     if flaw:
         job = Job(namespace=namespace, name=name, kind="", id="", created_ms=0)
     holder = "" if lease is None else (decoded(lease, Worker) or Worker(name="unknown")).name
-    return Entry(job, revision, decoded(status, Status), holder, flaw)
+    return Entry(job, revision, decoded(status, Status), holder, flaw, definition)
 
 
 def _flaw(job: Job, path: str, fields: Container[str]) -> str:
@@ -90,7 +121,8 @@ class Workers(NamedTuple):
 
 
 def workers_of(items: Iterable[Any]) -> Workers:
-    """items: the keys of workers, as a scan gives them."""
+    """The workers among keys of the namespace of jobs, as a scan gives them."""
+    items = (item for item in items if item.key.startswith(WORKERS.encode()))
     heard = [(each, each.ttl_ms - item.ttl_ms) for item in items if (each := decoded(item.value, Worker))]
     running = [(worker, silent_ms) for worker, silent_ms in heard if silent_ms <= SILENT_MS_MAX]
     youngest_ms = min((worker.uptime_ms + silent_ms for worker, silent_ms in running), default=math.inf)
