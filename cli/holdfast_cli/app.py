@@ -21,7 +21,7 @@ from holdfast._shared.distribution import conflict
 
 from holdfast_cli import completion, context, failures
 from holdfast_cli.access import auth, history, role, token, user
-from holdfast_cli.admin import cluster, namespace, node, op, plan, shard
+from holdfast_cli.admin import cluster, namespace, node, plan, shard
 from holdfast_cli.backup import command as backup
 from holdfast_cli.certs import command as certs
 from holdfast_cli.commands import (
@@ -99,8 +99,7 @@ GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
         "node": (node, "Lists and changes the nodes of the cluster."),
         "namespace": (namespace, "Manages namespaces and their policies."),
         "shard": (shard, "Lists and changes shards: key ranges and their replicas."),
-        "op": (op, "Lists, follows and cancels plans (splits, merges, moves)."),
-        "plan": (plan, "Controls the planner, which changes shards automatically."),
+        "plan": (plan, "Follows splits, merges and moves, and controls the planner."),
         "worker": (worker, "Runs jobs, such as write-behind, until SIGTERM or Ctrl-C."),
         "job": (job, "Lists, pauses and deletes the jobs of workers."),
         "backup": (backup, "Creates, checks and restores backups."),
@@ -117,6 +116,8 @@ GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
     },
 }
 COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
+# Former names that still work, and their modules. No help page, completion or suggestion offers them.
+HIDDEN = {"op": plan}
 
 
 class Root(Noun):
@@ -157,13 +158,14 @@ class Root(Noun):
         return super().parse_args(ctx, args)
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
-        """All names, in alphabetical order."""
-        return sorted(COMMANDS)
+        """All names, in alphabetical order, with the hidden ones."""
+        return sorted([*COMMANDS, *HIDDEN])
 
     def get_command(self, _ctx: click.Context, name: str) -> click.Command | None:
         """The command, or None."""
-        if name in COMMANDS and name not in self.commands:
-            COMMANDS[name][0].register(self)
+        module = COMMANDS[name][0] if name in COMMANDS else HIDDEN.get(name)
+        if module is not None and name not in self.commands:
+            module.register(self)
         return self.commands.get(name)
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -175,7 +177,7 @@ class Root(Noun):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Completes the name of a command or an option. Loads no command."""
-        names = (name for name in self.list_commands(ctx) if name.startswith(incomplete))
+        names = (name for name in sorted(COMMANDS) if name.startswith(incomplete))
         options = click.Command.shell_complete(self, ctx, incomplete)
         return [*(CompletionItem(name, help=COMMANDS[name][1]) for name in names), *options]
 

@@ -112,13 +112,9 @@ class Noun(ExamplesMixin, click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Called by click. Suggests a command when there is none of this name."""
-        name, names = args[0], self.list_commands(ctx)
-        if name not in names and not name.startswith("-") and not ctx.resilient_parsing:
-            likely = suggestions.commands_like(name, names, below_noun=ctx.parent is not None)
-            text = " or ".join(f"`{ctx.command_path} {other}`" for other in likely)
-            raise click.UsageError(
-                f"There is no command {name!r}." + (f" Did you mean {text}?" if text else ""), ctx
-            )
+        name = args[0]
+        if self.get_command(ctx, name) is None and not name.startswith("-") and not ctx.resilient_parsing:
+            raise click.UsageError(f"There is no command {name!r}. {suggestions.hint(self, ctx, name)}", ctx)
         return super().resolve_command(ctx, args)
 
 

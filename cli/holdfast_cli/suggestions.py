@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterable, Sequence
-from difflib import get_close_matches
+from collections.abc import Sequence
 
 import click
 
@@ -13,36 +12,32 @@ import click
 _COMMANDS = {
     "put": "set add insert write store save update upsert create setnx setex psetex mset edit",
     "get": "read fetch cat mget show select exists value",
-    "scan": "keys ls list dir find range search query all export dump backup",
+    "scan": "keys ls list dir find range search query all export dump",
     "del": "rm delete remove unlink erase drop destroy flushdb flushall truncate",
     "incr": "incrby increment decr decrby inc counter",
     "touch": "expire ttl pexpire persist renew lease",
     "txn": "multi exec eval transaction batch begin commit",
     "cas": "swap replace compare-and-set getset",
     "watch": "subscribe follow tail monitor psubscribe listen events",
-    "load": "import restore mirror copy",
-    "cluster status": "status info stat stats state describe endpoint top ps",
+    "load": "import copy",
+    "cluster status": "status info stat stats state describe endpoint ps",
     "cluster health": "health ping check healthcheck healthz doctor",
     "node list": "nodes member members peers",
     "shard list": "shards ranges slots partitions regions",
-    "namespace list": "namespaces ns databases db dbs tables buckets use",
-    "op list": "ops plans jobs tasks history",
-    "node drain": "drain decommission evacuate",
-    "node cordon": "cordon",
-    "node uncordon": "uncordon",
-    "shard split": "split",
-    "shard merge": "merge",
-    "shard move": "move mv rebalance",
-    "op cancel": "cancel abort",
-    "plan pause": "pause stop",
-    "plan resume": "resume",
+    "namespace list": "namespaces ns databases db dbs tables buckets",
+    "plan list": "ops plans operations",
+    "job list": "jobs tasks",
+    "node drain": "decommission evacuate",
+    "shard move": "mv",
+    "plan explain": "rebalance balance",
+    "backup create": "snapshot bgsave",
     "dev": "start up run local demo",
     "serve": "server daemon node-start",
     "bench": "benchmark perf",
     "--help": "help man usage",
     "--version": "version",
 }
-# The same below a noun, where the first one exists.
+# The same below a noun, if it has that command.
 _VERBS = {
     "list": ("ls", "all", "ps", "get", "status", "show"),
     "show": ("get", "describe", "info", "status", "inspect", "cat", "view"),
@@ -52,6 +47,8 @@ _VERBS = {
     "add": ("create", "new", "join", "register", "set"),
     "set": ("update", "edit", "change", "alter", "config", "configure", "label", "put"),
     "delete": ("rm", "remove", "del", "drop", "destroy"),
+    "drop": ("rm", "remove", "del", "delete", "destroy"),
+    "drain": ("decommission", "evacuate", "leave"),
     "remove": ("rm", "delete", "del", "drop", "decommission", "forget", "leave"),
     "cancel": ("stop", "abort", "kill", "delete", "rm"),
     "abort": ("cancel", "stop", "kill"),
@@ -63,16 +60,54 @@ _VERBS = {
     "locate": ("find", "where", "key"),
     "top": ("hot", "busy", "load"),
 }
+# A noun -> the noun that has its missing verbs: `mqtt list` is `job list`.
+_NEIGHBOURS = {"mirror": "job", "mqtt": "job", "write-behind": "job", "plan": "shard", "op": "plan"}
+# More commands than this are a list to search, and no suggestion.
+LIKELY_MAX = 3
 
 
-def commands_like(typed: str, known: Iterable[str], *, below_noun: bool) -> list[str]:
-    """The commands that `typed` may mean, the best first. known: those that exist."""
-    names, word = list(known), typed.lower()
-    if below_noun:
-        same = [name for name, others in _VERBS.items() if name in names and word in others]
+def hint(group: click.Group, ctx: click.Context, typed: str) -> str:
+    """What to type in place of a command that the group lacks. Without a good guess, where to look."""
+    root, word = ctx.find_root(), typed.lower()
+    own = _visible(group, ctx)
+    if word in own:
+        return f"Did you mean `{ctx.command_path} {word}`?"
+    if ctx is root:
+        likely = [name for name, others in _COMMANDS.items() if word in others.split()]
+        nouns = [name for name, command in own.items() if word in _visible(command, ctx)]
+        likely += [f"{name} {word}" for name in nouns] if len(nouns) <= LIKELY_MAX else []
+        before, otherwise = "", f"`{root.command_path} --help` lists the commands."
     else:
-        same = [name for name, others in _COMMANDS.items() if word in others.split()]
-    return same[:1] or get_close_matches(word, names, n=2)
+        before, otherwise = f"{group.name} ", f"`{ctx.command_path}` has: {', '.join(own)}."
+        likely = [before + name for name, others in _VERBS.items() if name in own and word in others]
+        neighbour = _NEIGHBOURS.get(group.name or "", "")
+        if not likely and word in _visible(_visible(root.command, root).get(neighbour), root):
+            likely = [f"{neighbour} {word}"]
+    is_verb = any(word in (name, *others) for name, others in _VERBS.items())  # `stop` is no misspelt `top`
+    if not likely and not is_verb:
+        likely = [before + name for name in own if _is_misspelt(word, name)]
+    shown = [f"`{root.command_path} {name}`" for name in dict.fromkeys(likely)][:LIKELY_MAX]
+    return f"Did you mean {' or '.join(shown)}?" if shown else otherwise
+
+
+def _visible(group: click.Command | None, ctx: click.Context) -> dict[str, click.Command]:
+    """The commands that the help page of a group lists. Empty for anything else."""
+    if not isinstance(group, click.Group):
+        return {}
+    found = {name: group.get_command(ctx, name) for name in group.list_commands(ctx)}
+    return {name: command for name, command in found.items() if command and not command.hidden}
+
+
+def _is_misspelt(word: str, name: str) -> bool:
+    """Whether it is the start of the name, or one slip away: a letter more, less, wrong or swapped.
+
+    Words that are merely similar mean something else: `node restart` is not `node reset`.
+    """
+    pairs = enumerate(zip(word, name, strict=False))
+    same = next((i for i, (one, other) in pairs if one != other), min(len(word), len(name)))
+    typed, meant = word[same:], name[same:]
+    is_swap = typed[:2] == meant[1::-1] and typed[2:] == meant[2:]
+    return (not typed and same >= 3) or is_swap or typed[1:] in (meant, meant[1:]) or typed == meant[1:]
 
 
 def with_separator(command: click.Command, ctx: click.Context, words: Sequence[str], rest: int) -> str:

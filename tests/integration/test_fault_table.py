@@ -153,7 +153,7 @@ def requests(
         "devices stub write": partial(devices.Update, update, timeout=TIMEOUT_S),
         "HTTP read": partial(asyncio.to_thread, over_http, node, "GET"),
         "HTTP write": partial(asyncio.to_thread, over_http, node, "PUT"),
-        "admin read": partial(admin, cluster, "op", "list"),
+        "admin read": partial(admin, cluster, "plan", "list"),
         "admin write": partial(admin, cluster, "plan", "pause", "merge"),
     }
 

@@ -77,7 +77,7 @@ def test_the_placement_group_moves_under_load(cluster: ProcessCluster, placement
     assert {entry["node"] for entry in shown["replica_status"]} == {2, 3, 4}
     led = command.json("shard", "transfer-leader", str(status["group"]), "--to", "3")
     assert led["leader"] == 3
-    ended = command.json("op", "history")
+    ended = command.json("plan", "history")
     assert [plan["kind"] for plan in ended] == ["move"]
     verified(cluster)
     eventually(placement.everywhere_the_same, "all nodes have the same map and its replicas")

@@ -95,13 +95,14 @@ def errors_table() -> str:
 
 
 def commands(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tuple[str, click.Command]]:
-    """All commands except groups, with their full names."""
+    """All commands except groups and hidden ones, with their full names."""
     if isinstance(command, click.Group):
         context = click.Context(command)
         for name in command.list_commands(context):
             inner = command.get_command(context, name)
             assert inner is not None
-            yield from commands(inner, (*path, name))
+            if not inner.hidden:
+                yield from commands(inner, (*path, name))
     else:
         yield " ".join(path), command
 

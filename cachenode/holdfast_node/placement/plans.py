@@ -132,7 +132,7 @@ def source_problem(content: Content, group: int, kind: Kind, field: str = "") ->
     return Refusal(
         Reason.BUSY,
         f"plan {over.id} ({over.kind.name}, {over.phase.name}) is changing shard {group}: wait until it"
-        f" ends, or run `holdfast op cancel {over.id}`",
+        f" ends, or run `holdfast plan cancel {over.id}`",
         field,
     )
 

@@ -104,7 +104,7 @@ def status(options: Options) -> None:
         if node.memory_full:
             note(f"the memory of node {node.id} is full: its shards that never evict refuse to grow")
     if running:
-        note(f"{count_text(len(running), 'plan')} running; `holdfast op list` shows them")
+        note(f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")
     if why:
         note(why)
     note_unanswered(overview)

@@ -1,23 +1,33 @@
-"""`holdfast plan ...`: the planner, which splits, merges, balances and repairs shards automatically."""
+"""`holdfast plan list|show|cancel|history`: plans, by their numbers. The other verbs are in planner.py."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
-
 import click
-from holdfast._shared.status.overview import word
+from holdfast._shared.status.overview import has_ended, word
 
-from holdfast_cli.admin.plan_output import plan_fields
-from holdfast_cli.commands import Options, cluster_options, dry_run_option, note, noun, verb
-from holdfast_cli.output import print_json, print_table, size_text
-from holdfast_cli.parameters import BYTES, MILLISECONDS, POLICIES
+from holdfast_cli.admin import planner
+from holdfast_cli.admin.plan_output import print_plan, print_plans, report_plan
+from holdfast_cli.commands import (
+    EXIT_REFUSED,
+    CommandError,
+    Options,
+    cluster_options,
+    dry_run_option,
+    note,
+    noun,
+    verb,
+)
+from holdfast_cli.parameters import ID
 from holdfast_cli.placement.calls import request
-from holdfast_cli.placement.messages import json_fields
-
-if TYPE_CHECKING:
-    from holdfast.v1.placement_pb2 import Planning, Proposal
+from holdfast_cli.placement.progress import follow_plan, require_phase, wait_option
 
 EXAMPLES = """
+# List the running plans
+$ holdfast plan list
+
+# Follow plan 7 until it ends
+$ holdfast plan show 7 --wait
+
 # Show what the planner would do now, and why
 $ holdfast plan explain
 
@@ -25,187 +35,104 @@ $ holdfast plan explain
 $ holdfast plan pause --all
 """
 
-_PAUSE = """
-# Stop automatic merges
-$ holdfast plan pause merge
-
-# Stop all automatic changes; commands such as `shard split` still work
-$ holdfast plan pause --all
+_LIST = """
+# List the running plans and what each of them waits for
+$ holdfast plan list
 """
 
-_RESUME = """
-# Resume balancing
-$ holdfast plan resume balance
+_SHOW = """
+# Show plan 7: its shards, its reason, its progress
+$ holdfast plan show 7
 
-# Resume all policies
-$ holdfast plan resume --all
+# Follow it until it ends; exit code 3 if it is cancelled
+$ holdfast plan show 7 --wait
 """
 
-_LIMITS = """
-# Show the limits and the paused policies
-$ holdfast plan limits
+_CANCEL = """
+# Cancel plan 7; refused once its source shards are sealed
+$ holdfast plan cancel 7
 
-# Split above 512 MiB, run at most two plans at a time, copy at most 32 MiB/s to a node
-$ holdfast plan limits --split-bytes 512MiB --plans-max 2 --copy-bytes-per-s 32MiB
-
-# Replace the replicas of a node that has been down for five minutes
-$ holdfast plan limits --replace-after 5m
+# Check whether it can still be cancelled
+$ holdfast plan cancel 7 --dry-run
 """
 
-_EXPLAIN = """
-# Show what the planner would do now, and why the other policies do nothing
-$ holdfast plan explain
+_HISTORY = """
+# List the last 20 plans that ended
+$ holdfast plan history
+
+# How long each of the last 100 took, in ms
+$ holdfast plan history --limit 100 -o json | jq '.[] | .ended_ms - .created_ms'
 """
 
-_FIELDS = (
-    "paused split_bytes merge_bytes plans_max copy_bytes_per_s replace_after_ms busy_percent idle_percent"
-    " skew_percent"
-)
-_SIZES = {"split_bytes", "merge_bytes", "copy_bytes_per_s"}
+NEXT_STEP = "`holdfast plan list` shows the running plans, `holdfast plan history` those that ended"
 
 
 def register(root: click.Group) -> None:
-    """Registers the commands."""
-    group = noun(root, "plan", "Controls the planner, which changes shards automatically.", EXAMPLES)
-    verb(group, "pause", _PAUSE)(pause)
-    verb(group, "resume", _RESUME)(resume)
-    verb(group, "limits", _LIMITS)(limits)
-    verb(group, "explain", _EXPLAIN)(explain)
+    """Registers the commands, and `op`: their name up to 0.3.0, which scripts still use."""
+    plan = noun(root, "plan", "Follows splits, merges and moves, and controls the planner.", EXAMPLES)
+    op = noun(root, "op", "The former name of `holdfast plan list|show|cancel|history`.", _LIST)
+    op.hidden = True
+    for command in (
+        verb(plan, "list", _LIST)(list_plans),
+        verb(plan, "show", _SHOW)(show),
+        verb(plan, "cancel", _CANCEL)(cancel),
+        verb(plan, "history", _HISTORY)(history),
+    ):
+        op.add_command(command)
+    planner.register(plan)
 
 
-def policies_arguments(function: Any) -> Any:
-    """POLICY... or --all."""
-    function = click.option("--all", "every", is_flag=True, help="All policies.")(function)
-    return click.argument("policies", metavar="POLICY...", nargs=-1, type=click.Choice(POLICIES))(function)
+@cluster_options
+def list_plans(options: Options) -> None:
+    """Lists the running plans."""
+    answer = request(options, "ListPlans").plans
+    running = [plan for plan in answer if not has_ended(plan)]
+    print_plans(options, running)
+    if not running:
+        note("no plan is running; `holdfast plan explain` shows what the planner would do next")
 
 
-def _chosen(policies: tuple[str, ...], every: bool) -> list[str]:
-    """The policies as the enum names them."""
-    if every == bool(policies):
-        raise click.UsageError(f"give one or more policies ({', '.join(POLICIES)}) or --all")
-    return ["POLICY_" + name.upper().replace("-", "_") for name in dict.fromkeys(policies or POLICIES)]
+@click.option(
+    "--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum number of plans."
+)
+@cluster_options
+def history(options: Options, limit: int) -> None:
+    """Lists plans that ended, the newest first."""
+    # The answer starts with the running plans: ask for some more.
+    answer = request(options, "ListPlans", ended=True, limit=limit + 100).plans
+    print_plans(options, [plan for plan in answer if has_ended(plan)][:limit])
 
 
-def _set(options: Options, *, dry_run: bool, **changes: Any) -> None:
-    """Changes the planner's settings and prints the new ones."""
-    _print(options, request(options, "SetPlanning", dry_run=dry_run, **changes).planning, dry_run=dry_run)
+@click.argument("plan", type=ID)
+@wait_option(default=False)
+@cluster_options
+def show(options: Options, plan: int, wait: bool) -> None:
+    """Shows a plan: its shards, its reason, its progress."""
+    found = request(options, "GetPlan", id=plan, next_step=NEXT_STEP).plan
+    if wait and not has_ended(found):
+        found = follow_plan(options, plan)
+    print_plan(options, found)
+    if wait:
+        require_phase(found, "done")
 
 
-def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> None:
-    fields = json_fields(settings, _FIELDS)
-    if options.is_json:
-        print_json({**fields, "dry_run": dry_run})
-        return
-    rows: list[tuple[str, object]] = [("paused", fields.pop("paused") or "none")]
-    for name, number in fields.items():
-        if name == "replace_after_ms":
-            rows.append(("replace-after", f"{number / 1000:g} s"))
-        else:
-            rows.append((name.replace("_", "-"), size_text(number) if name in _SIZES else number))
-    print_table(("LIMIT", "VALUE"), rows)
+@click.argument("plan", type=ID)
+@wait_option()
+@dry_run_option
+@cluster_options
+def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
+    """Cancels a running plan.
+
+    The shards stay as they were. Refused once the source shards are sealed.
+    """
     if dry_run:
-        note("dry run: nothing was changed")
-
-
-@policies_arguments
-@dry_run_option
-@cluster_options
-def pause(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
-    """Pauses policies of the planner.
-
-    POLICY is split-by-size, split-by-load, merge, balance, replace or drain. Running plans continue, and
-    plans that you start yourself are carried out.
-    """
-    _set(options, pause=_chosen(policies, every), dry_run=dry_run)
-
-
-@policies_arguments
-@dry_run_option
-@cluster_options
-def resume(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
-    """Resumes paused policies of the planner.
-
-    POLICY is split-by-size, split-by-load, merge, balance, replace or drain.
-    """
-    _set(options, resume=_chosen(policies, every), dry_run=dry_run)
-
-
-PERCENT = click.IntRange(1, 100)
-
-
-@click.option("--split-bytes", type=BYTES, help="Split shards that are larger than this.")
-@click.option("--merge-bytes", type=BYTES, help="Merge neighbours that are smaller than this together.")
-@click.option("--plans-max", type=click.IntRange(min=1), help="Maximum number of running plans.")
-@click.option("--copy-bytes-per-s", type=BYTES, help="Maximum rate of copies to one node, per second.")
-@click.option(
-    "--replace-after", "replace_after_ms", type=MILLISECONDS,
-    help="Replace the replicas of a node that has been down for this long.",
-)  # fmt: skip
-@click.option(
-    "--busy-percent", type=PERCENT, help="Split by load when a node's event loop is busier than this ..."
-)
-@click.option("--idle-percent", type=PERCENT, help="... while another node's is less busy than this.")
-@click.option(
-    "--skew-percent", type=PERCENT, help="Allowed difference of a node from its share of data and leaders."
-)
-@dry_run_option
-@cluster_options
-def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
-    """Shows or sets the limits of the planner.
-
-    Without an option it shows the limits and the paused policies.
-    """
-    wanted = {name: number for name, number in values.items() if number is not None}
-    if not wanted:
-        _print(options, request(options, "GetPlanning").planning)
+        found = request(options, "GetPlan", id=plan, next_step=NEXT_STEP).plan
+        phase = word(found, "phase")
+        if phase not in ("unspecified", "prepare"):
+            raise CommandError(f"plan {plan} is {phase}: it can no longer be cancelled", EXIT_REFUSED)
+        print_plan(options, found, dry_run=True)
+        note("it can be cancelled")
         return
-    if 0 in wanted.values():
-        raise click.UsageError(
-            "--replace-after must be more than 0; `holdfast plan pause replace` turns replacing off"
-        )
-    _set(options, limits=wanted, dry_run=dry_run)
-
-
-def proposal_fields(proposal: Proposal) -> dict[str, Any]:
-    """The JSON fields of a proposal: either a plan or a leadership transfer."""
-    transfer = {"shard": proposal.transfer_group, "to": proposal.transfer_to}
-    return {
-        "policy": word(proposal, "policy"),
-        "plan": plan_fields(proposal.plan) if proposal.HasField("plan") else None,
-        "transfer": transfer if proposal.transfer_group else None,
-        "why": proposal.why,
-    }
-
-
-def _action_text(proposal: Proposal) -> str:
-    if proposal.transfer_group:
-        return f"transfer leadership of shard {proposal.transfer_group} to node {proposal.transfer_to}"
-    if not proposal.HasField("plan"):
-        return "nothing"
-    plan = proposal.plan
-    text = f"{word(plan, 'kind')} {', '.join(str(shard.group) for shard in plan.sources)}"
-    if plan.kind != plan.KIND_MOVE or not plan.targets:
-        return text
-    return f"{text} to nodes {','.join(str(replica.node) for replica in plan.targets[0].replicas)}"
-
-
-@cluster_options
-def explain(options: Options) -> None:
-    """Shows what the planner would do now, and why.
-
-    Actions are in the planner's order. For each policy that does nothing it shows the reason. Nothing is
-    changed.
-    """
-    found = request(options, "ExplainPlanning")
-    if options.is_json:
-        print_json({"proposals": [proposal_fields(p) for p in found.proposals], "idle": list(found.idle)})
-        return
-    if found.proposals:
-        print_table(
-            ("POLICY", "ACTION", "REASON"),
-            [(word(p, "policy"), _action_text(p), p.why) for p in found.proposals],
-        )
-    else:
-        click.echo("nothing to do")
-    for reason in found.idle:
-        click.echo(f"idle: {reason}")
+    next_step = f"`holdfast plan show {plan}` shows its progress"
+    found = request(options, "CancelPlan", id=plan, next_step=next_step).plan
+    report_plan(options, found, wait=wait, wanted="cancelled")

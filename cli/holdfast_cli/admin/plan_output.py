@@ -80,7 +80,7 @@ def report_plan(options: Options, plan: Plan, *, wait: bool, wanted: str) -> Non
         plan = follow_plan(options, plan.id)
     print_plan(options, plan)
     if not has_ended(plan):
-        note(f"plan {plan.id} is running; follow it with: holdfast op show {plan.id} --wait")
+        note(f"plan {plan.id} is running; follow it with: holdfast plan show {plan.id} --wait")
     require_phase(plan, wanted)
 
 

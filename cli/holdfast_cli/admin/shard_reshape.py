@@ -103,7 +103,7 @@ def split(
         raise click.UsageError("--at: cannot split at the empty key, the first of all keys")
     # The four are a oneof, in which False would count as set.
     where = {"key": key, "place": at_hash, "middle": middle or None, "by_load": by_load or None}
-    next_step = f"`holdfast shard show {shard}` shows its key range, `holdfast op list` the running plans"
+    next_step = f"`holdfast shard show {shard}` shows its key range, `holdfast plan list` the running plans"
     _start(options, "SplitShard", group=shard, **where, dry_run=dry_run, wait=wait, next_step=next_step)
 
 

@@ -75,7 +75,7 @@ class PlacementConnection:
 
     services: tuple[Any, ...] = (PlacementStub,)
     """The stubs whose methods it calls."""
-    after_unknown = "Check `holdfast op list` and `holdfast node list` before you retry"
+    after_unknown = "Check `holdfast plan list` and `holdfast node list` before you retry"
 
     def __init__(
         self, endpoints: str, timeout_s: float, tls: Tls | bool = False, api_token: str | Path = ""

@@ -106,7 +106,7 @@ def plan_step(plan: Plan) -> Step:
 
 def follow_plan(options: Options, number: int) -> Plan:
     """Waits until the plan has ended. Raises CommandError when its end is not known."""
-    follow = f"`holdfast op show {number} --wait` follows it"
+    follow = f"`holdfast plan show {number} --wait` follows it"
     try:
         answer = ask_placement(
             options,
@@ -115,7 +115,7 @@ def follow_plan(options: Options, number: int) -> Plan:
                 lambda found: plan_step(found.plan),
                 f"plan {number}",
             ),
-            continues=f"plan {number} continues in the cluster; {follow}, `holdfast op cancel {number}`"
+            continues=f"plan {number} continues in the cluster; {follow}, `holdfast plan cancel {number}`"
             " cancels it",
         )
     except (connection.UnsupportedVerbError, InterruptedCommandError):

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import click
-from holdfast_cli.app import COMMANDS, GROUPS, root
+from holdfast_cli.app import COMMANDS, GROUPS, HIDDEN, root
 
 # Prints the modules that were loaded for the help pages of all commands.
 EVERY_HELP_PAGE = """
@@ -44,7 +44,7 @@ def test_the_list_of_commands_repeats_the_help_of_each_command():
         command = root.get_command(context, name)
         assert command is not None
         assert command.get_short_help_str(200) == text, name
-    assert set(root.commands) == set(COMMANDS)
+    assert set(root.commands) == {*COMMANDS, *HIDDEN}
 
 
 def test_the_help_page_lists_each_command_once_below_its_heading():

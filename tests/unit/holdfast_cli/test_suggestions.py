@@ -16,6 +16,10 @@ from tests.unit.holdfast_cli.console import Console
         ("status", "cluster status"), ("gett a", "get"), ("Put a b", "put"), ("shard ls", "shard list"),
         ("namespace rm x", "namespace delete"), ("shard lsit", "shard list"),
         ("rollout rollback x", "rollout undo"), ("rollout cancel x", "rollout abort"),
+        ("jobs", "job list"), ("plans", "plan list"), ("restore x", "backup restore"),
+        ("use x", "context use"), ("namesapce list", "namespace"),
+        ("whoami", "auth whoami"), ("mqtt list", "job list"), ("plan split 2", "shard split"),
+        ("consumer delete x", "consumer drop"), ("shard transfer 2", "shard transfer-leader"),
     ],
 )  # fmt: skip
 def test_a_wrong_command_names_the_right_one(typed, meant):
@@ -24,6 +28,26 @@ def test_a_wrong_command_names_the_right_one(typed, meant):
 
     assert result.exit_code == 2
     assert f"Did you mean `holdfast {meant}`" in result.stderr
+
+
+@pytest.mark.parametrize(
+    "typed",
+    ["node restart 3", "node resume 3", "node rename 3", "shard remove 2", "shard stop 2", "backup remove x",
+     "role unrevoke x", "mirror revert x", "context revoke x", "namespace release x"],
+)  # fmt: skip
+def test_a_word_that_only_looks_like_a_command_gets_the_list_and_no_guess(typed):
+    """`node resume` must not suggest `node remove`."""
+    said = Console().run(*typed.split()).stderr
+
+    assert "Did you mean" not in said
+    assert f"`holdfast {typed.split()[0]}` has: " in said
+
+
+def test_a_verb_of_several_nouns_names_them_all():
+    """`pause` alone may be meant for a job, the planner or a rollout."""
+    said = Console().run("pause").stderr
+
+    assert "`holdfast job pause` or `holdfast plan pause` or `holdfast rollout pause`?" in said
 
 
 def test_every_suggested_command_exists():

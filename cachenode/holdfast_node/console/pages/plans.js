@@ -148,7 +148,7 @@ function Planner({ status }) {
   const planning = useCall("Placement/GetPlanning", {}, { everyMs: EXPLAIN_MS }).data?.planning;
   const running = plans.data?.plans?.find((plan) => CAN_BE_CANCELLED.has(plan.phase));
   const commands = [
-    running && [`Cancel plan ${running.id}`, `op cancel ${running.id}`],
+    running && [`Cancel plan ${running.id}`, `plan cancel ${running.id}`],
     planning?.paused
       ? ["Resume all policies", "plan resume --all"]
       : ["Stop all automatic changes", "plan pause --all"],

@@ -131,7 +131,7 @@ class PlacementAdmin:
         plan = leading.state.plan(request.id)
         if plan is None:
             raise messages.invalid(
-                "id", f"{request.id} is not the id of a plan; `holdfast op list` shows all plans"
+                "id", f"{request.id} is not the id of a plan; `holdfast plan list` shows all plans"
             )
         return pb.GetPlanResponse(plan=self._plan(leading, plan))
 

@@ -68,7 +68,7 @@ _WARNINGS: Final = {
     ),
     "replica-lags": "After a restart it catches up. Otherwise check the disk and the CPU of node {node}.",
     "clock": "Repair the time synchronization of its machine.",
-    "plan-overdue": "`holdfast op list` shows what it waits for.",
+    "plan-overdue": "`holdfast plan list` shows what it waits for.",
     "backup-old": "Find out why the scheduled backup fails, and make one now.",
 }
 _NOTICES: Final = {

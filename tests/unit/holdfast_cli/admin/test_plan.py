@@ -1,122 +1,128 @@
-"""holdfast_cli.admin.plan: the planner's policies, limits and explanation."""
+"""holdfast_cli.admin.plan: lists, follows and cancels plans."""
 
 from __future__ import annotations
 
-import pytest
+import click
+from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.admin.plan import _chosen
-from holdfast_cli.parameters import POLICIES
-from holdfast_cli.placement.messages import json_fields
+from holdfast_cli.app import root
 
-from tests.unit.holdfast_cli.console import Console, serving, shard
-from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan
+from tests.unit.holdfast_cli.console import Console, serving
+from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
 
-P = pb.Planning
-NOW = P(
-    paused=[P.POLICY_MERGE], split_bytes=256 << 20, merge_bytes=32 << 20, plans_max=4,
-    copy_bytes_per_s=64 << 20, replace_after_ms=60_000, busy_percent=70, idle_percent=50, skew_percent=10,
-)  # fmt: skip
+DONE = pb.Plan.PHASE_DONE
+CANCELLED = pb.Plan.PHASE_CANCELLED
 
 
-def service(**scripts):
-    return ScriptedAdmin(
-        GetPlanning=pb.GetPlanningResponse(planning=NOW), SetPlanning=pb.SetPlanningResponse(planning=NOW),
-        **scripts,
-    )  # fmt: skip
+def ask(service, *words):
+    with serving(service) as address:
+        return Console().run(*words, "--endpoints", address)
 
 
-def ask(scripted, *words):
-    with serving(scripted) as address:
-        return Console().run("plan", *words, "--endpoints", address)
+def listed(*plans):
+    return pb.ListPlansResponse(plans=plans)
 
 
-def test_every_policy_of_the_proto_can_be_typed():
-    """A policy that is added to the proto can be paused."""
-    every = P(paused=_chosen((), every=True))
-
-    assert sorted(every.paused) == [number for number in P.Policy.values() if number]
-    assert tuple(json_fields(every)["paused"]) == POLICIES
-
-
-@pytest.mark.parametrize(
-    ("words", "asked"),
-    [
-        (("pause", "merge", "drain"), pb.SetPlanningRequest(pause=[P.POLICY_MERGE, P.POLICY_DRAIN])),
-        (("resume", "balance"), pb.SetPlanningRequest(resume=[P.POLICY_BALANCE])),
-        (("pause", "--all"), pb.SetPlanningRequest(pause=[1, 2, 3, 4, 5, 6])),
-        (("resume", "--all", "--dry-run"), pb.SetPlanningRequest(resume=[1, 2, 3, 4, 5, 6], dry_run=True)),
-        (
-            ("limits", "--split-bytes", "1GiB", "--plans-max", "2", "--replace-after", "5m"),
-            pb.SetPlanningRequest(limits=P(split_bytes=1 << 30, plans_max=2, replace_after_ms=300_000)),
-        ),
-        (
-            ("limits", "--copy-bytes-per-s", "32MiB", "--skew-percent", "20", "--dry-run"),
-            pb.SetPlanningRequest(limits=P(copy_bytes_per_s=32 << 20, skew_percent=20), dry_run=True),
-        ),
-    ],
-)
-def test_pauses_and_limits_are_sent_as_given(words, asked):
-    """Absent options are not sent."""
-    scripted = service()
-
-    assert ask(scripted, *words).exit_code == 0
-    assert scripted.requests("SetPlanning") == [asked]
-
-
-def test_limits_without_an_option_are_printed():
-    """Nothing is changed. Paused policies are printed too."""
-    scripted = service()
-    with serving(scripted) as address:
-        result = Console().run("plan", "limits", "--endpoints", address)
-        fields = Console().json("plan", "limits", "--endpoints", address)
-
-    assert scripted.requests("SetPlanning") == []
-    assert "split-bytes       256.0 MiB" in result.stdout
-    assert (fields["paused"], fields["replace_after_ms"], fields["dry_run"]) == (["merge"], 60_000, False)
-
-
-@pytest.mark.parametrize(
-    "words",
-    [
-        ("pause",), ("pause", "merge", "--all"), ("pause", "sleep"), ("limits", "--replace-after", "0"),
-        ("limits", "--busy-percent", "101"), ("limits", "--split-bytes", "0"),
-    ],
-)  # fmt: skip
-def test_invalid_arguments_are_refused_locally(words):
-    """Exit code 2, and no request is sent."""
-    scripted = service()
-
-    assert ask(scripted, *words).exit_code == 2
-    assert scripted.asked == []
-
-
-def test_explain_prints_actions_and_idle_policies():
-    """Plans and leadership transfers in the planner's order, then the reasons of idle policies."""
-    moved = plan(id=0, kind=pb.Plan.KIND_MOVE, targets=[shard(4)])
-    answer = pb.ExplainPlanningResponse(
-        proposals=[
-            pb.Proposal(policy=P.POLICY_DRAIN, plan=moved, why="node 3 is draining"),
-            pb.Proposal(policy=P.POLICY_BALANCE, transfer_group=5, transfer_to=2, why="node 2 leads too few"),
-        ],
-        idle=["merge: paused"],
+def test_list_shows_running_plans_and_history_ended_ones():
+    """Each plan is in one of the two lists."""
+    service = ScriptedAdmin(
+        ListPlans=listed(plan(id=8), plan(DONE, id=7, ended_ms=3000), plan(CANCELLED, id=6))
     )
-    with serving(service(ExplainPlanning=answer)) as address:
-        result = Console().run("plan", "explain", "--endpoints", address).stdout
-        fields = Console().json("plan", "explain", "--endpoints", address)
+    with serving(service) as address:
+        under_way = Console().json("plan", "list", "--endpoints", address)
+        ended = Console().json("plan", "history", "--endpoints", address)
+        last = Console().json("plan", "history", "--limit", "1", "--endpoints", address)
 
-    assert "drain    move 2 to nodes 1,2,3                     node 3 is draining" in result
-    assert "balance  transfer leadership of shard 5 to node 2  node 2 leads too few" in result
-    assert "idle: merge: paused" in result
-    assert [entry["policy"] for entry in fields["proposals"]] == ["drain", "balance"]
-    assert fields["proposals"][1] | {"why": ""} == {
-        "policy": "balance", "plan": None, "transfer": {"shard": 5, "to": 2}, "why": "",
-    }  # fmt: skip
+    assert [entry["id"] for entry in under_way] == [8]
+    assert [entry["id"] for entry in ended] == [7, 6]
+    assert [entry["id"] for entry in last] == [7]
+    assert [request.ended for request in service.requests("ListPlans")] == [False, True, True]
 
 
-def test_a_planner_with_nothing_to_do_says_so():
-    """The output is not empty."""
-    result = ask(
-        service(ExplainPlanning=pb.ExplainPlanningResponse(idle=["balance: within 10 %"])), "explain"
+def test_an_empty_list_names_the_next_command():
+    """`plan explain` shows why no plan is running."""
+    result = ask(ScriptedAdmin(ListPlans=listed()), "plan", "list")
+
+    assert (result.exit_code, "holdfast plan explain" in result.stderr) == (0, True)
+
+
+def test_a_plan_of_a_newer_server_is_shown_with_its_number():
+    """An unknown phase or kind does not break the list."""
+    result = ask(ScriptedAdmin(ListPlans=listed(plan(99, kind=98))), "plan", "list")
+
+    assert (result.exit_code, "98" in result.stdout, "99" in result.stdout) == (0, True, True)
+
+
+def test_show_prints_the_shards_and_the_reason():
+    """Source shards, target shards and the reason of the plan."""
+    result = ask(ScriptedAdmin(GetPlan=pb.GetPlanResponse(plan=plan(progress="copies"))), "plan", "show", "7")
+
+    assert "plan 7: split, prepare: copies\nreason: asked for" in result.stderr
+    assert [line.split()[:2] for line in result.stdout.splitlines()[1:]] == [
+        ["source", "2"], ["target", "4"], ["target", "5"],
+    ]  # fmt: skip
+
+
+def test_show_with_wait_returns_when_the_plan_ends():
+    """Exit code 3 if the plan was cancelled."""
+    steps = [plan(), plan(), plan(DONE)]
+    done = ScriptedAdmin(GetPlan=[pb.GetPlanResponse(plan=step) for step in steps])
+    gone = ScriptedAdmin(GetPlan=pb.GetPlanResponse(plan=plan(CANCELLED)))
+
+    assert ask(done, "plan", "show", "7", "--wait").exit_code == 0
+    assert ask(gone, "plan", "show", "7", "--wait").exit_code == 3
+    assert ask(gone, "plan", "show", "7").exit_code == 0
+
+
+def test_an_unknown_plan_is_refused_with_the_next_step():
+    """The hint names the commands that list plans."""
+    result = ask(ScriptedAdmin(GetPlan=refusal(message="no plan 9")), "plan", "show", "9")
+
+    assert (result.exit_code, "holdfast plan history" in result.stderr) == (3, True)
+
+
+def test_cancel_waits_until_the_plan_is_cancelled():
+    """Exit code 0 when the plan is cancelled."""
+    service = ScriptedAdmin(
+        CancelPlan=pb.CancelPlanResponse(plan=plan(pb.Plan.PHASE_CANCELLING)),
+        GetPlan=pb.GetPlanResponse(plan=plan(CANCELLED)),
     )
 
-    assert result.stdout == "nothing to do\nidle: balance: within 10 %\n"
+    result = ask(service, "plan", "cancel", "7")
+
+    assert (result.exit_code, "plan 7: cancelled" in result.stderr) == (0, True)
+
+
+def test_cancelling_too_late_is_exit_code_3():
+    """Both if the cluster refuses and if the plan was done before the request arrived."""
+    sealed = ScriptedAdmin(CancelPlan=refusal(Reason.CONDITION_FAILED, message="its sources are sealed"))
+    done = ScriptedAdmin(CancelPlan=pb.CancelPlanResponse(plan=plan(DONE)))
+
+    assert "sealed" in ask(sealed, "plan", "cancel", "7").stderr
+    assert (ask(sealed, "plan", "cancel", "7").exit_code, ask(done, "plan", "cancel", "7").exit_code) == (
+        3,
+        3,
+    )
+
+
+def test_a_dry_run_of_cancel_only_reads_the_plan():
+    """Possible before the sources are sealed, refused afterwards."""
+    early = ScriptedAdmin(GetPlan=pb.GetPlanResponse(plan=plan()))
+    late = ScriptedAdmin(GetPlan=pb.GetPlanResponse(plan=plan(pb.Plan.PHASE_RETIRE)))
+
+    assert ask(early, "plan", "cancel", "7", "--dry-run").exit_code == 0
+    assert ask(late, "plan", "cancel", "7", "--dry-run").exit_code == 3
+    assert early.requests("CancelPlan") == late.requests("CancelPlan") == []
+
+
+def test_op_is_the_former_name_and_is_offered_nowhere():
+    """Scripts of earlier releases get the same JSON and exit codes."""
+    service = ScriptedAdmin(ListPlans=listed(plan()), GetPlan=refusal(), CancelPlan=refusal())
+    for words in (("list",), ("history",), ("show", "9"), ("cancel", "9")):
+        old, new = (ask(service, noun, *words, "-o", "json") for noun in ("op", "plan"))
+        assert (old.exit_code, old.stdout, old.stderr) == (new.exit_code, new.stdout, new.stderr)
+        assert old.exit_code in (0, 3)
+
+    assert "\n  op " not in Console().run("--help").stdout
+    assert "holdfast op" not in Console().run("ops").stderr + Console().run("opp").stderr
+    assert root.shell_complete(click.Context(root), "op") == []

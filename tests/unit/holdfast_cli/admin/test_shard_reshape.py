@@ -122,7 +122,7 @@ def test_with_no_wait_the_command_names_how_to_follow_the_plan():
 
     result = ask(service, "shard", "merge", "2", "3", "--no-wait")
 
-    assert (result.exit_code, "holdfast op show 7 --wait" in result.stderr) == (0, True)
+    assert (result.exit_code, "holdfast plan show 7 --wait" in result.stderr) == (0, True)
     assert service.requests("GetPlan") == []
 
 

@@ -23,7 +23,7 @@ MERGED = pb.MergeShardsResponse(plan=plan())
 def test_an_unsupported_request_is_explained_by_the_version():
     """UNIMPLEMENTED means that the node is older than the command line."""
     with serving(ScriptedAdmin()) as address:
-        for words in (MERGE, ("op", "list", "--endpoints"), ("namespace", "list", "--endpoints")):
+        for words in (MERGE, ("plan", "list", "--endpoints"), ("namespace", "list", "--endpoints")):
             result = Console().run(*words, address)
 
             assert (result.exit_code, "does not support" in result.stderr) == (1, True)
@@ -45,8 +45,8 @@ def test_an_unsupported_query_counts_as_such_although_the_node_attaches_an_error
             return super().answer(method, request, context)
 
     with serving(Old()) as old, serving(ScriptedAdmin(ListPlans=pb.ListPlansResponse())) as new:
-        assert "upgrade the node" in Console().run("op", "list", "--endpoints", old).stderr
-        assert Console().run("op", "list", "--endpoints", f"{old},{new}").exit_code == 0
+        assert "upgrade the node" in Console().run("plan", "list", "--endpoints", old).stderr
+        assert Console().run("plan", "list", "--endpoints", f"{old},{new}").exit_code == 0
 
 
 def test_a_change_goes_to_the_first_reachable_endpoint():
@@ -149,8 +149,8 @@ def test_a_query_skips_a_node_without_a_quorum():
     """If no other node answers, its refusal is reported."""
     alone = ScriptedAdmin(ListPlans=refusal(Reason.NO_QUORUM))
     with serving(alone) as one, serving(ScriptedAdmin(ListPlans=pb.ListPlansResponse())) as other:
-        passed = Console().run("op", "list", "--endpoints", f"{one},{other}")
-        refused = Console().run("op", "list", "--endpoints", one)
+        passed = Console().run("plan", "list", "--endpoints", f"{one},{other}")
+        refused = Console().run("plan", "list", "--endpoints", one)
 
     assert (passed.exit_code, refused.exit_code, "NO_QUORUM" in refused.stderr) == (0, 3, True)
 

@@ -44,6 +44,6 @@ def test_a_number_that_does_not_fit_into_its_field_is_wrong_usage():
     """Nothing is sent."""
     service = ScriptedAdmin()
     with serving(service) as address:
-        result = Console().run("op", "show", str(1 << 64), "--endpoints", address)
+        result = Console().run("plan", "show", str(1 << 64), "--endpoints", address)
 
     assert (result.exit_code, "cannot be sent" in result.stderr, service.asked) == (2, True, [])

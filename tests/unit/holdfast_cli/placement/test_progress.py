@@ -28,7 +28,7 @@ def quick(monkeypatch):
 def follow(*answers):
     service = ScriptedAdmin(GetPlan=[UNDER_WAY, *answers])
     with serving(service) as address:
-        return Console().run("op", "show", "7", "--wait", "--endpoints", address)
+        return Console().run("plan", "show", "7", "--wait", "--endpoints", address)
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_a_wait_ends_when_no_node_answers_for_long(monkeypatch):
 
     result = follow(grpc.StatusCode.UNAVAILABLE)
 
-    assert (result.exit_code, "holdfast op show 7 --wait" in result.stderr) == (4, True)
+    assert (result.exit_code, "holdfast plan show 7 --wait" in result.stderr) == (4, True)
 
 
 def test_the_hint_for_a_stuck_plan_is_printed_once(monkeypatch):
@@ -79,7 +79,7 @@ def test_ctrl_c_only_ends_the_wait():
         result = Console().run("shard", "merge", "2", "3", "--endpoints", address)
 
     assert result.exit_code == 4
-    assert "plan 7 continues in the cluster; `holdfast op show 7 --wait` follows it" in result.stderr
+    assert "plan 7 continues in the cluster; `holdfast plan show 7 --wait` follows it" in result.stderr
     assert service.requests("CancelPlan") == []
 
 

@@ -161,7 +161,7 @@ def test_two_plans_never_change_one_shard():
     plan = started(world, split(world, 2, b"@"))
     refused = refusal(world.state.apply(split(world, 2, b"0")))
     assert (refused.reason, refused.field) == (Reason.BUSY, "group")
-    assert "holdfast op cancel 1" in refused.message
+    assert "holdfast plan cancel 1" in refused.message
     assert refusal(world.state.apply(merge(world, 2, 3))).field == "other"
     go(world, plan, P.PREPARE, P.SEAL, P.RETIRE)
 

@@ -1,0 +1,202 @@
+"""`holdfast plan pause|resume|limits|explain`: the planner, which changes and repairs shards by itself."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+from holdfast._shared.status.overview import word
+
+from holdfast_cli.admin.plan_output import plan_fields
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, note, verb
+from holdfast_cli.output import print_json, print_table, size_text
+from holdfast_cli.parameters import BYTES, MILLISECONDS, POLICIES
+from holdfast_cli.placement.calls import request
+from holdfast_cli.placement.messages import json_fields
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import Planning, Proposal
+
+_PAUSE = """
+# Stop automatic merges
+$ holdfast plan pause merge
+
+# Stop all automatic changes; commands such as `shard split` still work
+$ holdfast plan pause --all
+"""
+
+_RESUME = """
+# Resume balancing
+$ holdfast plan resume balance
+
+# Resume all policies
+$ holdfast plan resume --all
+"""
+
+_LIMITS = """
+# Show the limits and the paused policies
+$ holdfast plan limits
+
+# Split above 512 MiB, run at most two plans at a time, copy at most 32 MiB/s to a node
+$ holdfast plan limits --split-bytes 512MiB --plans-max 2 --copy-bytes-per-s 32MiB
+
+# Replace the replicas of a node that has been down for five minutes
+$ holdfast plan limits --replace-after 5m
+"""
+
+_EXPLAIN = """
+# Show what the planner would do now, and why the other policies do nothing
+$ holdfast plan explain
+"""
+
+_FIELDS = (
+    "paused split_bytes merge_bytes plans_max copy_bytes_per_s replace_after_ms busy_percent idle_percent"
+    " skew_percent"
+)
+_SIZES = {"split_bytes", "merge_bytes", "copy_bytes_per_s"}
+
+
+def register(group: click.Group) -> None:
+    """Registers the commands."""
+    verb(group, "pause", _PAUSE)(pause)
+    verb(group, "resume", _RESUME)(resume)
+    verb(group, "limits", _LIMITS)(limits)
+    verb(group, "explain", _EXPLAIN)(explain)
+
+
+def policies_arguments(function: Any) -> Any:
+    """POLICY... or --all."""
+    function = click.option("--all", "every", is_flag=True, help="All policies.")(function)
+    return click.argument("policies", metavar="POLICY...", nargs=-1, type=click.Choice(POLICIES))(function)
+
+
+def _chosen(policies: tuple[str, ...], every: bool) -> list[str]:
+    """The policies as the enum names them."""
+    if every == bool(policies):
+        raise click.UsageError(f"give one or more policies ({', '.join(POLICIES)}) or --all")
+    return ["POLICY_" + name.upper().replace("-", "_") for name in dict.fromkeys(policies or POLICIES)]
+
+
+def _set(options: Options, *, dry_run: bool, **changes: Any) -> None:
+    """Changes the planner's settings and prints the new ones."""
+    _print(options, request(options, "SetPlanning", dry_run=dry_run, **changes).planning, dry_run=dry_run)
+
+
+def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> None:
+    fields = json_fields(settings, _FIELDS)
+    if options.is_json:
+        print_json({**fields, "dry_run": dry_run})
+        return
+    rows: list[tuple[str, object]] = [("paused", fields.pop("paused") or "none")]
+    for name, number in fields.items():
+        if name == "replace_after_ms":
+            rows.append(("replace-after", f"{number / 1000:g} s"))
+        else:
+            rows.append((name.replace("_", "-"), size_text(number) if name in _SIZES else number))
+    print_table(("LIMIT", "VALUE"), rows)
+    if dry_run:
+        note("dry run: nothing was changed")
+
+
+@policies_arguments
+@dry_run_option
+@cluster_options
+def pause(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
+    """Pauses policies of the planner.
+
+    POLICY is split-by-size, split-by-load, merge, balance, replace or drain. Running plans continue, and
+    plans that you start yourself are carried out.
+    """
+    _set(options, pause=_chosen(policies, every), dry_run=dry_run)
+
+
+@policies_arguments
+@dry_run_option
+@cluster_options
+def resume(options: Options, policies: tuple[str, ...], every: bool, dry_run: bool) -> None:
+    """Resumes paused policies of the planner.
+
+    POLICY is split-by-size, split-by-load, merge, balance, replace or drain.
+    """
+    _set(options, resume=_chosen(policies, every), dry_run=dry_run)
+
+
+PERCENT = click.IntRange(1, 100)
+
+
+@click.option("--split-bytes", type=BYTES, help="Split shards that are larger than this.")
+@click.option("--merge-bytes", type=BYTES, help="Merge neighbours that are smaller than this together.")
+@click.option("--plans-max", type=click.IntRange(min=1), help="Maximum number of running plans.")
+@click.option("--copy-bytes-per-s", type=BYTES, help="Maximum rate of copies to one node, per second.")
+@click.option(
+    "--replace-after", "replace_after_ms", type=MILLISECONDS,
+    help="Replace the replicas of a node that has been down for this long.",
+)  # fmt: skip
+@click.option(
+    "--busy-percent", type=PERCENT, help="Split by load when a node's event loop is busier than this ..."
+)
+@click.option("--idle-percent", type=PERCENT, help="... while another node's is less busy than this.")
+@click.option(
+    "--skew-percent", type=PERCENT, help="Allowed difference of a node from its share of data and leaders."
+)
+@dry_run_option
+@cluster_options
+def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
+    """Shows or sets the limits of the planner.
+
+    Without an option it shows the limits and the paused policies.
+    """
+    wanted = {name: number for name, number in values.items() if number is not None}
+    if not wanted:
+        _print(options, request(options, "GetPlanning").planning)
+        return
+    if 0 in wanted.values():
+        raise click.UsageError(
+            "--replace-after must be more than 0; `holdfast plan pause replace` turns replacing off"
+        )
+    _set(options, limits=wanted, dry_run=dry_run)
+
+
+def proposal_fields(proposal: Proposal) -> dict[str, Any]:
+    """The JSON fields of a proposal: either a plan or a leadership transfer."""
+    transfer = {"shard": proposal.transfer_group, "to": proposal.transfer_to}
+    return {
+        "policy": word(proposal, "policy"),
+        "plan": plan_fields(proposal.plan) if proposal.HasField("plan") else None,
+        "transfer": transfer if proposal.transfer_group else None,
+        "why": proposal.why,
+    }
+
+
+def _action_text(proposal: Proposal) -> str:
+    if proposal.transfer_group:
+        return f"transfer leadership of shard {proposal.transfer_group} to node {proposal.transfer_to}"
+    if not proposal.HasField("plan"):
+        return "nothing"
+    plan = proposal.plan
+    text = f"{word(plan, 'kind')} {', '.join(str(shard.group) for shard in plan.sources)}"
+    if plan.kind != plan.KIND_MOVE or not plan.targets:
+        return text
+    return f"{text} to nodes {','.join(str(replica.node) for replica in plan.targets[0].replicas)}"
+
+
+@cluster_options
+def explain(options: Options) -> None:
+    """Shows what the planner would do now, and why.
+
+    Actions are in the planner's order. For each policy that does nothing it shows the reason. Nothing is
+    changed.
+    """
+    found = request(options, "ExplainPlanning")
+    if options.is_json:
+        print_json({"proposals": [proposal_fields(p) for p in found.proposals], "idle": list(found.idle)})
+        return
+    if found.proposals:
+        print_table(
+            ("POLICY", "ACTION", "REASON"),
+            [(word(p, "policy"), _action_text(p), p.why) for p in found.proposals],
+        )
+    else:
+        click.echo("nothing to do")
+    for reason in found.idle:
+        click.echo(f"idle: {reason}")
