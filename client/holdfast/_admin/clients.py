@@ -2,17 +2,88 @@
 
 from __future__ import annotations
 
-from typing import cast
+import asyncio
+from collections.abc import Sequence
+from typing import Final, NamedTuple, cast
 
 from holdfast._admin.methods import Admin, Method, Request, Response
+from holdfast._bulk.many import put_all
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast.client import Client
+from holdfast.shardmap import ShardMap
+from holdfast.types import Level
+
+MAP_POLL_S: Final = 0.1
 
 
-def client_of(client: Client, namespace: str) -> Client:
+class KnownCluster(NamedTuple):
+    """What a client knows of its cluster now.
+
+    Attributes:
+        id: the cluster's name. Two clusters may have the same.
+        incarnation: tells such clusters apart, also one before and after a recovery.
+        feature_level: the active one; 0 without a connection.
+        addresses: of all nodes, sorted.
+        is_connected: whether any node has a connection that works.
+    """
+
+    id: str
+    incarnation: int
+    feature_level: int
+    addresses: list[str]
+    is_connected: bool
+
+
+def is_fake(client: Client) -> bool:
+    """Whether it is one of `holdfast.testing`, which has no nodes."""
+    return not isinstance(client._backend, Session)
+
+
+def cluster_of(client: Client) -> KnownCluster:
+    """Not for a fake."""
+    session = cast("Session", client._backend)
+    streams = session.streams.ready()
+    return KnownCluster(
+        session.token.cluster_id,
+        session.token.incarnation,
+        max((stream.feature_level for stream in streams), default=0),
+        sorted(session.router.nodes().values()),
+        bool(streams),
+    )
+
+
+def map_of(client: Client) -> ShardMap:
+    """The shards of all namespaces, as the client knows them."""
+    return client._backend.map
+
+
+def clock_ms(client: Client) -> float:
+    """The clock by which the client's leases end."""
+    return client._backend.clock_ms()
+
+
+def client_of(
+    client: Client, namespace: str, *, level: Level = Level.LINEARIZABLE, timeout_s: float | None = None
+) -> Client:
     """A client of another namespace on the same connections. Do not close it."""
-    return Client(client._backend, client._watches, namespace=namespace, timeout_s=client.timeout_s)
+    timeout_s = timeout_s or client.timeout_s
+    return Client(client._backend, client._watches, namespace=namespace, level=level, timeout_s=timeout_s)
+
+
+async def put_rows(client: Client, rows: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
+    """As `put_many` for checked rows (key, (value, ttl_ms)), which each have their own time to live."""
+    await put_all(client._backend, client.namespace, rows, client.timeout_s)
+
+
+async def learn_namespace(client: Client, namespace: str) -> None:
+    """Waits, at most for the client's timeout, until its map has a namespace that was just created."""
+    session = cast("Session", client._backend)
+    for _ in range(int(client.timeout_s / MAP_POLL_S)):
+        if namespace in session.map.namespaces():
+            return
+        session.refresh_map()
+        await asyncio.sleep(MAP_POLL_S)
 
 
 def admin_of(client: Client, *, place: bytes | None = None) -> Admin:

@@ -29,7 +29,7 @@ from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.settings import Tls
-from holdfast._shared.protocol.method_paths import path_of
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1.backup_pb2 import ReadShardRequest, ReadShardResponse
 
@@ -132,7 +132,7 @@ class Connection(Admin):
         Raises HoldfastError. Use it with `contextlib.aclosing`, which ends the call.
         """
         address = self.endpoints[0]
-        call = self._channels.open_responses(address, path_of(ReadShardRequest), request.SerializeToString())
+        call = self._channels.open_responses(address, rpc_of(request).path, request.SerializeToString())
         try:
             while isinstance(page := await asyncio.wait_for(call.read(), self.timeout_s), bytes):
                 yield ReadShardResponse.FromString(page)

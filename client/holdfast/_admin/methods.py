@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, overloa
 
 from google.protobuf.message import Message
 
-from holdfast._shared.protocol.method_paths import path_of
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.v1 import access_pb2 as access
 from holdfast.v1 import backup_pb2 as backup
 from holdfast.v1 import cache_pb2 as cache
@@ -41,8 +41,7 @@ class Method(Generic[Request, Response]):
 
     def __init__(self, request: type[Request], response: type[Response]) -> None:
         self.request, self.response = request, response
-        self.path = path_of(request)
-        self.name = self.path.rpartition("/")[2]
+        self.name, self.path, _ = rpc_of(request)
 
     def changes(self, request: Request) -> bool:
         """Whether this request can have an effect."""

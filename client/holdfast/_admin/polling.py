@@ -1,0 +1,47 @@
+"""Waits for work that the cluster does by itself, such as a plan. Waiting only reads, so it stops nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from holdfast._admin.failures import HandshakeError
+from holdfast._shared import retry
+from holdfast.errors import HoldfastError
+
+POLL_S: Final = 0.2
+UNANSWERED_S_MAX: Final = 60.0
+"""Longer than any election, so that a wait survives a change of the placement leader."""
+
+Found = TypeVar("Found")
+
+
+async def poll(
+    read: Callable[[], Awaitable[Found]],
+    has_ended: Callable[[Found], bool],
+    on_outage: Callable[[HoldfastError], None] = lambda _: None,
+) -> Found:
+    """Repeats a query until `has_ended` is true of its answer. That function may also show the progress.
+
+    Raises HoldfastError if the query is refused for good, or has failed for UNANSWERED_S_MAX.
+    on_outage: gets the first of each series of failures.
+    """
+    answered_at, is_outage = time.monotonic(), False
+    while True:
+        try:
+            found = await read()
+        except HoldfastError as problem:
+            # A handshake also fails while a node restarts.
+            may_pass = retry.may_pass(problem.reason) or isinstance(problem, HandshakeError)
+            if not may_pass or time.monotonic() - answered_at > UNANSWERED_S_MAX:
+                raise
+            if not is_outage:
+                on_outage(problem)
+            is_outage = True
+        else:
+            if has_ended(found):
+                return found
+            answered_at, is_outage = time.monotonic(), False
+        await asyncio.sleep(POLL_S)
