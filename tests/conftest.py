@@ -17,6 +17,8 @@ import pytest
 from holdfast._process import fork_guard
 from hypothesis import HealthCheck, settings
 
+from tests import warm
+
 os.environ["HOLDFAST_CONFIG"] = os.devnull  # the contexts of whoever runs the tests
 # Before any test uses gRPC without the SDK: gRPC's fork handlers crash some children, such as PostgreSQL's.
 fork_guard.start_grpc()
@@ -33,6 +35,11 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--skip-only", metavar="REGEX", help="fail a test that is skipped for any other reason")
+    parser.addoption("--cold", action="store_true", help="start each program in a new interpreter (warm.py)")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    warm.is_enabled = not config.getoption("--cold")
 
 
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:

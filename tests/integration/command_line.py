@@ -17,6 +17,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from tests import warm
+
 COMMAND = (sys.executable, "-m", "holdfast.cli")
 WITHIN_S = 60
 _CONTROLS = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]")
@@ -44,16 +46,7 @@ class Holdfast:
         self.environment = {**os.environ, "HOLDFAST_ENDPOINTS": endpoints, "NO_COLOR": "1"}
 
     def __call__(self, *arguments: str, stdin: str = "") -> Done:
-        done = subprocess.run(
-            [*COMMAND, *arguments],
-            input=stdin,
-            capture_output=True,
-            text=True,
-            timeout=WITHIN_S,
-            check=False,
-            env=self.environment,
-        )
-        return Done(done.returncode, done.stdout, done.stderr)
+        return _ended(self.begin(*arguments, stdin=subprocess.PIPE), stdin)
 
     def json(self, *arguments: str, stdin: str = "") -> Any:
         """Runs a command that must succeed and returns its JSON."""
@@ -77,8 +70,9 @@ class Holdfast:
 
     def begin(self, *arguments: str, stdin: int = subprocess.DEVNULL) -> subprocess.Popen[str]:
         """Starts a command that runs until `end` stops it."""
-        return subprocess.Popen(
+        return warm.Popen(
             [*COMMAND, *arguments],
+            imports=warm.COMMAND,
             stdin=stdin,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -91,8 +85,12 @@ def end(running: subprocess.Popen[str], number: signal.Signals = signal.SIGINT) 
     """Sends a signal to a command started with `begin`, and waits until it ends. Kills it if it does not."""
     if running.poll() is None:
         running.send_signal(number)
+    return _ended(running)
+
+
+def _ended(running: subprocess.Popen[str], stdin: str | None = None) -> Done:
     try:
-        out, err = running.communicate(timeout=WITHIN_S)
+        out, err = running.communicate(stdin, timeout=WITHIN_S)
     except BaseException:  # also the timeout of the test
         end_by_force(running)
         raise

@@ -25,9 +25,13 @@ from holdfast_chaos.cluster.cluster import FIRST_GROUP
 from holdfast_chaos.cluster.layout import NodeSpec, free_ports, initial_tables
 from holdfast_chaos.cluster.node_process import START_WITHIN_S
 
+from tests import warm
+
 ROOT = Path(__file__).parents[2]
 POLL_S = 0.01
 POLL_MAX_S = 0.05
+FAMILIES = 3
+EDITS_BEFORE_IMPORT = ("tests.integration.overloaded_node",)
 
 
 def eventually(reached: Callable[[], bool], what: str, within: float = START_WITHIN_S) -> None:
@@ -37,6 +41,13 @@ def eventually(reached: Callable[[], bool], what: str, within: float = START_WIT
         assert time.monotonic() < end, f"within {within} s did not happen: {what}"
         time.sleep(pause)  # another process changes the condition, so it can only be polled
         pause = min(pause * 1.2, POLL_MAX_S)  # polls take CPU time from the process that is waited for
+
+
+class _WarmNode(node_process.NodeProcess):
+    def _spawn(self, command: list[str], **options) -> subprocess.Popen[bytes]:
+        if command[2] in EDITS_BEFORE_IMPORT or not warm.can_start(options["env"]):
+            return super()._spawn(command, **options)
+        return warm.Popen(command, imports=warm.NODE, family=self.number % FAMILIES, **options)
 
 
 class NodeProcess:
@@ -54,7 +65,7 @@ class NodeProcess:
         self._cluster = cluster
         self.tls: holdfast.Tls | None = None  # with which the tests reach it
         spec = NodeSpec(number, config.parent, proxy=0, port=0, http=0)
-        self._node = node_process.NodeProcess(spec, ("-m", cluster.module), {})
+        self._node = _WarmNode(spec, ("-m", cluster.module), {})
 
     def channel(self, tls: holdfast.Tls | None = None) -> grpc.Channel:
         tls = tls or self.tls

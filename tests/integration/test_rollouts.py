@@ -18,7 +18,7 @@ from holdfast.testing import FakeClient
 from holdfast.v1 import rollouts_pb2
 from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
 
-from tests import counted_time
+from tests import counted_time, warm
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured, variables
 from tests.repo.sources import ROOT
@@ -47,7 +47,8 @@ def worker(cluster):
     words = ["worker", "--endpoints", cluster.endpoints, "--tls-ca", cluster.tls.ca]
     words += ["--tls-cert", cluster.tls.cert, "--tls-key", cluster.tls.key]
     environment = {**os.environ, "HOLDFAST_TOKEN": cluster.owner}
-    with subprocess.Popen([sys.executable, "-m", "holdfast.cli", *words], env=environment) as process:
+    command = [sys.executable, "-m", "holdfast.cli", *words]
+    with warm.Popen(command, imports=warm.WORKER, env=environment) as process:
         try:
             yield
         finally:

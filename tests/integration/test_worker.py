@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import signal
-import subprocess
 import sys
 import urllib.request
 from contextlib import contextmanager, suppress
@@ -17,6 +16,7 @@ from holdfast._shared.jobs.records import Job
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_worker.store import Jobs
 
+from tests import warm
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 from tests.repo.sources import ROOT
@@ -59,7 +59,7 @@ def worker(cluster):
     log = cluster.home / f"worker-{http}.log"
     with log.open("w") as output:
         command = [sys.executable, "-m", "tests.integration.probe_worker", *words]
-        with subprocess.Popen(command, cwd=ROOT, env=environment, stderr=output) as process:
+        with warm.Popen(command, imports=warm.WORKER, cwd=ROOT, env=environment, stderr=output) as process:
             process.log, process.http = log.read_text, http
             try:
                 eventually(lambda: "worker.ready" in process.log() or process.poll(), "the worker is ready")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import sqlite3
-import subprocess
 import sys
 from contextlib import aclosing, asynccontextmanager, closing
 
@@ -18,6 +17,7 @@ from holdfast_worker.run import Run, StoppedError
 from holdfast_worker.store import Jobs
 from holdfast_worker.write_behind import job as write_behind
 
+from tests import warm
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
@@ -63,7 +63,7 @@ def site(tmp_path_factory):
         cluster.start(init=True)
         made = Site(cluster, home / "rows.db")
         words = ["worker", "--endpoints", cluster.endpoints, "--database", made.url]
-        with subprocess.Popen([sys.executable, "-c", EAGER_WORKER, *words]) as worker:
+        with warm.Popen([sys.executable, "-c", EAGER_WORKER, *words], imports=warm.WORKER) as worker:
             try:
                 yield made
             finally:

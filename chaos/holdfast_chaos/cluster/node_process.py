@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from holdfast_chaos.cluster.host_network import launcher
 from holdfast_chaos.cluster.layout import NodeSpec
@@ -86,12 +86,12 @@ class NodeProcess:
     ) -> None:
         """Starts the process without waiting for it. flags: arguments in place of the configuration file."""
         assert not self.is_running, f"{self.role} {self.number} is already running"
-        command = [*_BOUND, sys.executable, *self._program, *(flags or ("--config", str(self.spec.config)))]
+        command = [sys.executable, *self._program, *(flags or ("--config", str(self.spec.config)))]
 
         def spawn() -> subprocess.Popen[bytes]:
             with self.spec.log.open("ab") as log:
-                return subprocess.Popen(
-                    [*launcher(self.namespace), *command, *(["--init"] if init else [])],
+                return self._spawn(
+                    [*command, *(["--init"] if init else [])],
                     stdout=log,
                     stderr=log,
                     stdin=subprocess.DEVNULL,
@@ -104,6 +104,9 @@ class NodeProcess:
         self.process = spawn() if is_main else _STARTER.submit(spawn).result()
         self.is_paused = False
         self.starts += 1
+
+    def _spawn(self, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
+        return subprocess.Popen([*launcher(self.namespace), *_BOUND, *command], **options)
 
     @property
     def pid(self) -> int:
