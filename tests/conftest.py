@@ -19,6 +19,8 @@ from hypothesis import HealthCheck, settings
 
 from tests import warm
 
+GC_OBJECTS = 10_000  # as in a node: with Python's 700, collections take a tenth of a simulation
+
 os.environ["HOLDFAST_CONFIG"] = os.devnull  # the contexts of whoever runs the tests
 # Before any test uses gRPC without the SDK: gRPC's fork handlers crash some children, such as PostgreSQL's.
 fork_guard.start_grpc()
@@ -56,6 +58,7 @@ def pytest_collection():
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(GC_OBJECTS)
         gc.enable()
 
 
