@@ -12,7 +12,7 @@ from __future__ import annotations
 import atexit
 import ctypes
 import gc
-import marshal
+import json
 import os
 import runpy
 import signal
@@ -69,7 +69,7 @@ class Popen(subprocess.Popen):
             if self._key not in _servers:
                 _servers[self._key] = _Server(self._key[0])
             try:
-                self.pid = _servers[self._key].fork(marshal.dumps(request), streams)
+                self.pid = _servers[self._key].fork(json.dumps(request).encode(), streams)
             except BaseException:  # such as a test's timeout: the next start must not get this one's answer
                 _servers.pop(self._key).close()
                 raise
@@ -147,7 +147,7 @@ def _serve(line: socket.socket) -> tuple[bytes, list[int]]:
 
 
 def _become(request: bytes, streams: list[int]) -> None:
-    (kind, program, *arguments), environment, folder, is_new_session = marshal.loads(request)
+    (kind, program, *arguments), environment, folder, is_new_session = json.loads(request)
     if is_new_session:
         os.setsid()
     for number, stream in enumerate(streams):

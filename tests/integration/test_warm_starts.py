@@ -26,6 +26,7 @@ def said(code, **options):
 
 
 def test_it_has_its_own_arguments_variables_folder_streams_and_status(tmp_path):
+    """None of them is that of the server."""
     code = "import os, sys; print(sys.argv[1], os.environ['A'], os.getcwd(), input()); sys.exit('no')"
     options = {"env": os.environ | {"A": "b"}, "cwd": tmp_path, **PIPES}
     with warm.Popen([sys.executable, "-c", code, "a"], imports=IMPORTS, **options) as process:
@@ -34,6 +35,7 @@ def test_it_has_its_own_arguments_variables_folder_streams_and_status(tmp_path):
 
 
 def test_it_is_a_child_that_signals_end():
+    """The test's process is its parent, and so learns how it ended."""
     code = "import os; print(os.getppid(), flush=True); input()"
     with warm.Popen([sys.executable, "-c", code], imports=IMPORTS, **PIPES) as process:
         assert int(process.stdout.readline()) == os.getpid()
@@ -42,6 +44,7 @@ def test_it_is_a_child_that_signals_end():
 
 
 def test_only_a_variable_that_python_reads_at_its_start_needs_a_new_interpreter():
+    """This is how the programs of earlier releases start."""
     code = "import sys; print('colorsys' in sys.modules)"
 
     assert said(code, env=os.environ | {"A": "b"}) == "True"

@@ -42,6 +42,7 @@ MAY_CALL = {
     "raft/holdfast_raft/platform/file_removal.py": "gives blocks back at a bounded rate, in its own thread",
     "bench/quiet.py": "a measurement lasts its time",
     "tests/integration/process_cluster.py": "looks at another process until a deadline",
+    "tests/warm.py": "forks in a process of its own, which has no threads and has not started gRPC",
 }
 NEVER_IMPORTED = {"pickle", "cPickle", "dill", "marshal", "shelve", "multiprocessing"}
 # The serializer PICKLE, which users must choose, and its test.
