@@ -6,6 +6,7 @@ How a limit is divided among shards or nodes: placement/policies/shares.py.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from holdfast.v1.types_pb2 import NamespaceLimits
@@ -20,6 +21,9 @@ class Limits(NamedTuple):
     bytes_per_s: int = 0
     watches: int = 0
 
+
+LimitChanges = Mapping[str, int]
+"""By the name of a limit. 0 removes it."""
 
 NO_LIMITS: Final = Limits()
 LIMITS_MIN: Final = Limits(bytes=1024, keys=1, operations_per_s=1, bytes_per_s=1024, watches=1)

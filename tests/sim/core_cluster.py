@@ -25,7 +25,7 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import LocalReplica, ReplicaState
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
-from holdfast_node.placement.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
+from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.simulation import SimClock
@@ -412,8 +412,7 @@ def beginning(
         replicas = tuple(Replica(number, address_of(number)) for number in members)
         entries.append(MapEntry(NAMESPACE, KeyRange(start, end), group, 1, replicas, 0))
         rows.append(ShardRow(group, NAMESPACE, start, end, members, 1))
-    settings = NamespaceMetadata(NAMESPACE, space.budget_bytes, int(space.eviction), False)
-    spaces = (settings._replace(limits=space.limits, eviction_policy=space.eviction_policy),)
+    spaces = (space._replace(replicas=0, unit_separator=b""),)
     news = tuple(NodeMetadata(number, address_of(number), "", "") for number in numbers)
     placement = tuple(number for number in numbers if number in PLACEMENT_NODES)
     first = Bootstrap(

@@ -15,7 +15,7 @@ from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL, VERSIONS_LEVEL
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
-from holdfast_node.placement.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
+from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,18 +39,7 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
     if config.join:
         return InitialCluster(ClusterMetadata(ShardMap(0, ()), (), ()), None)
     nodes = tuple(NodeMetadata(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes)
-    spaces = tuple(
-        NamespaceMetadata(
-            space.name,
-            space.budget_bytes,
-            int(space.eviction),
-            space.strict_ttl,
-            limits=space.limits,
-            home=space.home,
-            eviction_policy=space.eviction_policy,
-        )
-        for space in _namespaces(config, level)
-    )
+    spaces = tuple(space._replace(replicas=0, unit_separator=b"") for space in _namespaces(config, level))
     metadata = ClusterMetadata(first_map(config), nodes, placement_nodes(config), spaces, PLACEMENT_GROUP)
     first = bootstrap(config)._replace(
         namespaces=_namespaces(config, level),

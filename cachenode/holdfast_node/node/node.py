@@ -251,7 +251,7 @@ class NodeCore:
         limit = Size(space.limits.bytes, space.limits.keys)  # a limit on bytes takes the place of the budget
         budget_bytes = limit.bytes or space.budget_bytes
         return Policy(
-            budget_bytes, Eviction(space.eviction), limit=limit, epoch=self.epoch, consumers=space.consumers,
+            budget_bytes, space.eviction, limit=limit, epoch=self.epoch, consumers=space.consumers,
             mirror=space.mirror,
         )  # fmt: skip
 

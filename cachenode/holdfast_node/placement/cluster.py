@@ -8,6 +8,7 @@ namespaces.py, plans.py.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -28,6 +29,13 @@ PLACEMENT_NAMESPACE = ""
 """The namespace of the placement group's replicas. No other namespace can have this name."""
 START_OR_RECOVER = "Start the missing nodes; if they are lost for good, run `holdfast recover plan`"
 """The advice for a group without a majority."""
+
+Labels = tuple[tuple[str, str], ...]
+
+
+def labels_of(labels: Mapping[str, str]) -> Labels:
+    """Labels in their stored order."""
+    return tuple(sorted(labels.items()))
 
 
 class Refusal(NamedTuple):
@@ -56,7 +64,7 @@ class Node(NamedTuple):
     address: str
     http: str = ""
     zone: str = ""
-    labels: tuple[tuple[str, str], ...] = ()
+    labels: Labels = ()
     weight: int = WEIGHT_USUAL
     incarnation: int = 0
     cordoned_until_ms: int = 0
@@ -92,7 +100,7 @@ class Namespace(NamedTuple):
     """A namespace and the policy of its shards.
 
     Attributes:
-        replicas: of each shard.
+        replicas: of each shard. 0, only in ClusterMetadata: it and the unit_ fields are not known.
         unit_parts, unit_separator, hashed: which keys always stay in one shard (holdfast/units.py); fixed at
             its creation.
         limits: over all its shards and nodes. Need feature level 4.

@@ -41,7 +41,6 @@ from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, Star
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.node_messages import (
     ClusterMetadata,
-    NamespaceMetadata,
     NodeMetadata,
     Order,
     Report,
@@ -479,15 +478,7 @@ def metadata_of(state: Content, shards: ShardMap) -> ClusterMetadata:
         NodeMetadata(node.id, node.address, node.http, node.zone, node.peer_port)
         for node in state.members().values()
     )
-    spaces = tuple(
-        NamespaceMetadata(
-            space.name, space.budget_bytes, int(space.eviction), space.strict_ttl, space.replicas,
-            space.unit_parts, space.unit_separator, space.limits, space.eviction_policy, space.consumers,
-            space.mirror, space.home,
-        )
-        for space in state.namespaces.values()
-    )  # fmt: skip
-    placement = state.placement
+    spaces, placement = tuple(state.namespaces.values()), state.placement
     return ClusterMetadata(
         shards, nodes, placement.replicas, spaces, placement.group, state.level, state.incarnation
     )

@@ -19,19 +19,10 @@ from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import seal_message, seal_of
 from holdfast_node.cache.encoding.snapshot import CorruptImageError
 from holdfast_node.cache.seal import Sealed
+from holdfast_node.placement.cluster import Namespace, Node, Planning, ShardRow
+from holdfast_node.placement.codec import read, write
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.stored import (
-    namespace_message,
-    node_message,
-    plan_message,
-    planning_message,
-    read_namespace,
-    read_node,
-    read_plan,
-    read_planning,
-    read_shard,
-    shard_message,
-)
+from holdfast_node.placement.plan import Plan
 from holdfast_node.v1 import placement_pb2 as pb
 from holdfast_node.v1 import snapshot_pb2
 
@@ -85,12 +76,16 @@ def _count(rows: pb.PlacementRows) -> int:
 
 def _parts(content: Content) -> Iterator[pb.PlacementChunk]:
     yield pb.PlacementChunk(head=_head(content))
-    yield from _chunked("nodes", (node_message(content.nodes[i]) for i in sorted(content.nodes)))
-    namespaces = (namespace_message(content.namespaces[name]) for name in sorted(content.namespaces))
+    yield from _chunked("nodes", (write(pb.PlacementNode, content.nodes[i]) for i in sorted(content.nodes)))
+    namespaces = (
+        write(pb.PlacementNamespace, content.namespaces[name]) for name in sorted(content.namespaces)
+    )
     yield from _chunked("namespaces", namespaces)
-    yield from _chunked("shards", (shard_message(content.shards[g]) for g in sorted(content.shards)))
+    yield from _chunked(
+        "shards", (write(pb.PlacementShard, content.shards[g]) for g in sorted(content.shards))
+    )
     plans = [*content.ended.values(), *(content.plans[i] for i in sorted(content.plans))]
-    yield from _chunked("plans", (plan_message(p, by_hand=p.id in content.by_hand) for p in plans))
+    yield from _chunked("plans", (write(pb.PlacementPlan, p, by_hand=p.id in content.by_hand) for p in plans))
     rows = sorted(content.access.rows.items())
     yield from _chunked("access", (pb.PlacementAccessRow(key=key, value=value) for key, value in rows))
 
@@ -105,8 +100,8 @@ def _head(content: Content) -> pb.PlacementHead:
         next_node=content.next_node,
         next_group=content.next_group,
         next_plan=content.next_plan,
-        planning=planning_message(content.planning),
-        placement=shard_message(content.placement),
+        planning=write(pb.PlacementPlanning, content.planning),
+        placement=write(pb.PlacementShard, content.placement),
         max_aborted_plan=content.max_aborted_plan,
     )
     sealed = content.sealed
@@ -173,8 +168,8 @@ class Builder:
         content.next_node = head.next_node
         content.next_group = head.next_group
         content.next_plan = head.next_plan
-        content.planning = read_planning(head.planning)
-        content.placement = read_shard(head.placement)
+        content.planning = read(Planning, head.planning)
+        content.placement = read(ShardRow, head.placement)
         content.max_aborted_plan = head.max_aborted_plan
         if head.HasField("sealed"):
             plan, decides, targets, others = seal_of(head.sealed.seal)
@@ -183,12 +178,12 @@ class Builder:
 
     def _take_rows(self, rows: pb.PlacementRows) -> None:
         content = self.content
-        content.nodes.update((m.id, read_node(m)) for m in rows.nodes)
-        content.namespaces.update((m.name, read_namespace(m)) for m in rows.namespaces)
-        content.shards.update((m.group, read_shard(m)) for m in rows.shards)
+        content.nodes.update((m.id, read(Node, m)) for m in rows.nodes)
+        content.namespaces.update((m.name, read(Namespace, m)) for m in rows.namespaces)
+        content.shards.update((m.group, read(ShardRow, m)) for m in rows.shards)
         self._access.update((m.key, m.value) for m in rows.access)
         for m in rows.plans:
-            plan = read_plan(m)
+            plan = read(Plan, m)
             (content.plans if plan.is_open else content.ended)[plan.id] = plan
             if m.by_hand:
                 content.by_hand.add(plan.id)

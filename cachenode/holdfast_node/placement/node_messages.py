@@ -14,22 +14,20 @@ Source: proto/holdfast_node/v1/node_messages.proto.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
-from operator import attrgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
 from google.protobuf.message import Message
-from holdfast._shared.protocol.shard_messages import map_message, map_of, units_message, units_of
+from holdfast._shared.protocol.shard_messages import map_message, map_of
 from holdfast.shardmap import ShardMap
 from holdfast.units import Units
-from holdfast.v1 import types_pb2
 
-from holdfast_node.cache.policy import NO_MIRROR, Consumer, Mirror
 from holdfast_node.cache.results import QueueFigures
 from holdfast_node.cache.seal import OtherSource, Target
-from holdfast_node.namespace_limits import NO_LIMITS, Limits, limits_message, read_limits
+from holdfast_node.placement.cluster import Namespace
+from holdfast_node.placement.codec import read, write
 from holdfast_node.v1 import node_messages_pb2 as pb
 
 
@@ -254,36 +252,6 @@ class NodeMetadata(NamedTuple):
     peer_port: int = 0
 
 
-class NamespaceMetadata(NamedTuple):
-    """A namespace and the policy of its shards.
-
-    eviction: a number of cache.policy.Eviction. replicas 0: it and the units are not known.
-    """
-
-    name: str
-    budget_bytes: int
-    eviction: int
-    strict_ttl: bool
-    replicas: int = 0
-    unit_parts: int = 0
-    unit_separator: bytes = b""
-    limits: Limits = NO_LIMITS
-    eviction_policy: str = ""
-    consumers: tuple[Consumer, ...] = ()
-    mirror: Mirror = NO_MIRROR
-    home: int = 0
-
-    def fields(self) -> dict[str, Any]:
-        """Its fields as protobuf messages take them."""
-        consumers = map(Consumer.message, self.consumers)
-        parts = {
-            "limits": limits_message(self.limits),
-            "consumers": consumers,
-            "mirror": self.mirror.message(),
-        }
-        return self._asdict() | parts
-
-
 class ClusterMetadata(NamedTuple):
     """What every node should know of the cluster.
 
@@ -300,7 +268,7 @@ class ClusterMetadata(NamedTuple):
     map: ShardMap
     nodes: tuple[NodeMetadata, ...]
     placement: tuple[int, ...]
-    namespaces: tuple[NamespaceMetadata, ...] = ()
+    namespaces: tuple[Namespace, ...] = ()
     placement_group: int = 0
     level: int = 0
     incarnation: int = 0
@@ -349,295 +317,119 @@ class ReplicaDescriptor(NamedTuple):
     units: Units | None = None  # of a hashed namespace
 
 
-# ---- to bytes ------------------------------------------------------------------------------------------
+# The name of each in NodeMessage, or in Order. Its protobuf message has the name of its class.
+_MESSAGES: dict[Any, str] = {
+    Report: "report",
+    ClusterMetadata: "cluster_metadata",
+    AccessPoll: "access_poll",
+    AccessUpdate: "access_update",
+    MemoryReport: "memory_report",
+    RateSlices: "slices",
+}
+_ORDERS: dict[Any, str] = {
+    SealOrder: "seal",
+    AbortOrder: "abort",
+    UnsealOrder: "unseal",
+    CopyOrder: "copy",
+    SnapshotOrder: "snapshot",
+    RetireOrder: "retire",
+    DropCopyOrder: "drop_copy",
+    TransferOrder: "transfer",
+    SliceOrder: "slice",
+    CreateOrder: "create",
+    StoreLevelOrder: "store_level",
+}
+_KINDS: dict[str, Any] = {name: kind for kind, name in (_MESSAGES | _ORDERS).items()}
 
 
 def encode(message: NodeMessage) -> bytes:
     """The bytes of a message."""
-    return _envelope(message).SerializeToString()
-
-
-def encode_descriptor(replica: ReplicaDescriptor) -> bytes:
-    """The bytes that a creation record holds about its replica."""
-    message = pb.ReplicaDescriptor(
-        namespace=replica.namespace, start=replica.start, end=replica.end, replicas=replica.replicas,
-        plan=replica.plan, sources=map(_source, replica.sources), units=_units(replica.units),
-    )  # fmt: skip
-    return message.SerializeToString()
-
-
-def _envelope(message: NodeMessage) -> pb.NodeMessage:  # noqa: PLR0911 - one case a message
+    body: Any
     if isinstance(message, Report):
-        report = pb.Report(
-            incarnation=message.incarnation,
-            epoch=message.epoch,
-            copies=(pb.CopyReport(**copy._asdict()) for copy in message.copies),
-            busy_percent=message.busy_percent,
-            disk_full=message.disk_full,
-            program_level=message.program_level,
-            stored_level=message.stored_level,
-            spare_cpu_percent=message.spare_cpu_percent,
-            memory=pb.MemoryReport(**message.memory._asdict()) if message.memory.limit_bytes else None,
-            slices=(pb.SliceReport(**each._asdict()) for each in message.slices),
-            usage=(pb.Usage(**usage._asdict()) for usage in message.usage),
-        )
-        report.MergeFromString(_write_replicas(message.replicas))
-        return pb.NodeMessage(report=report)
-    if isinstance(message, ClusterMetadata):
-        metadata = pb.ClusterMetadata(
-            map=map_message(message.map),
-            nodes=(pb.NodeMetadata(**node._asdict()) for node in message.nodes),
-            placement=message.placement,
-            namespaces=(pb.NamespaceMetadata(**space.fields()) for space in message.namespaces),
-            placement_group=message.placement_group,
-            level=message.level,
-            incarnation=message.incarnation,
-        )
-        return pb.NodeMessage(cluster_metadata=metadata)
-    if isinstance(message, MemoryReport):
-        return pb.NodeMessage(memory_report=pb.MemoryReport(**message._asdict()))
-    if isinstance(message, RateSlices):
-        slices = (pb.RateSlice(**each._asdict()) for each in message.slices)
-        return pb.NodeMessage(
-            slices=pb.RateSlices(
-                slices=slices,
-                active_elsewhere=message.active_elsewhere,
-                light_elsewhere=message.light_elsewhere,
-            )
-        )
-    if isinstance(message, AccessPoll):
-        return pb.NodeMessage(access_poll=pb.AccessPoll(**message._asdict()))
-    if isinstance(message, AccessUpdate):
-        return pb.NodeMessage(access_update=pb.AccessUpdate(**message._asdict()))
-    return pb.NodeMessage(order=_order(message))
+        memory = write(pb.MemoryReport, message.memory) if message.memory.limit_bytes else None
+        body = write(pb.Report, message, replicas=None, memory=memory)
+        body.MergeFromString(_write_replicas(message.replicas))
+    elif isinstance(message, ClusterMetadata):
+        spaces = [write(pb.NamespaceMetadata, space, hashed=None) for space in message.namespaces]
+        body = write(pb.ClusterMetadata, message, map=map_message(message.map), namespaces=spaces)
+    elif isinstance(message, Order):
+        body = _write_order(message)
+    else:
+        body = write(getattr(pb, type(message).__name__), message)
+    return pb.NodeMessage(**{_MESSAGES.get(type(message), "order"): body}).SerializeToString()
 
 
-@lru_cache(maxsize=1)
-def _write_replicas(replicas: tuple[ReplicaReport, ...]) -> bytes:
-    """A Report with only these replicas. An idle node reports the same ones again and again."""
-    report = pb.Report()
-    for each in replicas:
-        fields = each._asdict()
-        fields["queues"] = [queue._asdict() for queue in each.queues] or None
-        report.replicas.add(**fields)
-    return report.SerializeToString()
-
-
-def _order(order: Order) -> pb.Order:  # noqa: PLR0911 - one case an order
-    if isinstance(order, SealOrder):
-        seal = pb.SealOrder(
-            group=order.group, decides=order.decides, targets=map(_target, order.targets),
-            others=map(_source, order.others),
-        )  # fmt: skip
-        return pb.Order(plan=order.plan, seal=seal)
-    if isinstance(order, AbortOrder):
-        return pb.Order(plan=order.plan, abort=order.group)
-    if isinstance(order, UnsealOrder):
-        return pb.Order(plan=order.plan, unseal=order.group)
-    if isinstance(order, CopyOrder):
-        copy = pb.CopyOrder(
-            namespace=order.namespace, target=_target(order.target), source=order.source,
-            from_nodes=order.from_nodes, bytes_per_s=order.bytes_per_s, units=_units(order.units),
-        )  # fmt: skip
-        return pb.Order(plan=order.plan, copy=copy)
-    if isinstance(order, TransferOrder):
-        return pb.Order(transfer=pb.TransferOrder(**order._asdict()))
-    if isinstance(order, SliceOrder):
-        return pb.Order(slice=pb.SliceOrder(**order._asdict()))
-    if isinstance(order, CreateOrder):
-        create = pb.CreateOrder(
-            namespace=order.namespace, target=_target(order.target), units=_units(order.units)
-        )
-        return pb.Order(create=create)
-    fields: dict[str, Any] = {_ORDERS_OF_ONE_NUMBER[type(order)]: order[0]}
-    return pb.Order(**fields)
-
-
-def _target(target: Target) -> pb.TargetReplica:
-    return pb.TargetReplica(group=target.group, start=target.start, end=target.end, replicas=target.replicas)
-
-
-def _source(source: OtherSource) -> pb.SealedSource:
-    return pb.SealedSource(group=source.group, index=source.index, term=source.term)
-
-
-def _units(units: Units | None) -> types_pb2.Units | None:
-    return None if units is None else units_message(units)
-
-
-# ---- from bytes ----------------------------------------------------------------------------------------
-
-
-def decode(data: bytes) -> NodeMessage:  # noqa: PLR0911 - one case a message
+def decode(data: bytes) -> NodeMessage:
     """The message that the bytes encode. Raises UnreadableMessage."""
     try:
         envelope = pb.NodeMessage.FromString(data)
-        kind = envelope.WhichOneof("message")
-        if kind == "report":
+        name = envelope.WhichOneof("message")
+        if name == "report":
             return _read_report(envelope.report)
-        if kind == "memory_report":
-            return _read_memory(envelope.memory_report)
-        if kind == "order":
+        if name == "order":
             return _read_order(envelope.order)
-        if kind == "slices":
-            slices = tuple(_same(RateSlice, each) for each in envelope.slices.slices)
-            return RateSlices(
-                slices, tuple(envelope.slices.active_elsewhere), tuple(envelope.slices.light_elsewhere)
-            )
-        if kind == "access_poll":
-            return AccessPoll(envelope.access_poll.version, envelope.access_poll.stored)
-        if kind == "access_update":
-            update = envelope.access_update
-            return AccessUpdate(update.base, update.version, dict(update.rows))
-        if kind == "cluster_metadata":
+        if name == "cluster_metadata":
             return _read_metadata(envelope.cluster_metadata)
+        if name is not None:
+            message: NodeMessage = read(_KINDS[name], getattr(envelope, name))
+            return message
     except (WireError, ValueError) as problem:
         raise UnreadableMessage(f"cannot read a message between nodes: {problem}") from None
     raise UnreadableMessage("a message between nodes has a kind that this version does not know")
 
 
+def encode_descriptor(replica: ReplicaDescriptor) -> bytes:
+    """The bytes that a creation record holds about its replica."""
+    return write(pb.ReplicaDescriptor, replica).SerializeToString()
+
+
 def decode_descriptor(data: bytes) -> ReplicaDescriptor:
     """What a creation record holds about its replica. Raises UnreadableMessage."""
     try:
-        message = pb.ReplicaDescriptor.FromString(data)
-        units = _read_units(message)
+        return read(ReplicaDescriptor, pb.ReplicaDescriptor.FromString(data))
     except (WireError, ValueError) as problem:
         raise UnreadableMessage(f"cannot read the creation record of a replica: {problem}") from None
-    return ReplicaDescriptor(
-        message.namespace, message.start, message.end, tuple(message.replicas), message.plan,
-        _read_sources(message.sources), units,
-    )  # fmt: skip
 
 
-T = TypeVar("T", bound=Any)
-
-
-_FIELDS: dict[Any, attrgetter[tuple[Any, ...]]] = {
-    kind: attrgetter(*kind._fields)
-    for kind in (
-        ReplicaReport,
-        QueueFigures,
-        SliceReport,
-        CopyReport,
-        MemoryReport,
-        SliceOrder,
-        TransferOrder,
-        NodeMetadata,
-        NamespaceMetadata,
-        Usage,
-        RateSlice,
-    )
-}
-"""Reads all fields of a message in one call: a report holds hundreds of these messages."""
-
-
-def _same(kind: type[T], message: Message) -> T:
-    """Converts a flat message to a value with the same field names."""
-    made: T = kind._make(_FIELDS[kind](message))
-    return made
+@lru_cache(maxsize=1)
+def _write_replicas(replicas: tuple[ReplicaReport, ...]) -> bytes:
+    """A Report with only these replicas. An idle node reports the same ones again and again."""
+    return write(pb.Report, Report(0, 0, replicas), memory=None).SerializeToString()
 
 
 @lru_cache(maxsize=16)
 def _read_replicas(data: bytes) -> tuple[ReplicaReport, ...]:
     """The reverse of `_write_replicas`, for the latest reports of several nodes."""
-    return tuple(map(_read_replica, pb.Report.FromString(data).replicas))
-
-
-def _read_replica(message: pb.ReplicaReport) -> ReplicaReport:
-    queues = tuple([_same(QueueFigures, queue) for queue in message.queues])
-    return _same(ReplicaReport, message)._replace(queues=queues)
-
-
-def _read_memory(message: pb.MemoryReport) -> MemoryReport:
-    return _same(MemoryReport, message)._replace(paused_groups=tuple(message.paused_groups))
+    return read(Report, pb.Report.FromString(data)).replicas
 
 
 def _read_report(message: pb.Report) -> Report:
     """Clears all fields of `message` but its replicas."""
-    report = Report(
-        message.incarnation,
-        message.epoch,
-        (),
-        tuple(_same(CopyReport, copy) for copy in message.copies),
-        message.busy_percent,
-        message.disk_full,
-        message.program_level,
-        message.stored_level,
-        message.spare_cpu_percent if message.HasField("spare_cpu_percent") else None,
-        _read_memory(message.memory),
-        slices=tuple(_same(SliceReport, each) for each in message.slices),
-        usage=tuple(_same(Usage, usage) for usage in message.usage),
-    )
+    report = read(Report, message, replicas=())
     for field in pb.Report.DESCRIPTOR.fields:
         if field.name != "replicas":
             message.ClearField(field.name)  # type: ignore[arg-type]  # the stubs list the names
     return report._replace(replicas=_read_replicas(message.SerializeToString()))
 
 
-def _read_order(message: pb.Order) -> Order:  # noqa: PLR0911 - one case an order
-    act = message.WhichOneof("act")
-    if act == "seal":
-        seal = message.seal
-        targets = tuple(map(_read_target, seal.targets))
-        return SealOrder(message.plan, seal.group, seal.decides, targets, _read_sources(seal.others))
-    if act == "abort":
-        return AbortOrder(message.plan, message.abort)
-    if act == "unseal":
-        return UnsealOrder(message.plan, message.unseal)
-    if act == "copy":
-        copy = message.copy
-        target = _read_target(copy.target)
-        nodes = tuple(copy.from_nodes)
-        return CopyOrder(
-            message.plan, copy.namespace, target, copy.source, nodes, copy.bytes_per_s, _read_units(copy)
-        )
-    if act == "transfer":
-        return _same(TransferOrder, message.transfer)
-    if act == "slice":
-        return _same(SliceOrder, message.slice)
-    if act == "create":
-        create = message.create
-        return CreateOrder(create.namespace, _read_target(create.target), _read_units(create))
-    for kind, name in _ORDERS_OF_ONE_NUMBER.items():
-        if act == name:
-            made: Order = kind(getattr(message, name))
-            return made
-    raise ValueError("an order without a known act")
+def _write_order(order: Order) -> pb.Order:
+    """The plan stands beside the act. An act that has one field is that number, and has no message."""
+    form = getattr(pb, type(order).__name__, None)
+    act: dict[str, Any] = {_ORDERS[type(order)]: write(form, order, plan=None) if form else order[-1]}
+    return pb.Order(plan=getattr(order, "plan", 0), **act)
 
 
-_ORDERS_OF_ONE_NUMBER: dict[type[Any], str] = {
-    SnapshotOrder: "snapshot",
-    RetireOrder: "retire",
-    DropCopyOrder: "drop_copy",
-    StoreLevelOrder: "store_level",
-}
-
-
-def _read_target(message: pb.TargetReplica) -> Target:
-    return Target(message.group, message.start, message.end, tuple(message.replicas))
-
-
-def _read_units(
-    message: pb.ReplicaDescriptor | pb.CopyOrder | pb.CreateOrder,
-) -> Units | None:
-    return units_of(message.units) if message.HasField("units") else None
-
-
-def _read_sources(messages: Iterable[pb.SealedSource]) -> tuple[OtherSource, ...]:
-    return tuple(OtherSource(source.group, source.index, source.term) for source in messages)
+def _read_order(message: pb.Order) -> Order:
+    if (name := message.WhichOneof("act")) is None:
+        raise ValueError("an order without a known act")
+    kind, act = _KINDS[name], getattr(message, name)
+    plan = {"plan": message.plan} if "plan" in kind._fields else {}
+    order: Order = read(kind, act, **plan) if isinstance(act, Message) else kind(*plan.values(), act)
+    return order
 
 
 def _read_metadata(message: pb.ClusterMetadata) -> ClusterMetadata:
-    nodes = tuple(_same(NodeMetadata, node) for node in message.nodes)
-    spaces = tuple(
-        _same(NamespaceMetadata, space)._replace(
-            limits=read_limits(space.limits),
-            consumers=tuple(map(Consumer.of, space.consumers)),
-            mirror=Mirror.of(space.mirror),
-        )
-        for space in message.namespaces
-    )
-    return ClusterMetadata(
-        map_of(message.map), nodes, tuple(message.placement), spaces, message.placement_group, message.level,
-        message.incarnation,
-    )  # fmt: skip
+    """Only the map says which namespaces are hashed."""
+    shards = map_of(message.map)
+    spaces = (read(Namespace, each, hashed=bool(shards.hashed_by(each.name))) for each in message.namespaces)
+    return read(ClusterMetadata, message, map=shards, namespaces=tuple(spaces))

@@ -20,9 +20,9 @@ from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.feature_levels import RECOVERY_LEVEL
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Namespace, Node, ShardRow
+from holdfast_node.placement.codec import read
 from holdfast_node.placement.nodes import NODE_ID_MAX
 from holdfast_node.placement.state import PlacementState
-from holdfast_node.placement.stored import read_node
 from holdfast_node.recovery.outcome import Outcome
 from holdfast_node.v1 import recovery_pb2 as pb
 
@@ -107,7 +107,7 @@ def _node(outcome: Outcome, number: int) -> Node:
     if survey is None:
         address = outcome.known.addresses().get(number, "")
         return (stored or Node(number, address))._replace(gone=True)
-    own = read_node(survey.node)
+    own = read(Node, survey.node)
     zone = next((node.zone for node in outcome.known.metadata.nodes if node.id == number), own.zone)
     if stored is None:
         return own._replace(zone=zone)
@@ -128,21 +128,10 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
     space = known.state.namespaces.get(name)
     published = next((each for each in known.metadata.namespaces if each.name == name), None)
     if published is not None and not (space is not None and known.is_state_newest):
-        space = (space or Namespace(name))._replace(
-            budget_bytes=published.budget_bytes,
-            eviction=Eviction(published.eviction),
-            strict_ttl=published.strict_ttl,
-            limits=published.limits,
-            eviction_policy=published.eviction_policy,
-            consumers=published.consumers,
-            mirror=published.mirror,
-            home=published.home,
-        )
-        if published.replicas:
+        old, space = space or Namespace(name), published
+        if not published.replicas:
             space = space._replace(
-                replicas=published.replicas,
-                unit_parts=published.unit_parts,
-                unit_separator=published.unit_separator,
+                replicas=old.replicas, unit_parts=old.unit_parts, unit_separator=old.unit_separator
             )
     if space is None:
         policies = [policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name]

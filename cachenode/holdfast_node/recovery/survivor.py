@@ -46,11 +46,12 @@ from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import LocalReplica, ReplicaState
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Node
+from holdfast_node.placement.codec import write
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.placement.state import PlacementState
-from holdfast_node.placement.stored import node_message
 from holdfast_node.shard.shard import Shard
 from holdfast_node.v1 import recovery_pb2 as pb
+from holdfast_node.v1.placement_pb2 import PlacementNode
 
 log = logging.getLogger(__name__)
 
@@ -156,7 +157,7 @@ class Survivor:
         found = pb.RecoverySurvey(
             cluster_id=self._directory.identity.cluster_id,
             cluster_incarnation=self._directory.cluster_incarnation,
-            node=node_message(self._itself),
+            node=write(PlacementNode, self._itself),
             connected=[node.id for node in core.addresses.nodes() if self._driver.is_connected(node.id)],
             metadata=node_messages.encode(core.metadata),
             access_version=gate.table.version if gate.is_known.is_set() else 0,

@@ -6,6 +6,7 @@ from contextlib import nullcontext
 from functools import partial
 
 from holdfast_node.placement import node_messages as m
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.v1 import node_messages_pb2 as pb
 
 from tests.fuzz.protobufs import filled
@@ -14,7 +15,7 @@ from tests.fuzz.samples import MAP
 _NODES = (m.NodeMetadata(1, "a:1", "a:2", "z", 3),)
 SEEDS = [
     filled(pb.NodeMessage(), "report").SerializeToString(),
-    m.encode(m.ClusterMetadata(MAP, _NODES, (1,), (m.NamespaceMetadata("default", 9, 1, True),), 1, 1, 7)),
+    m.encode(m.ClusterMetadata(MAP, _NODES, (1,), (Namespace("default", 9),), 1, 1, 7)),
     m.encode(m.AccessPoll(3, 2)),
     m.encode(m.AccessUpdate(2, 3, {"user/a": b"row"})),
     *(

@@ -23,7 +23,7 @@ from holdfast_node.cache.results import QueueFigures
 from holdfast_node.config import ConfigError, check_grpc_address
 from holdfast_node.eviction.policies import DEFAULT, POLICIES
 from holdfast_node.feature_levels import EVICTION_LEVEL
-from holdfast_node.namespace_limits import Limits, limits_message, present_limits
+from holdfast_node.namespace_limits import Limits, present_limits
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
     PLANNING_BOUNDS,
@@ -34,8 +34,8 @@ from holdfast_node.placement.cluster import (
     Refusal,
     ShardRow,
 )
+from holdfast_node.placement.codec import write
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.node_messages import NamespaceMetadata
 from holdfast_node.placement.plan import Plan, Shape
 from holdfast_node.placement.plans import as_plan
 from holdfast_node.placement.policies.projection import Proposal
@@ -153,19 +153,9 @@ def wish_message(content: Content, proposal: Proposal, now_ms: int) -> pb.Propos
 
 def node_fields(node: Node) -> dict[str, Any]:
     """What the placement group keeps of a node, as fields of pb.Node."""
-    return {
-        "id": node.id,
-        "address": node.address,
-        "http": node.http,
-        "zone": node.zone,
-        "incarnation": node.incarnation,
-        "labels": dict(node.labels),
-        "weight": node.weight,
-        "cordoned_until_ms": node.cordoned_until_ms,
-        "draining": node.draining,
-        "expected": node.expected,
-        "peer_port": node.peer_port,
-    }
+    fields = node._asdict() | {"labels": dict(node.labels)}
+    del fields["gone"]
+    return fields
 
 
 def address_of(request: pb.AddNodeRequest | pb.JoinClusterRequest) -> str:
@@ -252,20 +242,10 @@ def namespace_message(
 ) -> pb.Namespace:
     """A namespace with what its shards hold, by the latest reports of their leaders."""
     known = [loads[shard.group] for shard in shards if shard.group in loads]
-    return pb.Namespace(
-        name=namespace.name,
-        budget_bytes=namespace.budget_bytes,
-        eviction=pb.Namespace.Eviction.ValueType(namespace.eviction),
-        strict_ttl=namespace.strict_ttl,
-        replicas=namespace.replicas,
-        unit_parts=namespace.unit_parts,
-        unit_separator=namespace.unit_separator,
-        hashed=namespace.hashed,
-        limits=limits_message(namespace.limits),
-        eviction_policy=namespace.eviction_policy,
+    return write(
+        pb.Namespace,
+        namespace,
         consumers=[_consumer_message(consumer, len(shards), known) for consumer in namespace.consumers],
-        mirror=namespace.mirror.message(),
-        home=namespace.home,
         shards=len(shards),
         keys=sum(load.keys for load in known),
         bytes=sum(load.bytes for load in known),
@@ -276,11 +256,8 @@ def namespace_message(
 def _consumer_message(consumer: Consumer, shard_count: int, loads: Sequence[ShardLoad]) -> types_pb2.Consumer:
     queues = [queue for load in loads for queue in load.queues if queue.consumer == consumer.id]
     unreported = QueueFigures(consumer.id, copying_shards=(shard_count - len(queues)) * consumer.copies)
-    message = consumer.message()
-    message.figures.CopyFrom(
-        types_pb2.QueueFigures(**reduce(QueueFigures.plus, queues, unreported)._asdict())
-    )
-    return message
+    figures = write(types_pb2.QueueFigures, reduce(QueueFigures.plus, queues, unreported))
+    return write(types_pb2.Consumer, consumer, figures=figures)
 
 
 def excess_notes(namespace: Namespace, content: pb.Namespace) -> list[str]:
@@ -304,12 +281,12 @@ def budget_notes(namespace: pb.Namespace, asked_budget: int) -> list[str]:
     return ["The budget of a shard has no effect while there is a limit on bytes"] if is_replaced else []
 
 
-def known_namespaces(spaces: Mapping[str, NamespaceMetadata], shards: ShardMap) -> list[pb.Namespace]:
+def known_namespaces(spaces: Mapping[str, Namespace], shards: ShardMap) -> list[pb.Namespace]:
     """The namespaces by one node's copy of the metadata, which has no sizes."""
     found = []
     for name, space in sorted(spaces.items()):
         row = shards.overlapping(name, KeyRange(b"", b""))
-        message = pb.Namespace(**space.fields(), shards=len(row), uncounted_shards=len(row))
+        message = write(pb.Namespace, space, hashed=None, shards=len(row), uncounted_shards=len(row))
         if (units := shards.hashed_by(name)) is not None:
             message.unit_parts, message.unit_separator, message.hashed = units
         found.append(message)
@@ -321,10 +298,7 @@ def known_namespaces(spaces: Mapping[str, NamespaceMetadata], shards: ShardMap) 
 
 def planning_message(planning: Planning) -> pb.Planning:
     """What the planner goes by."""
-    return pb.Planning(
-        paused=(pb.Planning.Policy.ValueType(policy) for policy in sorted(planning.paused)),
-        **{name: getattr(planning, name) for name in LIMITS},
-    )
+    return write(pb.Planning, planning)
 
 
 def policies(numbers: Iterable[int], field: str) -> tuple[Policy, ...]:

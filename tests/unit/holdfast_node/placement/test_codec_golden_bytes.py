@@ -69,7 +69,9 @@ COMMANDS = {
         "n", 1, Eviction.NOEVICT, True, 3, {"keys": 4, "watches": 5}, "lru", CONSUMER, "d", MIRROR,
         MIRROR._replace(role=2), 6,
     ),
-    "set, zeros": c.SetNamespace("", 0, None, False, 0, {"keys": 0}, "", NO_CONSUMER, "", Mirror(), Mirror(), 0),
+    "set, zeros": c.SetNamespace(
+        "", 0, None, False, 0, {"keys": 0}, "", NO_CONSUMER, "", Mirror(), Mirror(), 0
+    ),
     "set, none": c.SetNamespace(""),
     "delete": c.DeleteNamespace("n"),
     "delete, none": c.DeleteNamespace(""),
@@ -146,7 +148,11 @@ def full_content():
     content = Content()
     content.level, content.incarnation, content.epoch, content.max_aborted_plan = 4, 5, 6, 7
     content.next_node, content.next_group, content.next_plan = 8, 9, 10
-    content.planning, content.placement, content.access = PLANNING, ROW, AccessTable(3, {"b": b"1", "a": b"2"})
+    content.planning, content.placement, content.access = (
+        PLANNING,
+        ROW,
+        AccessTable(3, {"b": b"1", "a": b"2"}),
+    )
     content.sealed = Sealed(1, True, 2, 3, (TARGET,), (OTHER,))
     content.nodes, content.namespaces = {1: NODE, 0: NO_NODE}, {"n": SPACE, "": NO_SPACE}
     content.shards, content.by_hand = {1: ROW, 0: NO_ROW}, {1}

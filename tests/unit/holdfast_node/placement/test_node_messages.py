@@ -7,8 +7,10 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
 from holdfast.v1 import types_pb2
+from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import OtherSource, Target
 from holdfast_node.placement import node_messages
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.placement.node_messages import (
     AbortOrder,
     ClusterMetadata,
@@ -16,7 +18,6 @@ from holdfast_node.placement.node_messages import (
     CopyReport,
     CreateOrder,
     DropCopyOrder,
-    NamespaceMetadata,
     NodeMetadata,
     Order,
     ReplicaDescriptor,
@@ -56,7 +57,7 @@ METADATA = ClusterMetadata(
     ),
     (NodeMetadata(1, "a:1", "a:2", "z"), NodeMetadata(2, "", "", "")),
     (1, 2),
-    (NamespaceMetadata("default", 1 << 40, 2, True),),
+    (Namespace("default", 1 << 40, Eviction.NOEVICT, True),),
 )
 ORDERS: tuple[Order, ...] = (
     SealOrder(7, 2, True, (TARGET, Target(10, b"", b"a", (1,))), OTHERS),

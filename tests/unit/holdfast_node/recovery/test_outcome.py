@@ -17,7 +17,7 @@ from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.cluster import Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
-from holdfast_node.placement.node_messages import ClusterMetadata, NamespaceMetadata, NodeMetadata
+from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.recovery.new_cluster import JUMP, new_cluster
 from holdfast_node.recovery.outcome import decide
@@ -41,7 +41,7 @@ def held(entry, log=(1, 9), **facts):
 
 def survey(node, *replicas, shards=(shard(2),), epoch=1, members=NODES, budget=1000, **fields):  # noqa: B008
     nodes = tuple(NodeMetadata(number, f"h:{number}", "", "") for number in members)
-    spaces = (NamespaceMetadata("default", budget, 1, False, limits=Limits(keys=budget)),)
+    spaces = (Namespace("default", budget, replicas=0, unit_separator=b"", limits=Limits(keys=budget)),)
     metadata = ClusterMetadata(ShardMap(epoch, shards), nodes, (1, 2, 3), spaces, 1, 3, 7)
     return pb.RecoverySurvey(
         node={"id": node, "address": f"h:{node}", "weight": 100},
