@@ -92,7 +92,7 @@ QUEUE_BUGS = (
         (
             Edit(
                 _CONSUMING,
-                "space.buckets, refusals, op.if_revision,",
+                "space.buckets, refusals, page.revision,",
                 "space.buckets, refusals, space.revision,",
             ),
         ),

@@ -13,7 +13,20 @@ from holdfast.keys import KeyRange
 from holdfast.types import EventKind
 from holdfast.units import EVERYWHERE
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.op import CACHED, DELETE, PUT, REMOVAL, SCAN, TOUCH, TXN, Op, Transaction
+from holdfast_node.cache.op import (
+    CACHED,
+    CONFIRM,
+    DELETE,
+    PUT,
+    REMOVAL,
+    TAKE,
+    TOUCH,
+    TXN,
+    Confirm,
+    Op,
+    Take,
+    Transaction,
+)
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
@@ -92,7 +105,7 @@ class World:
         self.take_page(state, self.random.choice((DATABASE, MIRROR)), KeyRange(start, span.end))
 
     def take_page(self, state, consumer, span):
-        page = state.read(Op(0, SCAN, b"", range=span, limit=3, consumer=consumer.id)).changes
+        page = state.read(Op(0, TAKE, b"", range=span, limit=3, feature=Take(consumer.id))).changes
         if page is None:
             return None
         table = self.rows if consumer.stores else self.mirrored
@@ -114,7 +127,7 @@ class World:
     def confirm_page(self, consumer, page):
         for span, state in self.shards:
             if not (part := span.intersect(page.span)).is_empty():
-                op = Op(0, DELETE, b"", range=part, if_revision=page.revision, consumer=consumer.id)
+                op = Op(0, CONFIRM, b"", range=part, feature=Confirm(consumer.id, page.revision))
                 assert not self.apply(state, op).error
 
     def sealed(self, state):

@@ -104,7 +104,7 @@ class LineageModel(Model):
         if answer.error and (op.consumer or "consumer" in answer.message):
             raise Refused(Reason(answer.error))
         if op.consumer:
-            self.revision += bool(op.refusals)
+            self.revision += bool(op.feature.refusals)
             return answer
         result = super().write(op)
         steps: Iterable[tuple[Op, OpResult]] = [(op, result)]

@@ -17,7 +17,7 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import Standing, Token
 from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.cache.op import SCAN, Op
+from holdfast_node.cache.op import PAGED_KINDS, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.shard.reads import ReadAnswer
 from holdfast_node.shard.shard import Shard
@@ -285,7 +285,7 @@ class Roamer(Client):
         """At the node: passes each operation to its shard."""
         shards: dict[int, tuple[Shard, list[Op], list[Point]]] = {}
         for op, point in zip(ops, least, strict=True):
-            found = node.core.routing.locate_operation(NAMESPACE, op, whole=op.kind != SCAN)
+            found = node.core.routing.locate_operation(NAMESPACE, op, whole=op.kind not in PAGED_KINDS)
             if isinstance(found, HoldfastError):
                 self.read["refused"] += 1
                 self._learn(found, 0)

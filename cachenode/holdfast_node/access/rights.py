@@ -17,7 +17,7 @@ from holdfast.units import EVERYWHERE, HASH_BYTES
 from holdfast.v1 import access_pb2 as pb
 
 from holdfast_node.access.table import ADMIN, ALL, BUILT_IN_ROLES, CALLER, DEVICE, MONITOR, READ, WRITE
-from holdfast_node.cache.op import GET, INCREMENT, PUT, SCAN, Op
+from holdfast_node.cache.op import GET, INCREMENT, KEY_AT, KIND_AT, PUT, RETURN_PREVIOUS_AT, Op
 
 
 class KeyRights(NamedTuple):
@@ -34,12 +34,12 @@ class KeyRights(NamedTuple):
         for op in ops:
             if type(op) is not Op:
                 return False
-            kind = op[1]  # by position, which is faster: 2 is `key`, 9 `return_previous`
+            kind = op[KIND_AT]
             if kind == GET:
-                if not op[2].startswith(read, skip):
+                if not op[KEY_AT].startswith(read, skip):
                     return False
-            elif kind == PUT and not op[9]:
-                if not op[2].startswith(write, skip):
+            elif kind == PUT and not op[RETURN_PREVIOUS_AT]:
+                if not op[KEY_AT].startswith(write, skip):
                     return False
             elif self.lacking(op, skip):
                 return False
@@ -61,7 +61,7 @@ class KeyRights(NamedTuple):
         keys = keys_of(op, skip)
         if op.is_write and not covers(self.write, keys):
             return "write"
-        reads = op.kind in (GET, SCAN, INCREMENT) or op.return_previous
+        reads = not op.is_write or op.kind == INCREMENT or op.return_previous
         return "read" if reads and not covers(self.read, keys) else ""
 
 

@@ -21,7 +21,7 @@ from holdfast_node.cache import operations
 from holdfast_node.cache.keyspace.change_queue import ChangeQueue, PageLimit
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, SET_ASIDE, Op
+from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import SCAN_BYTES_MAX
@@ -39,21 +39,21 @@ _MARKER_WITHOUT_FLAG: Final = OpResult(
 
 
 def take(space: Keyspace, op: Op, now_ms: int) -> OpResult:
-    """Serves a Take, whose `if_revision` is its copy number, and `ttl_ms` its page_bytes. Changes nothing."""
+    """Serves a Take. Changes nothing."""
+    asked = op.feature
+    assert isinstance(asked, Take), "only a Take comes here"
     assert op.range is not None, "the decoder gives every Take a range"
-    if (queue := space.queues.get(op.consumer)) is None or queue.consumer.copy_number < op.if_revision:
+    if (queue := space.queues.get(asked.consumer)) is None or queue.consumer.copy_number < asked.copy_number:
         return _NO_CONSUMER
     now_ms = now_ms or space.stamp_ms
-    limit = PageLimit(op.limit, min(op.ttl_ms or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
-    if op.meaning == SET_ASIDE:
+    limit = PageLimit(op.limit, min(asked.page_bytes or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
+    if asked.is_set_aside:
         return OpResult(changes=queue.take_refused(op.range, limit, space.revision, now_ms))
     return OpResult(changes=queue.take(space.buckets, op.range, limit, space.revision, now_ms))
 
 
 def write(space: Keyspace, op: Op) -> OpResult:
     """Applies one write, as `operations.write` does in a shard without consumers."""
-    if op.consumer:
-        return _confirm(space, op)
     if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and _is_stored(space, op.key):
         return _MARKER_WITHOUT_FLAG
     if not (op.meaning or space.has_full_queue or op.txn):
@@ -159,21 +159,24 @@ def _queue_by_meaning(
     return result
 
 
-def _confirm(space: Keyspace, op: Op) -> OpResult:
+def confirm(space: Keyspace, op: Op) -> OpResult:
+    """Applies a Confirm."""
+    page = op.feature
+    assert isinstance(page, Confirm), "only a Confirm comes here"
     assert op.range is not None, "the decoder gives every Confirm a range"
-    if (queue := space.queues.get(op.consumer)) is None:
+    if (queue := space.queues.get(page.consumer)) is None:
         return _NO_CONSUMER
-    if op.if_revision > space.revision:
-        message = f"is {op.if_revision}, but the shard has only reached {space.revision}: it is of no page"
+    if page.revision > space.revision:
+        message = f"is {page.revision}, but the shard has only reached {space.revision}: it is of no page"
         return OpResult(int(Reason.INVALID), message=message, field="confirm.revision")
     space.queue_changes()
-    refusals = {key: reason for key, reason in op.refusals if key in op.range}
+    refusals = {key: reason for key, reason in page.refusals if key in op.range}
     if refusals:  # what is set aside must be newer than every page so far
         space.revision += 1
-    if op.meaning == SET_ASIDE:
-        refused = queue.refuse_again(refusals, op.if_revision, space.revision)
-        count, following = queue.confirm_refused(op.range, op.if_revision)
+    if page.is_set_aside:
+        refused = queue.refuse_again(refusals, page.revision, space.revision)
+        count, following = queue.confirm_refused(op.range, page.revision)
     else:
-        refused = queue.set_aside(space.buckets, refusals, op.if_revision, space.revision)
-        count, following = queue.confirm(op.range, op.if_revision, refusals, (space.stamp_ms, space.revision))
+        refused = queue.set_aside(space.buckets, refusals, page.revision, space.revision)
+        count, following = queue.confirm(op.range, page.revision, refusals, (space.stamp_ms, space.revision))
     return OpResult(deleted=refused + count, more=bool(following), next=following)

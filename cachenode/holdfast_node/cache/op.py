@@ -10,7 +10,7 @@ share one class, because every operation creates one.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
 from holdfast.keys import KeyRange
 
@@ -19,29 +19,20 @@ from holdfast_node.cache.policy import Mirror, Role
 
 # Kinds of operations, in the order of Operation.kind in cache.proto.
 GET, PUT, DELETE, COMPARE_AND_SET, INCREMENT, TOUCH, SCAN, TXN, GET_MANY, PUT_MANY = range(1, 11)
-MIRROR_STEP = 11
+TAKE, CONFIRM, MIRROR_STEP = range(11, 14)
 KIND_NAMES = (
-    "",
-    "get",
-    "put",
-    "delete",
-    "compare_and_set",
-    "increment",
-    "touch",
-    "scan",
-    "txn",
-    "get",
-    "put",
-    "mirror",
-)
-_READS = frozenset((GET, SCAN, GET_MANY))
+    "", "get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get", "put",
+    "take", "confirm", "mirror",
+)  # fmt: skip
+READ_KINDS = frozenset((GET, SCAN, GET_MANY, TAKE))
+QUEUE_KINDS = frozenset((TAKE, CONFIRM))
+# Their range may go on beyond a shard. The shard in which it starts answers with a page.
+PAGED_KINDS = frozenset((SCAN, TAKE))
 
 # Op.presence: whether the key must exist.
 EITHER, ABSENT, PRESENT = 0, 1, 2
 # Op.meaning, for a consumer that stores: the value is from the database; the deletion is also of the row.
 CACHED, REMOVAL = 1, 2
-# Op.meaning of a Take or Confirm: it is about the changes that were refused.
-SET_ASIDE = 3
 # Op.if_revision: no condition.
 NO_REVISION = -1
 
@@ -71,6 +62,24 @@ class Transaction(NamedTuple):
     compares: tuple[Compare, ...]
     then: tuple[Op, ...]
     otherwise: tuple[Op, ...]
+
+
+class Take(NamedTuple):
+    """As holdfast.v1.Take. is_set_aside: it asks for the changes that were refused."""
+
+    consumer: int
+    is_set_aside: bool = False
+    copy_number: int = 0
+    page_bytes: int = 0
+
+
+class Confirm(NamedTuple):
+    """As holdfast.v1.Confirm. refusals: places, each with its reason."""
+
+    consumer: int
+    revision: int
+    is_set_aside: bool = False
+    refusals: tuple[tuple[bytes, str], ...] = ()
 
 
 class MirroredChange(NamedTuple):
@@ -110,8 +119,8 @@ class Op(NamedTuple):
 
     Attributes:
         sequence: >= 1; 0 in a Txn's steps.
-        kind: GET .. PUT_MANY.
-        key: b'' for SCAN, TXN, GET_MANY, PUT_MANY and deletes of a range.
+        kind: GET .. MIRROR_STEP.
+        key: b'' for TXN, GET_MANY, PUT_MANY and whatever has a `range`.
         not_after: writes: the stamp, ms, after which the write must not take effect.
         check: writes: CRC-32 of the operation's bytes. It distinguishes a repeat from a reused sequence.
         value, ttl_ms: PUT, COMPARE_AND_SET, INCREMENT, TOUCH; ttl 0: does not expire.
@@ -119,14 +128,14 @@ class Op(NamedTuple):
             CompareAndSet.
         presence: EITHER, ABSENT or PRESENT.
         level, bound_ms, or_linearizable: reads; level is never 0.
-        range: SCAN (starting at its `from`) and deletes of a range.
-        limit, keys_only, device_search: SCAN. The shard applies the search to the page.
+        range: SCAN (starting at its `from`), deletes of a range, TAKE, CONFIRM and MIRROR_STEP.
+        limit: SCAN and TAKE.
+        keys_only: SCAN.
         among: with `range`, in hashed namespaces only: the operation is about those keys in the range that
             are in `among`, by their names without the hash. None: all keys.
-        meaning: 0, CACHED, REMOVAL or SET_ASIDE. In a TXN: 0 if no step has one.
-        consumer: an id. It makes a SCAN a Take, and a delete of a range a Confirm of revision `if_revision`.
-        refusals: of a Confirm: places, each with its reason.
-        step: MIRROR_STEP, which also has a `range`.
+        meaning: 0, CACHED or REMOVAL. In a TXN: 0 if no step has one.
+        feature: what only the feature that serves it reads. TAKE, CONFIRM and MIRROR_STEP have the tuple of
+            their name. A SCAN may have the bytes of a search, by which the shard filters its page.
         ends_with_revision: COMPARE_AND_SET, whose value then has at least 4 bytes.
         many: GET_MANY, PUT_MANY.
     """
@@ -152,17 +161,19 @@ class Op(NamedTuple):
     txn: Transaction | None = None
     among: KeyRange | None = None
     meaning: int = 0
-    consumer: int = 0
-    refusals: tuple[tuple[bytes, str], ...] = ()
-    step: MirrorStep | None = None
-    device_search: bytes = b""
+    feature: Take | Confirm | MirrorStep | bytes | None = None
     ends_with_revision: bool = False
     many: Columns | None = None
 
     @property
     def is_write(self) -> bool:
         """Whether the operation goes through the log."""
-        return self.kind not in _READS
+        return self.kind not in READ_KINDS
+
+    @property
+    def consumer(self) -> int:
+        """The id of the consumer of a TAKE or CONFIRM; otherwise 0."""
+        return self.feature.consumer if isinstance(self.feature, Take | Confirm) else 0
 
     def keys(self) -> tuple[bytes, ...]:
         """The keys that it names, in order, each once; empty for ranges."""
@@ -191,15 +202,37 @@ class Op(NamedTuple):
             return max(1, len(self.keys()))
         if self.many is not None:
             return len(self.many.keys)
-        if self.step is not None and not self.step.is_copy and self.step.mirror.role != Role.PROMOTING:
-            return max(1, len(self.step.changes))
+        step = self.feature
+        if isinstance(step, MirrorStep) and not step.is_copy and step.mirror.role != Role.PROMOTING:
+            return max(1, len(step.changes))
         return 1 if self.range is None else limits.DELETE_KEYS_MAX
+
+
+# Positions in an Op, for code that runs for every operation: an index is faster than an attribute.
+SEQUENCE_AT: Final = 0
+KIND_AT: Final = 1
+KEY_AT: Final = 2
+NOT_AFTER_AT: Final = 3
+VALUE_AT: Final = 5
+RETURN_PREVIOUS_AT: Final = 9
+LEVEL_AT: Final = 10
+RANGE_AT: Final = 13
+MANY_AT: Final = -1
+
+
+def defaults(first: str, before: str = "", **changed: Any) -> tuple[Any, ...]:
+    """The defaults of the fields from `first` up to `before`, or to the end, for building an Op by position.
+
+    The constructor fills in the defaults itself, at three times the cost.
+    """
+    position = Op._fields.index
+    return Op(0, 0, b"", **changed)[position(first) : position(before) if before else None]
 
 
 def row_count(ops: Sequence[Op]) -> int:
     """How many operations these are to their callers: each row of columns is one."""
     count = len(ops)
     for op in ops:
-        if op[-1] is not None:  # `many`, by position because that is faster
-            count += len(op[-1].keys) - 1
+        if (many := op[MANY_AT]) is not None:
+            count += len(many.keys) - 1
     return count

@@ -23,7 +23,7 @@ from holdfast_node.cache.keyspace.bucket import HEADER
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.op import COMPARE_AND_SET, NO_REVISION, PUT, Op
+from holdfast_node.cache.op import COMPARE_AND_SET, LEVEL_AT, NO_REVISION, PUT, Op
 from holdfast_node.cache.results import OpResult, success
 from holdfast_node.cache.sessions import Session, Sessions
 from holdfast_node.limits import (
@@ -68,10 +68,10 @@ def overwrites(
             answer(otherwise(op, session))
             continue
         # One slice costs less than ten look-ups of named fields.
-        sequence, kind, key, not_after, check, value, ttl_ms, if_revision, presence, return_previous = op[:10]
+        sequence, kind, key, not_after, check, value, ttl_ms, if_revision, presence, previous = op[:LEVEL_AT]
         if (
             kind in _OVERWRITING
-            and not (ttl_ms or presence or return_previous or session.shared or (has_queues and op.meaning))
+            and not (ttl_ms or presence or previous or session.shared or (has_queues and op.meaning))
             and stamp_ms <= not_after <= latest
             and sequence >= mark
             and sequence not in session.applied

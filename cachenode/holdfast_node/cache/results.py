@@ -8,7 +8,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, overload
+from typing import Final, NamedTuple, overload
 
 from holdfast.keys import KeyRange
 from holdfast.types import Item
@@ -131,9 +131,15 @@ class OpResult(NamedTuple):
     many: ManyResults | None = None
 
 
+# Positions in an OpResult, for code that runs for every operation: an index is faster than an attribute.
+ERROR_AT: Final = 0
+REVISION_AT: Final = 1
+VALUE_AT: Final = 2
+TTL_AT: Final = 4
+
 _new = tuple.__new__
-_REST = tuple(OpResult())[2:]
-_AFTER_TTL = tuple(OpResult())[5:]
+_REST = OpResult()[VALUE_AT:]
+_AFTER_TTL = OpResult()[TTL_AT + 1 :]
 
 
 def success(revision: int) -> OpResult:

@@ -24,7 +24,7 @@ from holdfast.errors import Reason
 
 from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import PUT, Op
-from holdfast_node.cache.results import OpResult, success
+from holdfast_node.cache.results import VALUE_AT, OpResult, success
 from holdfast_node.limits import (
     REPEAT_RECORD_BYTES,
     REPEAT_SESSION_BYTES,
@@ -33,7 +33,7 @@ from holdfast_node.limits import (
     REPEAT_VALUE_BYTES_MAX,
 )
 
-_PLAIN = success(0)[2:]
+_PLAIN = success(0)[VALUE_AT:]
 
 
 # A write that took effect: (check, not_after, revision, outcome). The outcome is None if it is the revision
@@ -205,7 +205,7 @@ class Sessions:
     def record(self, session: Session, op: Op, result: OpResult) -> None:
         """Records a write that took effect."""
         kept: OpResult | None = None
-        if (op.kind != PUT or result.value is not None) and result[2:] != _PLAIN:
+        if (op.kind != PUT or result.value is not None) and result[VALUE_AT:] != _PLAIN:
             held = value_bytes(result)
             if held > REPEAT_VALUE_BYTES_MAX or session.values + held > REPEAT_SESSION_VALUE_BYTES_MAX:
                 kept = not_kept(result.revision)

@@ -50,7 +50,7 @@ from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.keyspace.mirror_state import MirrorState
 from holdfast_node.cache.mirror import age
 from holdfast_node.cache.mirror import steps as mirror_steps
-from holdfast_node.cache.op import Columns, Op
+from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, TAKE, Columns, Op
 from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.cache.results import OpResult, Page, QueueFigures
@@ -434,15 +434,15 @@ class State:
 
     def _write(self, op: Op) -> OpResult:
         space = self._space
-        if op.step is not None:
-            return mirror_steps.write(space, op)
-        if space.is_read_only and not op.consumer:
+        if op.feature is not None:
+            return consuming.confirm(space, op) if op.kind == CONFIRM else mirror_steps.write(space, op)
+        if space.is_read_only:
             return OpResult(int(Reason.READ_ONLY), message=space.policy.mirror.refusal_text())
-        return consuming.write(space, op) if space.queues or op.consumer else operations.write(space, op)
+        return consuming.write(space, op) if space.queues else operations.write(space, op)
 
     def _apply_once(self, op: Op | DecodeError, session: Session) -> OpResult:
         """Applies a write of a session: a repeated write gets its recorded result."""
-        if isinstance(op, DecodeError) or op.step is not None:  # a step may be applied twice
+        if isinstance(op, DecodeError) or op.kind == MIRROR_STEP:  # a step may be applied twice
             return self._apply_operation(op)
         if op.many is not None:
             rows = plain_puts.apply(self._space, self._sessions, session, op.many, self._apply_once)
@@ -471,7 +471,7 @@ class State:
         hide_expired_at: the time by which strict_ttl hides expired keys.
         now_ms: the group's time, from which the time to live counts; 0: the last stamp.
         """
-        if op.consumer:
+        if op.kind == TAKE:
             return consuming.take(self._space, op, now_ms)
         return operations.read(self._space, op, hide_expired_at, now_ms)
 

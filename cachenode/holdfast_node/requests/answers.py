@@ -19,8 +19,8 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.op import PUT, TXN, Op, row_count
-from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.op import KIND_AT, PUT, SEQUENCE_AT, TXN, Op, row_count
+from holdfast_node.cache.results import ERROR_AT, REVISION_AT, TTL_AT, VALUE_AT, OpResult
 from holdfast_node.cache.sessions import value_bytes
 from holdfast_node.monitoring.namespace_traffic import ANSWERS
 from holdfast_node.requests import messages
@@ -202,23 +202,25 @@ class Answers:
                 self._count_error(result.reason)
                 self._count_refusal(reply, result.reason, result.field, rows := row_count((op,)))
                 unserved += rows
-            elif op[1] <= PUT and not result[0]:
+            elif op[KIND_AT] <= PUT and not result[ERROR_AT]:
                 # The hot path: a successful Get or Put, inlined.
-                value = result[2]
-                results.add(sequence=op[0], revision=result[1], value=value, ttl_ms=result[4])
+                value = result[VALUE_AT]
+                results.add(
+                    sequence=op[SEQUENCE_AT], revision=result[REVISION_AT], value=value, ttl_ms=result[TTL_AT]
+                )
                 size += 24 if value is None else 24 + len(value)
             else:
-                size += add_result(results, op[0], result, units)
-                if result[0]:
-                    self._count_error(result[0])
-                    if result[0] not in ANSWERS:
+                size += add_result(results, op[SEQUENCE_AT], result, units)
+                if result[ERROR_AT]:
+                    self._count_error(result[ERROR_AT])
+                    if result[ERROR_AT] not in ANSWERS:
                         self._count_refusal(reply, result.error, result.field, rows := row_count((op,)))
                         unserved += rows
                 elif op.many is not None and result.many is not None:
                     unserved += len(op.many.keys) - len(result.many.revisions) + len(result.many.errors)
                     for row in result.many.errors:
                         self._count_refusal(reply, row.error, row.field)
-                elif op.device_search and result.page is not None and result.page.is_count:
+                elif op.feature and result.page is not None and result.page.is_count:
                     unserved += 1  # or an open console would make an idle fleet look busy and slow
         reply.at += len(outcome)
         return size, unserved

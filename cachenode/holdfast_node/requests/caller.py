@@ -27,7 +27,7 @@ from holdfast.v1.placement_pb2 import JoinClusterRequest
 from holdfast_node.access.gate import ANONYMOUS, JOINING, LOCAL, NODE, Claim, Gate
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, covers
 from holdfast_node.access.rights import EVERYTHING, Grants, KeyRights, keys_of
-from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, Op
+from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, QUEUE_KINDS, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
 _CLEARED: Final = ":cleared"
@@ -294,8 +294,8 @@ def _forwarded(text: str) -> Claim:
 def _described(namespace: str, op: Op, skip: int) -> dict[str, Any]:
     """An operation for the audit log: its keys, never its values."""
     fields: dict[str, Any] = {"act": KIND_NAMES[op.kind], "namespace": namespace}
-    if op.consumer:
-        return fields | {"act": "confirm" if op.is_write else "take", "consumer": op.consumer}
+    if op.kind in QUEUE_KINDS:
+        return fields | {"consumer": op.consumer}
     if op.kind == DELETE and op.meaning:
         fields["act"] = "remove"
     if op.range is not None:

@@ -26,7 +26,17 @@ from holdfast_raft.consensus.proposals import EntryTimes
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
-from holdfast_node.cache.op import GET, SCAN, Op, row_count
+from holdfast_node.cache.op import (
+    GET,
+    KEY_AT,
+    LEVEL_AT,
+    MIRROR_STEP,
+    PAGED_KINDS,
+    QUEUE_KINDS,
+    RANGE_AT,
+    Op,
+    row_count,
+)
 from holdfast_node.cache.results import OpResult
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.caller import Caller
@@ -48,6 +58,8 @@ Times = tuple[float, float, EntryTimes | None, EntryTimes | None]
 
 A plain tuple, because each reply has one, and only slow and traced ones look at it.
 """
+# The services that make these operations check the rights to them.
+_OF_SERVICES = QUEUE_KINDS | {MIRROR_STEP}
 
 
 class Batch:
@@ -195,7 +207,7 @@ class _Part:
     def read(self, op: Op) -> None:
         """Adds a read."""
         reads = self.after if self.ops and self._follows(op) else self.reads
-        how = op[10:13]
+        how = op[LEVEL_AT:RANGE_AT]
         if how in reads:
             reads[how].append(op)
         else:
@@ -245,14 +257,14 @@ class Executor:
             if isinstance(op, DecodeError):
                 batch.refuse_sequences(messages.sequences_of((encoded,)), messages.refusal_of(op))
                 continue
-            by_key = shards[bisect_right(starts, op[2]) - 1] if op[2] else None
+            by_key = shards[bisect_right(starts, op[KEY_AT]) - 1] if op[KEY_AT] else None
             shard = by_key or self._shard_of(batch, op)
             if shard is None:
                 continue
             part = parts.get(shard)
             if part is None:
                 part = parts[shard] = _Part(shard)
-            if op[10]:  # a level: it reads
+            if op[LEVEL_AT]:  # only reads have a level
                 part.read(op)
             else:
                 part.writes.append(encoded)
@@ -270,7 +282,7 @@ class Executor:
         routing = self._context.routing
         if op.key:
             return routing.locate(namespace, op.key)
-        return routing.locate_operation(namespace, op, whole=op.kind != SCAN)
+        return routing.locate_operation(namespace, op, whole=op.kind not in PAGED_KINDS)
 
     def _permitted(
         self, batch: Batch, pairs: Iterable[tuple[bytes, Op | DecodeError]]
@@ -287,9 +299,9 @@ class Executor:
 
     def _shard_of(self, batch: Batch, op: Op) -> Shard | None:
         """The shard that serves the operation. None: the operation was refused."""
-        if (op.consumer or op.step) and self._context.gate.is_active and not batch.caller.is_cleared:
+        if op.kind in _OF_SERVICES and self._context.gate.is_active and not batch.caller.is_cleared:
             what = "use a queue of changes or a mirror this way: call Changes or Mirrors"
-            fields = {"act": "use a mirror" if op.step else "use a queue"}
+            fields = {"act": "use a mirror" if op.kind == MIRROR_STEP else "use a queue"}
             batch.refuse((op,), batch.caller.denied(what, fields))
             return None
         shard = self._context.routing.sole(batch.namespace) or self.locate(batch.namespace, op)

@@ -36,7 +36,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operations, restamped
-from holdfast_node.cache.op import INT64_MAX, Op
+from holdfast_node.cache.op import INT64_MAX, QUEUE_KINDS, Op
 from holdfast_node.cache.sessions import is_below_mark
 from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.requests import admission, messages
@@ -134,7 +134,9 @@ class Gateway:
         request.size_bytes = size = len(request.data) + len(asked.token)
         request.rows = rows = 1 if request.op.many is None else len(request.op.many.keys)
         request.tenant = tenant = (
-            context.tenants.consumers if request.op.consumer else context.tenants.of(asked.namespace)
+            context.tenants.consumers
+            if request.op.kind in QUEUE_KINDS
+            else context.tenants.of(asked.namespace)
         )
         if refusal := admission.refusal(
             context, tenant, size, rows, int(1000 * (call.deadline - call.began))
@@ -242,7 +244,8 @@ class Gateway:
         # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
         is_plain_read = op.level and not token
         kind = None if is_plain_read else (answers_values(op), op.many is None, left_ms.bit_length())
-        key = address, namespace, session, token, kind, op.consumer, (who := caller.batch_key(namespace))
+        consumer = op.consumer if op.feature else 0
+        key = address, namespace, session, token, kind, consumer, (who := caller.batch_key(namespace))
         batch = self._open.get(key)
         if (
             batch is None

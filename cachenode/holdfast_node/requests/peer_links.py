@@ -23,7 +23,7 @@ from holdfast._shared.protocol import wire
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.op import PUT_MANY
+from holdfast_node.cache.op import PUT_MANY, QUEUE_KINDS
 from holdfast_node.requests.request import RequestBatch
 from holdfast_node.v1 import frame_pb2 as private
 
@@ -156,7 +156,7 @@ class PeerLink(Link):
             forwarded_for=batch.forwarded_for,
             tag=batch.tag,
             session=b"" if batch.session == self.session else batch.session,
-            for_consumers=bool(requests[0].op.consumer),
+            for_consumers=requests[0].op.kind in QUEUE_KINDS,
             traces=_traces_of(batch) if batch.spans and self._takes_traces else None,
         ).SerializeToString()
 

@@ -12,7 +12,18 @@ from __future__ import annotations
 
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
-from holdfast_node.cache.op import DELETE, GET, INCREMENT, NO_REVISION, PUT, TXN, Compare, Op
+from holdfast_node.cache.op import (
+    DELETE,
+    GET,
+    INCREMENT,
+    KIND_AT,
+    NO_REVISION,
+    PUT,
+    RETURN_PREVIOUS_AT,
+    TXN,
+    Compare,
+    Op,
+)
 from holdfast_node.cache.state import State
 
 # An int64 as text.
@@ -21,7 +32,7 @@ _NUMBER_BYTES = 20
 
 def answers_values(op: Op) -> bool:
     """Whether a write answers with values."""
-    return op[9] or op[1] == TXN  # return_previous, kind: called for each write, and indexes are faster
+    return op[RETURN_PREVIOUS_AT] or op[KIND_AT] == TXN
 
 
 def too_large(size_bytes: int) -> str:

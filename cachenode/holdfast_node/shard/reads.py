@@ -41,8 +41,8 @@ from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
 
 from holdfast_node.cache.mirror.age import Served
-from holdfast_node.cache.op import GET, SCAN, Op
-from holdfast_node.cache.results import OpResult, Page
+from holdfast_node.cache.op import GET, PAGED_KINDS, SCAN, Op
+from holdfast_node.cache.results import VALUE_AT, OpResult, Page
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft, stopped
@@ -357,12 +357,11 @@ class Reads:
         for op in ops:
             result = look(op, hide_at, now_ms)
             results.append(result)
-            # By position, because attributes of named tuples take longer: 2 is `value`.
-            value = result[2]
+            value = result[VALUE_AT]
             if value is not None:
                 found += 1
                 bytes_max -= len(value)
-            elif op.device_search:
+            elif op.feature and op.kind == SCAN:
                 results[-1] = searched = self._searched(op, result, now_ms)
                 bytes_max -= _values_bytes(searched)
             else:
@@ -370,7 +369,7 @@ class Reads:
             if bytes_max <= 0:
                 break
         if within and bytes_max < 0:
-            found -= results.pop()[2] is not None  # type: ignore[index]  # an OpResult so far
+            found -= results.pop()[VALUE_AT] is not None  # type: ignore[index]  # an OpResult so far
         taken = ops if len(results) == len(ops) else ops[: len(results)]
         self._count(taken, results, found, now_ms)
         if taken:
@@ -384,9 +383,10 @@ class Reads:
     def _searched(self, op: Op, scanned: OpResult, now_ms: int) -> OpResult:
         """The page of a scan with only the devices that its search finds, and their tally."""
         assert scanned.page is not None, "only a scan has a search"
+        assert isinstance(op.feature, bytes), "the feature of a scan is its search"
         items, following = scanned.page[:2]
         try:
-            search = Search(op.device_search)
+            search = Search(op.feature)
         except HoldfastError as problem:
             return OpResult(Reason.INVALID, field=problem.field, message=problem.message)
         units = self._entry.units
@@ -395,7 +395,7 @@ class Reads:
             tuple([items[at] for at in found.matches]),
             items[found.examined].key if found.examined < len(items) else following,
             found.tally.SerializeToString(),
-            len(op.device_search) + found.work,
+            len(op.feature) + found.work,
             is_count=not search.limit,
         )
         return OpResult(page=page)
@@ -430,7 +430,7 @@ class Reads:
         """A scan whose range extends beyond this shard gets the shard's end as the start of its next page."""
         end = self._entry.range.end
         for i, op in enumerate(ops):
-            if op.kind == SCAN and op.range is not None and (not op.range.end or op.range.end > end):
+            if op.kind in PAGED_KINDS and op.range is not None and (not op.range.end or op.range.end > end):
                 result = results[i]
                 if isinstance(result, OpResult) and result.page is not None and not result.page.next:
                     results[i] = result._replace(page=result.page._replace(next=end))

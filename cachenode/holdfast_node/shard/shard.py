@@ -45,7 +45,7 @@ from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.cache.keyspace.bucket import pack_record
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
 from holdfast_node.cache.memory_bound import UNBOUNDED, MemoryBound
-from holdfast_node.cache.op import Op, row_count
+from holdfast_node.cache.op import QUEUE_KINDS, Op, row_count
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.results import OpResult, QueueFigures
 from holdfast_node.cache.seal import SealCommand, Sealed, Target
@@ -339,7 +339,7 @@ class Shard:
         return None if is_unknown else self.group.staleness_ms()
 
     def _count(self, ops: list[Op], hot_keys: HotKeys) -> None:
-        if ops[0].consumer:  # no split would spread this load
+        if ops[0].kind in QUEUE_KINDS:  # no split would spread this load
             return
         rows = row_count(ops)
         self.operations += rows

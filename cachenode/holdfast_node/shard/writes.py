@@ -38,7 +38,7 @@ from holdfast_raft.errors import RaftError
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
-from holdfast_node.cache.op import DELETE, MIRROR_STEP, PUT_MANY, TXN, Op
+from holdfast_node.cache.op import CONFIRM, DELETE, KIND_AT, MIRROR_STEP, PUT_MANY, TXN, Op
 from holdfast_node.cache.results import OpResult, Successes
 from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, QUEUES_LEVEL
 from holdfast_node.quotas.slices import passing
@@ -68,7 +68,7 @@ PACK_KEYS_MAX = 128
 # Bytes of an entry's header, and of each run's, in addition to the operations.
 RUN_BYTES = 48
 # Kinds of operations that may touch more than one key.
-_HEAVY = frozenset((DELETE, TXN, PUT_MANY, MIRROR_STEP))
+_HEAVY = frozenset((DELETE, TXN, PUT_MANY, CONFIRM, MIRROR_STEP))
 
 assert PACK_KEYS_MAX <= limits.ENTRY_KEYS_MAX, "packing keeps the bound of an entry"
 assert QUEUE_BYTES_MAX >= 4 * limits.FRAME_BYTES_MAX, "the queue must hold several of the largest frames"
@@ -109,7 +109,7 @@ class Write:
         self.size = sum(map(len, op_bytes)) + RUN_BYTES + len(author)
         # The number of keys that applying it may touch. Most frames have single-key operations only, and then
         # this is their count: it saves a call of `weight` for each operation.
-        kinds = {op[1] for op in ops}
+        kinds = {op[KIND_AT] for op in ops}
         self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(map(Op.weight, ops))
         # The feature level that its entries need.
         self.level = COLUMNS_LEVEL if PUT_MANY in kinds else ACCESS_LEVEL if author else 0
@@ -125,7 +125,7 @@ class Write:
 
     def level_needed(self) -> int:
         """As `level`, but it also looks at each operation."""
-        is_new = any(op.meaning or op.consumer or op.step or op.ends_with_revision for op in self.ops)
+        is_new = any(op.meaning or op.feature or op.ends_with_revision for op in self.ops)
         return QUEUES_LEVEL if is_new else self.level
 
     def when_settled(self, act: Callable[[], None]) -> None:

@@ -69,8 +69,6 @@ def within(parts: Parts, began: float, ended: float) -> Parts:
 
 def kind_of(ops: Sequence[Op]) -> str:
     """The name of what the operations do."""
-    if ops[0].consumer:
-        return "take" if ops[0].level else "confirm"
     names = {KIND_NAMES[op.kind] or "unknown" for op in ops}  # it was refused without being decoded
     return names.pop() if len(names) == 1 else "read" if ops[0].level else "write"
 

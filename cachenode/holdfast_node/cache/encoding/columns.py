@@ -20,14 +20,14 @@ from holdfast_node.cache.encoding.bounds import (
     checked_value,
     key_problem,
 )
-from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op
+from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op, defaults
 
 # Up to these sizes a length in an encoded put takes one byte, so its five tags and three lengths take eight.
 _SHORT_KEY_BYTES, _SHORT_VALUE_BYTES, _PUT_FRAME_BYTES = 127, 125, 8
 # Built by position. The constructors fill all defaults, at three times the cost.
 _new = tuple.__new__
-_DEFAULTS = tuple(Op(0, 0, b""))
-_BEFORE_LEVEL, _AFTER_LEVEL, _AFTER_NOT_AFTER = _DEFAULTS[3:10], _DEFAULTS[13:-1], _DEFAULTS[4:-1]
+_BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("range", "many")
+_AFTER_NOT_AFTER = defaults("check", "many")
 
 
 def decode_get_many(sequence: int, message: pb.Operation, _: bytes, units: Units | None) -> Op:

@@ -43,6 +43,7 @@ from holdfast_node.cache.op import (
     ABSENT,
     CACHED,
     COMPARE_AND_SET,
+    CONFIRM,
     DELETE,
     EITHER,
     GET,
@@ -51,26 +52,30 @@ from holdfast_node.cache.op import (
     INT64_MIN,
     MIRROR_STEP,
     NO_REVISION,
+    NOT_AFTER_AT,
     PRESENT,
     PUT,
     REMOVAL,
     SCAN,
-    SET_ASIDE,
+    TAKE,
     TOUCH,
     TXN,
+    VALUE_AT,
     Compare,
+    Confirm,
     Op,
     Sum,
+    Take,
     Transaction,
+    defaults,
 )
 
 _parse = pb.Operation.FromString
-# Plain puts and gets are built by position. The constructor fills all defaults, at three times the cost.
+# The most frequent operations are built by position.
 _new = tuple.__new__
-_AFTER_VALUE = tuple(Op(0, PUT, b""))[6:]
-_ENDS_WITH_REVISION = tuple(Op(0, PUT, b"", ends_with_revision=True))[8:]
-_BEFORE_LEVEL = tuple(Op(0, GET, b""))[3:10]
-_AFTER_LEVEL = tuple(Op(0, GET, b""))[11:]
+_AFTER_VALUE = defaults("ttl_ms")
+_AFTER_REVISION, _ENDS_WITH_REVISION = defaults("presence"), defaults("presence", ends_with_revision=True)
+_BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("bound_ms")
 # The encoded tags of two fields of Operation.
 _NOT_AFTER_TAG, _GET_TAG = 0x18, 0x42
 
@@ -127,7 +132,7 @@ def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, 
     """Changes the not_after of a decoded write. Returns its new bytes, and what they decode to."""
     message.not_after_ms = not_after_ms
     data = message.SerializeToString()
-    return data, _new(Op, (*op[:3], not_after_ms, zlib.crc32(data), *op[5:]))
+    return data, _new(Op, (*op[:NOT_AFTER_AT], not_after_ms, zlib.crc32(data), *op[VALUE_AT:]))
 
 
 def _plain(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:
@@ -335,7 +340,7 @@ def _decode_compare_and_set(sequence: int, message: pb.Operation, data: bytes, u
     ttl_ms = checked_ttl("compare_and_set.ttl_ms", part.ttl_ms)
     head = sequence, COMPARE_AND_SET, key, not_after, zlib.crc32(data), value, ttl_ms, part.revision
     if not part.ends_with_revision:
-        return _new(Op, head + _AFTER_VALUE[2:])
+        return _new(Op, head + _AFTER_REVISION)
     if len(value) < REVISION_BYTES:
         raise DecodeError("compare_and_set.value", f"needs {REVISION_BYTES} bytes for ends_with_revision")
     return _new(Op, head + _ENDS_WITH_REVISION)
@@ -391,7 +396,7 @@ def _decode_scan(sequence: int, message: pb.Operation, _: bytes, units: Units | 
     level, bound_ms, or_linearizable = checked_level("scan.", part.level, part.bound_ms, part.or_linearizable)
     return Op(
         sequence, SCAN, b"", level=level, bound_ms=bound_ms, or_linearizable=or_linearizable,
-        range=span, limit=limit, keys_only=part.keys_only, among=among, device_search=part.device_search,
+        range=span, limit=limit, keys_only=part.keys_only, among=among, feature=part.device_search or None,
     )  # fmt: skip
 
 
@@ -425,10 +430,8 @@ def _decode_take(sequence: int, message: pb.Operation, _: bytes, __: Units | Non
         raise DecodeError("not_after_ms", "is for writes only")
     if limit > limits.PAGE_CHANGES_MAX:
         raise DecodeError("take.limit", f"may be up to {limits.PAGE_CHANGES_MAX}; it is {limit}")
-    return Op(
-        sequence, SCAN, b"", level=LINEARIZABLE, range=span, limit=limit, meaning=SET_ASIDE * part.refused,
-        consumer=part.consumer, if_revision=part.copy_number, ttl_ms=part.page_bytes,
-    )  # fmt: skip
+    take = Take(part.consumer, part.refused, part.copy_number, part.page_bytes)
+    return Op(sequence, TAKE, b"", level=LINEARIZABLE, range=span, limit=limit, feature=take)
 
 
 def _decode_confirm(sequence: int, message: pb.Operation, data: bytes, units: Units | None) -> Op:
@@ -442,11 +445,9 @@ def _decode_confirm(sequence: int, message: pb.Operation, data: bytes, units: Un
                 "confirm.refusals.reason", f"must have 1..{limits.REFUSAL_REASON_BYTES_MAX} bytes"
             )
     refusals = tuple((_place("confirm.refusals.key", each.key, units), each.reason) for each in part.refusals)
-    return Op(
-        sequence, DELETE, b"", _not_after(message), zlib.crc32(data), if_revision=part.revision,
-        range=_queue_range("confirm", message, part), meaning=SET_ASIDE * part.refused,
-        consumer=part.consumer, refusals=refusals,
-    )  # fmt: skip
+    not_after, span = _not_after(message), _queue_range("confirm", message, part)
+    confirm = Confirm(part.consumer, part.revision, part.refused, refusals)
+    return Op(sequence, CONFIRM, b"", not_after, zlib.crc32(data), range=span, feature=confirm)
 
 
 def _queue_range(name: str, message: pb.Operation, part: pb.Take | pb.Confirm) -> KeyRange:
@@ -463,7 +464,7 @@ def _decode_mirror_step(sequence: int, message: pb.Operation, data: bytes, units
     check_known("mirror_step", part)
     span = _places("page.places", part.places)
     step = decode_step(part, span, units)
-    return Op(sequence, MIRROR_STEP, b"", _not_after(message), zlib.crc32(data), range=span, step=step)
+    return Op(sequence, MIRROR_STEP, b"", _not_after(message), zlib.crc32(data), range=span, feature=step)
 
 
 def _place(field: str, key: bytes, units: Units | None) -> bytes:

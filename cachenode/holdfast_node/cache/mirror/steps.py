@@ -49,8 +49,8 @@ _Difference = tuple[int, bytes, bytes | None, bytes | None]
 
 def write(space: Keyspace, op: Op) -> OpResult:
     """Applies one step. The value of its result is a MirrorStepResult."""
-    span, step, mirror = op.range, op.step, space.policy.mirror
-    assert step is not None, "only steps come here"
+    span, step, mirror = op.range, op.feature, space.policy.mirror
+    assert isinstance(step, MirrorStep), "only steps come here"
     assert span is not None, "the decoder gives every step a range"
     if step.mirror != mirror or mirror.role != _NEEDED_ROLE.get(step.action, mirror.role):
         return _DISAGREES

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from holdfast_node.cache.op import DELETE, GET, TOUCH, Op
+from holdfast_node.cache.op import CONFIRM, DELETE, GET, TOUCH, Op
 
-_ADDS_NOTHING = (DELETE, TOUCH, GET)
+_ADDS_NOTHING = (DELETE, TOUCH, GET, CONFIRM)
 
 
 def is_upkeep(ops: Sequence[Op]) -> bool:
@@ -22,7 +22,7 @@ def is_upkeep(ops: Sequence[Op]) -> bool:
 
 def is_independent(ops: Sequence[Op], earlier: Iterable[Sequence[Op]]) -> bool:
     """Whether the writes have no key in common with the earlier frames. A range may have any key."""
-    if all(op.consumer for op in ops):  # a Confirm changes no key
+    if all(op.kind == CONFIRM for op in ops):  # it changes no key
         return True
     keys = {key for op in ops for key in op.keys()}  # noqa: SIM118 - no dict
     has_range = any(op.range is not None for op in ops)

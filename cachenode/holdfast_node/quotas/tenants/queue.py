@@ -26,7 +26,7 @@ from typing import Final
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
-from holdfast_node.cache.op import GET, GET_MANY, SCAN, Op
+from holdfast_node.cache.op import READ_KINDS, Op
 from holdfast_node.quotas.tenants.light_traffic import LightTraffic
 from holdfast_node.quotas.tenants.rates import PIECE_S, Bucket, Rates, Upkeep
 
@@ -318,6 +318,6 @@ def _measure(ops: Sequence[Op]) -> tuple[int, int, int, int]:
         elif op.range is not None:
             further_keys += op.limit or limits.DELETE_KEYS_MAX
         operations += rows
-        if op.kind in (GET, GET_MANY, SCAN):
+        if op.kind in READ_KINDS:
             reads += rows
     return operations, reads, written_bytes, operations + further_keys

@@ -6,7 +6,7 @@ import pytest
 from holdfast.errors import Reason
 from holdfast.units import EVERYWHERE
 from holdfast_node.cache.keyspace.buckets import Buckets
-from holdfast_node.cache.op import SCAN, Op
+from holdfast_node.cache.op import TAKE, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.state import State
 
@@ -34,7 +34,7 @@ def transact(state, names, key=b"row"):
 
 
 def queued(state):
-    page = state.read(Op(0, SCAN, b"", range=EVERYWHERE, limit=10, consumer=DATABASE.id)).changes
+    page = state.read(Op(0, TAKE, b"", range=EVERYWHERE, limit=10, feature=Take(DATABASE.id))).changes
     return [change.value for change in page.changes]
 
 

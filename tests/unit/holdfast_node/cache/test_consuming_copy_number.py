@@ -6,7 +6,7 @@ from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.op import CACHED, DELETE, PUT, SCAN, Op
+from holdfast_node.cache.op import CACHED, CONFIRM, PUT, TAKE, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
@@ -24,11 +24,11 @@ def apply(state, sequence, op):
 
 
 def take(state, span=EVERYWHERE, copy_number=0):
-    return state.read(Op(0, SCAN, b"", range=span, limit=9, consumer=1, if_revision=copy_number))
+    return state.read(Op(0, TAKE, b"", range=span, limit=9, feature=Take(1, copy_number=copy_number)))
 
 
 def confirmation(page):
-    return Op(0, DELETE, b"", range=page.span, if_revision=page.revision, consumer=1)
+    return Op(0, CONFIRM, b"", range=page.span, feature=Confirm(1, page.revision))
 
 
 def copied_shard(key, span=EVERYWHERE):

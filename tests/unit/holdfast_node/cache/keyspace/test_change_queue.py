@@ -8,7 +8,7 @@ from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.op import CACHED, DELETE, PUT, SCAN, SET_ASIDE, Op
+from holdfast_node.cache.op import CACHED, CONFIRM, PUT, TAKE, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
@@ -33,16 +33,18 @@ class Shard:
     def put(self, key, value=b"v", **fields):
         return self.apply(Op(0, PUT, key, value=value, **fields))
 
-    def take(self, span=EVERYWHERE, limit=1000, meaning=0):
-        return self.state.read(Op(0, SCAN, b"", range=span, limit=limit, meaning=meaning, consumer=1)).changes
+    def take(self, span=EVERYWHERE, limit=1000, is_set_aside=False):
+        return self.state.read(
+            Op(0, TAKE, b"", range=span, limit=limit, feature=Take(1, is_set_aside))
+        ).changes
 
-    def confirm(self, page, *refused, meaning=0):
+    def confirm(self, page, *refused, is_set_aside=False):
         refusals = tuple((key, "too long") for key in refused)
-        op = Op(0, DELETE, b"", range=page.span, if_revision=page.revision, meaning=meaning, consumer=1)
-        return self.apply(op._replace(refusals=refusals)).deleted
+        op = Op(0, CONFIRM, b"", range=page.span, feature=Confirm(1, page.revision, is_set_aside, refusals))
+        return self.apply(op).deleted
 
     def refused(self):
-        return {each.key: each.value for each in self.take(meaning=SET_ASIDE).changes}
+        return {each.key: each.value for each in self.take(is_set_aside=True).changes}
 
     def verdict(self, key, revision):
         return self.state.verdicts(key, revision)["db"]
@@ -69,7 +71,7 @@ def test_a_refused_value_outlives_its_key_a_snapshot_a_split_and_a_merge():
     shard.state = State.joined(halves, [2, 3], restored.policy)
 
     assert shard.refused() == {b"a": b"v", b"z": b"v"}
-    assert shard.take(meaning=SET_ASIDE).changes[0].revision == revision
+    assert shard.take(is_set_aside=True).changes[0].revision == revision
     assert "too long" in shard.put(b"a", meaning=CACHED).message
 
 
@@ -77,11 +79,11 @@ def test_an_old_receipt_does_not_remove_what_was_refused_later():
     """Neither that of the refused changes, nor a normal one."""
     shard = Shard(DATABASE)
     shard.put(b"k")
-    page, earlier = shard.take(), shard.take(meaning=SET_ASIDE)
+    page, earlier = shard.take(), shard.take(is_set_aside=True)
     shard.confirm(page, b"k")
 
-    assert (shard.confirm(earlier, meaning=SET_ASIDE), shard.confirm(page)) == (0, 0)
-    assert shard.confirm(shard.take(meaning=SET_ASIDE), b"k", meaning=SET_ASIDE) == 1
+    assert (shard.confirm(earlier, is_set_aside=True), shard.confirm(page)) == (0, 0)
+    assert shard.confirm(shard.take(is_set_aside=True), b"k", is_set_aside=True) == 1
     assert list(shard.refused()) == [b"k"]
 
 
@@ -126,7 +128,7 @@ def test_a_copy_counts_down_and_its_refused_keys_are_set_aside():
     shard.confirm(shard.take(), b"0007")
     assert 500 <= shard.figures().uncopied_keys <= 1500
     assert [shard.verdict(key, 1) for key in (b"0000", b"0007", b"1999")] == ["", "too long", None]
-    assert [each.copied for each in shard.take(meaning=SET_ASIDE).changes] == [True]
+    assert [each.copied for each in shard.take(is_set_aside=True).changes] == [True]
     shard.confirm(shard.take(KeyRange(b"1000", b"")))
     assert (shard.figures().uncopied_keys, shard.figures().copying_shards) == (0, 0)
 
