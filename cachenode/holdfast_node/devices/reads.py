@@ -1,4 +1,4 @@
-"""Reads the documents that the calls of one turn need as columns, the way of plain Gets."""
+"""Reads documents: those that the calls of one turn need as columns, and those of a search by pages."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import asyncio
 from functools import partial
 from typing import Any, Final
 
+from holdfast._shared.documents.search import Search
 from holdfast.errors import HoldfastError
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node.cache.results import Page
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -71,3 +73,16 @@ def _end(reading: Reading, found: Answered | HoldfastError) -> None:
         reading.set_exception(found)
     else:
         reading.set_result((found.result.value, found.result.revision, found.answers))
+
+
+def searched_page(query: bytes, page: Page, now_ms: int, key_offset: int) -> Page:
+    """The page with only the devices that the search finds, and their tally. It is a shard's `FilterPage`."""
+    search, items = Search(query), page.items
+    found = search.run(items, now_ms, search.limit, key_offset)
+    return Page(
+        tuple([items[at] for at in found.matches]),
+        items[found.examined].key if found.examined < len(items) else page.next,
+        found.tally.SerializeToString(),
+        len(query) + found.work,
+        is_count=not search.limit,
+    )

@@ -32,6 +32,7 @@ from holdfast_node.access.identity import covers, host_of
 from holdfast_node.backup.service import BackupService
 from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
+from holdfast_node.devices.reads import searched_page
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
 from holdfast_node.mirror.service import MirrorsService
@@ -422,6 +423,7 @@ class NodeParts:
             policy=core.policy_of(entry.namespace),
             clock=self._clock,
             encode_event=convert.event_encoder(entry.units),
+            filter_page=searched_page,
             strict_ttl=space.strict_ttl if space is not None else False,
             watch_budget=self._budget,
             traffic=self._traffic.namespaces.of(entry.namespace),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from holdfast.errors import HoldfastError
@@ -9,10 +10,17 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.memory_bound import MemoryBound
+from holdfast_node.cache.results import Page
 from holdfast_node.cache.state import State
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver, RaftGroup
+
+FilterPage = Callable[[bytes, Page, int, int], Page]
+"""What is left of a scan's page: (its search, the page, the group's time, where a key starts in a place).
+
+It raises HoldfastError if the search is invalid.
+"""
 
 
 class ShardContext(Protocol):
@@ -38,6 +46,8 @@ class ShardContext(Protocol):
     def driver(self) -> Driver: ...
     @property
     def traffic(self) -> NamespaceTraffic: ...
+    @property
+    def filter_page(self) -> FilterPage: ...
     @property
     def state(self) -> State:
         """The present state. Installing a snapshot replaces the object, so do not keep it."""

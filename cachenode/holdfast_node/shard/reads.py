@@ -32,7 +32,6 @@ import logging
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
-from holdfast._shared.documents.search import Search
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import position
 from holdfast.token import Standing, Token
@@ -41,7 +40,7 @@ from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
 
 from holdfast_node.cache.mirror.age import Served
-from holdfast_node.cache.op import GET, PAGED_KINDS, SCAN, Op
+from holdfast_node.cache.op import GET, PAGED_KINDS, Op
 from holdfast_node.cache.results import VALUE_AT, OpResult, Page
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
@@ -361,9 +360,9 @@ class Reads:
             if value is not None:
                 found += 1
                 bytes_max -= len(value)
-            elif op.feature and op.kind == SCAN:
-                results[-1] = searched = self._searched(op, result, now_ms)
-                bytes_max -= _values_bytes(searched)
+            elif type(op.feature) is bytes and result.page is not None:
+                results[-1] = filtered = self._filtered(op.feature, result.page, now_ms)
+                bytes_max -= _values_bytes(filtered)
             else:
                 bytes_max -= _values_bytes(result)
             if bytes_max <= 0:
@@ -380,24 +379,12 @@ class Reads:
             self._refuse_superseded(taken, read.token, results)
         return results
 
-    def _searched(self, op: Op, scanned: OpResult, now_ms: int) -> OpResult:
-        """The page of a scan with only the devices that its search finds, and their tally."""
-        assert scanned.page is not None, "only a scan has a search"
-        assert isinstance(op.feature, bytes), "the feature of a scan is its search"
-        items, following = scanned.page[:2]
+    def _filtered(self, search: bytes, page: Page, now_ms: int) -> OpResult:
+        units = self._entry.units
         try:
-            search = Search(op.feature)
+            page = self._shard.filter_page(search, page, now_ms, HASH_BYTES if units and units.hashed else 0)
         except HoldfastError as problem:
             return OpResult(Reason.INVALID, field=problem.field, message=problem.message)
-        units = self._entry.units
-        found = search.run(items, now_ms, search.limit, HASH_BYTES if units and units.hashed else 0)
-        page = Page(
-            tuple([items[at] for at in found.matches]),
-            items[found.examined].key if found.examined < len(items) else following,
-            found.tally.SerializeToString(),
-            len(op.feature) + found.work,
-            is_count=not search.limit,
-        )
         return OpResult(page=page)
 
     def _count(self, ops: list[Op], results: Results, hits: int, now_ms: int) -> None:

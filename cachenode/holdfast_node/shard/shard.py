@@ -54,6 +54,7 @@ from holdfast_node.free_in_steps import STEP_ITEMS, free_in_steps
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver, RaftGroup
+from holdfast_node.shard.context import FilterPage
 from holdfast_node.shard.errors import CircuitBreaker, stopped
 from holdfast_node.shard.figures import ShardFigures
 from holdfast_node.shard.hot_keys import HotKeys
@@ -95,6 +96,7 @@ class Shard:
         policy: Policy | None,
         clock: Clock,
         encode_event: Encode,
+        filter_page: FilterPage,
         strict_ttl: bool = False,
         watch_budget: WatchBudget | None = None,
         traffic: NamespaceTraffic | None = None,
@@ -111,6 +113,7 @@ class Shard:
                 None: keep the one in the state.
             clock: monotonic and wall time.
             encode_event: encodes an event for watchers.
+            filter_page: applies the search of a scan to its page.
             strict_ttl: BOUNDED and ANY reads hide keys that have expired by the local clock.
             watch_budget: shared by all shards of the node.
             traffic: the counters of its namespace on this node.
@@ -121,6 +124,7 @@ class Shard:
         self.entry = entry
         self.node = node
         self.clock = clock
+        self.filter_page = filter_page
         self.state = state or State()
         self.cluster_level = 0
         """The cluster's active feature level, as far as this node knows. A leader raises its group to it."""

@@ -214,6 +214,7 @@ class Replica1:
             policy=policy or Policy(),
             clock=self.clock,
             encode_event=encode,
+            filter_page=lambda _search, page, *_: page,
             strict_ttl=strict_ttl,
             state=state,
         )
