@@ -25,7 +25,7 @@ MIRROR_BUGS = (
         "A late page is applied twice, or two late pages follow each other.",
         (
             Edit(
-                "holdfast_node.cache.keyspace.mirror_state",
+                "holdfast_node.cache.mirror.mirror_state",
                 "Progress(*map(max, page, before or page))",
                 "Progress(*map(max, page, page))",
             ),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
-_QUEUE = "holdfast_node.cache.keyspace.change_queue"
-_CONSUMING = "holdfast_node.cache.consuming"
+_QUEUE = "holdfast_node.cache.queues.change_queue"
+_CONSUMING = "holdfast_node.cache.queues.consuming"
 _RULE = "docs/design/change-queues.md"
 
 QUEUE_BUGS = (

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from holdfast.errors import Reason
 from holdfast_node import limits
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.op import ABSENT, COMPARE_AND_SET, DELETE, GET, INCREMENT, PRESENT, PUT, Compare, Op
 from holdfast_node.cache.policy import BYTES, KEYS, Eviction, Policy, Size

@@ -6,7 +6,7 @@ import pytest
 from holdfast.errors import Reason
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import encode_policy
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.policy import Eviction, Policy

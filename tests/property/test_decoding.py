@@ -5,8 +5,8 @@ from __future__ import annotations
 from google.protobuf.message import DecodeError as WireError
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import operations as decoding
-from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operation, decode_operations
 from holdfast_node.cache.op import Op
 from hypothesis import example, given

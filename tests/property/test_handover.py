@@ -12,8 +12,8 @@ from unittest import mock
 import pytest
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import Run
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.keyspace import buckets, history

@@ -19,16 +19,16 @@ from operator import attrgetter
 
 from holdfast.keys import KeyRange
 
+from holdfast_node.cache.content import Content
 from holdfast_node.cache.keyspace.history import History
-from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.keyspace.mirror_state import MirrorState
+from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.sessions import Sessions
 
 
-def cut(space: Keyspace, start: bytes, end: bytes, source: int) -> Keyspace:
+def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     """The keys of [start, end) of group `source`, with their history."""
-    part = Keyspace(space.policy)
+    part = Content(space.policy)
     part.revision, part.stamp_ms, part.level = space.revision, space.stamp_ms, space.level
     # If the hand is outside the range, eviction starts with the first key.
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
@@ -43,14 +43,14 @@ def cut(space: Keyspace, start: bytes, end: bytes, source: int) -> Keyspace:
 
 
 def joined(
-    spaces: Sequence[Keyspace], tables: Sequence[Sessions], groups: Sequence[int], policy: Policy
-) -> tuple[Keyspace, Sessions]:
+    spaces: Sequence[Content], tables: Sequence[Sessions], groups: Sequence[int], policy: Policy
+) -> tuple[Content, Sessions]:
     """Neighbouring ranges as one, given in key order with their groups.
 
     Raises ValueError if they are in another order.
     """
     sizes = map(sum, zip(*(space.granted() for space in spaces), strict=True))
-    whole = Keyspace(policy.with_slice(sizes, sum(space.policy.budget_bytes for space in spaces)))
+    whole = Content(policy.with_slice(sizes, sum(space.policy.budget_bytes for space in spaces)))
     whole.revision = max(space.revision for space in spaces)
     whole.stamp_ms = max(space.stamp_ms for space in spaces)
     whole.level = max(space.level for space in spaces)
@@ -82,7 +82,7 @@ def joined(
     return whole, Sessions.joined(list(zip(tables, shifts, strict=True)))
 
 
-def _join_mirrors(whole: Keyspace, spaces: Sequence[Keyspace]) -> None:
+def _join_mirrors(whole: Content, spaces: Sequence[Content]) -> None:
     """A source may have been sealed before it learned of the namespace's present part in a mirror."""
     mirror = whole.policy.mirror
     states = [space.mirrored.under(mirror, space.policy.mirror, whole.stamp_ms) for space in spaces]

@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 
 from holdfast._shared.revised import ending_with
 
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.keyspace.bucket import HEADER
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
@@ -49,10 +49,10 @@ def overwrites(
 
     `otherwise` applies those that are not plain overwrites.
     """
-    if space.has_full_queue or space.is_read_only:
+    if not space.allows_fast_paths:
         return [otherwise(op, session) for op in ops]
     stamp_ms = space.stamp_ms
-    has_queues = bool(space.queues)
+    has_queues = bool(space.policy.consumers)
     latest = stamp_ms + NOT_AFTER_AHEAD_MS_MAX
     mark = session.mark
     buckets, history = space.buckets, space.history

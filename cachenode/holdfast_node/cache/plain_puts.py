@@ -12,7 +12,7 @@ from bisect import bisect_right, insort
 from collections.abc import Callable, Sequence
 from itertools import repeat
 
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, NO_DEADLINE, RECORD_OVERHEAD, Bucket
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
@@ -93,7 +93,8 @@ def _is_timely(space: Keyspace, sessions: Sessions, session: Session, puts: Colu
     stamp_ms, count, sequences = space.stamp_ms, len(puts.keys), puts.sequences
     size = sum(map(len, puts.keys)) + sum(map(len, puts.values)) + count * (HEADER_BYTES + RECORD_OVERHEAD)
     return (
-        not (session.shared or space.has_full_queue or space.is_read_only)
+        space.allows_fast_paths
+        and not session.shared
         and stamp_ms <= min(puts.not_afters)
         and max(puts.not_afters) <= stamp_ms + NOT_AFTER_AHEAD_MS_MAX
         and min(sequences) >= session.mark

@@ -11,16 +11,16 @@ from itertools import islice
 
 from holdfast.keys import KeyRange
 
+from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding.commands import RestoredKeys
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.history import History
-from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import INT64_MAX
 
 STEP_KEYS = 2048
 
 
-def apply(space: Keyspace, keys: RestoredKeys) -> None:
+def apply(space: Content, keys: RestoredKeys) -> None:
     """Each key gets the time to live that it had left. One that had none left is skipped."""
     if keys.revision > space.revision:
         space.history = History()
@@ -42,7 +42,7 @@ def apply(space: Keyspace, keys: RestoredKeys) -> None:
     space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.buckets.byte_count))
 
 
-def copy_steps(old: Keyspace, new: Keyspace, start: bytes, end: bytes, revision: int) -> Iterator[None]:
+def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: int) -> Iterator[None]:
     """Fills an empty keyspace with the keys of [start, end). `old` must not change meanwhile.
 
     The clock continues, so keys expire when they would have.

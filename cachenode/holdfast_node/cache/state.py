@@ -35,24 +35,25 @@ from holdfast.types import Level
 from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
-from holdfast_node.cache import consuming, growth, handover, operations, plain_puts, restore
+from holdfast_node.cache import growth, handover, operations, plain_puts, restore
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import Entry, Run
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
 from holdfast_node.cache.keyspace.buckets import Buckets
-from holdfast_node.cache.keyspace.change_queue import ChangeQueue
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents, event_of
 from holdfast_node.cache.keyspace.inherited_events import Change, Piece
-from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.keyspace.mirror_state import MirrorState
 from holdfast_node.cache.mirror import age
 from holdfast_node.cache.mirror import steps as mirror_steps
+from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, TAKE, Columns, Op
 from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.policy import Policy, Size
+from holdfast_node.cache.queues import consuming
+from holdfast_node.cache.queues.change_queue import ChangeQueue
 from holdfast_node.cache.results import OpResult, Page, QueueFigures
 from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Session, Sessions
@@ -77,7 +78,7 @@ class State:
     __slots__ = ("_freezes", "_seal_state", "_sessions", "_space", "on_changes")
 
     def __init__(self, policy: Policy | None = None) -> None:
-        self._space = Keyspace(policy or Policy())
+        self._space = Content(policy or Policy())
         self._sessions = Sessions()
         self._seal_state = SealState()
         # The unreleased images. Buckets stay marked as FROZEN until the last one is released.

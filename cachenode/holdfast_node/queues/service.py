@@ -16,7 +16,7 @@ from holdfast.v1 import cache_pb2
 from holdfast.v1 import changes_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import key_problem
+from holdfast_node.cache.bounds import key_problem
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.queues.queues import Queues
 from holdfast_node.queues.waits import QueueWaits

@@ -25,7 +25,7 @@ from holdfast.types import Level
 from holdfast_raft.consensus.proposals import EntryTimes
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.op import (
     GET,
     KEY_AT,

@@ -34,7 +34,7 @@ from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operations, restamped
 from holdfast_node.cache.op import INT64_MAX, QUEUE_KINDS, Op
 from holdfast_node.cache.sessions import is_below_mark

@@ -21,7 +21,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.results import ChangePage, OpResult
 
 _REASON_TEXT = {

@@ -24,7 +24,7 @@ from holdfast.v1 import backup_pb2
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each, decode_operation, decode_operations
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.op import Op

@@ -12,7 +12,7 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import (
+from holdfast_node.cache.bounds import (
     DecodeError,
     check_known,
     checked_level,

@@ -23,7 +23,7 @@ from holdfast.units import HASH_BYTES, Units
 from holdfast.v1 import cache_pb2, types_pb2
 
 from holdfast_node import feature_levels, limits
-from holdfast_node.cache.encoding.bounds import (
+from holdfast_node.cache.bounds import (
     DecodeError,
 )
 from holdfast_node.cache.encoding.columns import decode_plain_puts

@@ -27,7 +27,7 @@ from holdfast.units import EVERYWHERE, Units
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import (
+from holdfast_node.cache.bounds import (
     LINEARIZABLE,
     PLAIN_LEVELS,
     DecodeError,
@@ -38,7 +38,7 @@ from holdfast_node.cache.encoding.bounds import (
     key_problem,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
-from holdfast_node.cache.encoding.mirror_steps import decode_step
+from holdfast_node.cache.mirror.decoding import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
     CACHED,

@@ -22,14 +22,14 @@ from google.protobuf.message import DecodeError as WireError
 from holdfast.keys import KeyRange
 
 from holdfast_node import feature_levels
+from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding.commands import policy_message, policy_of, seal_message, seal_of
 from holdfast_node.cache.keyspace.bucket import FROZEN, HEADER_BYTES, OWN
 from holdfast_node.cache.keyspace.history import ClosedLine, author_of, change_of, with_author
 from holdfast_node.cache.keyspace.inherited_events import Piece
-from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.keyspace.mirror_state import CopiedRange, MirrorState, Progress
-from holdfast_node.cache.keyspace.queue_age import QueueAge
+from holdfast_node.cache.mirror.mirror_state import CopiedRange, MirrorState, Progress
 from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.queues.queue_age import QueueAge
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Applied, Session, Sessions, not_kept, value_bytes
@@ -62,9 +62,7 @@ class Image:
     dict, and freeing a million keys of old dicts at the end stopped the event loop for 30 ms.
     """
 
-    def __init__(
-        self, space: Keyspace, sessions: Sessions, seal_state: SealState, alive: list[Image]
-    ) -> None:
+    def __init__(self, space: Content, sessions: Sessions, seal_state: SealState, alive: list[Image]) -> None:
         self._alive = alive
         alive.append(self)
         self.revision = space.revision
@@ -362,7 +360,7 @@ class Builder:
     """Builds a state from chunks. After `finish`, `space`, `sessions` and `seal_state` are its parts."""
 
     def __init__(self) -> None:
-        self.space = Keyspace(Policy())
+        self.space = Content(Policy())
         self.sessions = Sessions()
         self.seal_state = SealState()
         # The line of the latest events. Closed lines come first, then the own one.

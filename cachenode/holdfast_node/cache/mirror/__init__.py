@@ -1,1 +1,1 @@
-"""What a shard does as a part of a mirror."""
+"""What a shard keeps and does as a part of a mirror."""

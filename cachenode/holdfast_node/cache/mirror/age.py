@@ -9,14 +9,14 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Level
 
-from holdfast_node.cache.keyspace.keyspace import Keyspace
+from holdfast_node.cache.mirror.mirror_state import MirroredKeyspace
 
 AGE_MS_MAX: Final = 2**32 - 2
 Served = tuple[Level, int | None] | HoldfastError | None
 """The level and age of a read, or why it is refused. None: the shard is a primary."""
 
 
-def served_as(space: Keyspace, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> Served:
+def served_as(space: MirroredKeyspace, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> Served:
     """span: of the shard. bound_ms: of the read; 0: it has none."""
     mirror = space.policy.mirror
     if not mirror.is_copy:

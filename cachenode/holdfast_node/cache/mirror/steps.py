@@ -25,8 +25,7 @@ from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, counted_bytes
 from holdfast_node.cache.keyspace.eviction import RECENCY_NEW
 from holdfast_node.cache.keyspace.history import DELETED, PUT
-from holdfast_node.cache.keyspace.keyspace import Keyspace
-from holdfast_node.cache.keyspace.mirror_state import Progress
+from holdfast_node.cache.mirror.mirror_state import MirroredKeyspace, Progress
 from holdfast_node.cache.op import MirroredChange, MirrorStep, Op
 from holdfast_node.cache.policy import Role
 from holdfast_node.cache.results import OpResult
@@ -47,7 +46,7 @@ _KEY: Final = attrgetter("key")
 _Difference = tuple[int, bytes, bytes | None, bytes | None]
 
 
-def write(space: Keyspace, op: Op) -> OpResult:
+def write(space: MirroredKeyspace, op: Op) -> OpResult:
     """Applies one step. The value of its result is a MirrorStepResult."""
     span, step, mirror = op.range, op.feature, space.policy.mirror
     assert isinstance(step, MirrorStep), "only steps come here"
@@ -67,7 +66,7 @@ def write(space: Keyspace, op: Op) -> OpResult:
     return OpResult(value=result.SerializeToString())
 
 
-def _describe(space: Keyspace, span: KeyRange, result: pb.MirrorStepResult) -> None:
+def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResult) -> None:
     found, least = result.range, space.mirrored.least(span)
     found.places.start, found.places.end = span
     found.keys = space.buckets.key_count
@@ -77,13 +76,13 @@ def _describe(space: Keyspace, span: KeyRange, result: pb.MirrorStepResult) -> N
     result.revision = max([space.revision, *(each.progress.revision for each in space.mirrored.ranges)])
 
 
-def _held(space: Keyspace, span: KeyRange) -> tuple[list[tuple[bytes, bytes]], bytes]:
+def _held(space: MirroredKeyspace, span: KeyRange) -> tuple[list[tuple[bytes, bytes]], bytes]:
     """As many records as one step may visit, and the key after them; b'': there is none."""
     held = list(islice(space.buckets.items(*span), limits.DELETE_VISITS_MAX + 1))
     return held, held.pop()[0] if len(held) > limits.DELETE_VISITS_MAX else b""
 
 
-def _renumber(space: Keyspace, span: KeyRange, revision: int) -> bytes:
+def _renumber(space: MirroredKeyspace, span: KeyRange, revision: int) -> bytes:
     """Makes no events: the history starts again when the promotion ends."""
     # A source that is reopened keeps the revisions of its keys: its queues and watches go on.
     held, following = _held(space, span) if space.policy.mirror.role == Role.PROMOTING else ([], b"")
@@ -95,7 +94,9 @@ def _renumber(space: Keyspace, span: KeyRange, revision: int) -> bytes:
     return following
 
 
-def _page(space: Keyspace, span: KeyRange, step: MirrorStep, result: pb.MirrorStepResult) -> OpResult | None:
+def _page(
+    space: MirroredKeyspace, span: KeyRange, step: MirrorStep, result: pb.MirrorStepResult
+) -> OpResult | None:
     """Applies or compares a page. Returns the refusal, if there is one."""
     if refusal := _refusal(space, span, step):
         return refusal
@@ -124,7 +125,7 @@ def _page(space: Keyspace, span: KeyRange, step: MirrorStep, result: pb.MirrorSt
     return None
 
 
-def _refusal(space: Keyspace, span: KeyRange, step: MirrorStep) -> OpResult | None:
+def _refusal(space: MirroredKeyspace, span: KeyRange, step: MirrorStep) -> OpResult | None:
     if step.asked_ms > space.stamp_ms + CLOCK_SKEW_MS_MAX:
         message = f"is {step.asked_ms}, after this cluster's clock, {space.stamp_ms}: count from clock_ms"
         return OpResult(int(Reason.INVALID), message=message, field="asked_ms")
@@ -142,7 +143,7 @@ def _refusal(space: Keyspace, span: KeyRange, step: MirrorStep) -> OpResult | No
 
 
 def _differences(
-    space: Keyspace, span: KeyRange, revision: int, changes: tuple[MirroredChange, ...]
+    space: MirroredKeyspace, span: KeyRange, revision: int, changes: tuple[MirroredChange, ...]
 ) -> list[_Difference]:
     """What the changes would do, in those parts of the range that have had no later page."""
     found: list[_Difference] = []
@@ -163,7 +164,7 @@ def _content(record: bytes | None) -> tuple[int, bytes] | None:
     return None if record is None else (HEADER.unpack_from(record)[2], record[HEADER_BYTES:])
 
 
-def _store(space: Keyspace, differences: list[_Difference]) -> OpResult | None:
+def _store(space: MirroredKeyspace, differences: list[_Difference]) -> OpResult | None:
     growth = sum(
         (counted_bytes(key, new) if new else 0) - (counted_bytes(key, old) if old else 0)
         for _, key, new, old in differences
@@ -179,7 +180,7 @@ def _store(space: Keyspace, differences: list[_Difference]) -> OpResult | None:
 
 
 def _list(
-    space: Keyspace, replaced: list[tuple[int, bytes, bytes]], result: pb.MirrorStepResult
+    space: MirroredKeyspace, replaced: list[tuple[int, bytes, bytes]], result: pb.MirrorStepResult
 ) -> list[tuple[int, bytes, bytes]]:
     """Adds the records to the result, by their places, until it is full. Returns those that it has."""
     room = limits.SCAN_BYTES_MAX

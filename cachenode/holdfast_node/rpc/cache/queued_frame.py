@@ -21,7 +21,7 @@ from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each, decode_operations
 from holdfast_node.cache.op import Op, row_count
 from holdfast_node.quotas.tenants.queue import KEY_COST_BYTES, PIECE_COST, Piece, Queue, Work

@@ -29,7 +29,7 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import DecodeError
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import Op, row_count
 from holdfast_node.feature_levels import QUEUES_LEVEL

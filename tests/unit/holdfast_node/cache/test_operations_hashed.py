@@ -8,8 +8,8 @@ from holdfast.keys import KeyRange
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
+from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.encoding.bounds import DecodeError
 from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.op import Op

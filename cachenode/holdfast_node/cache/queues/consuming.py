@@ -1,6 +1,6 @@
 """Executes operations in a shard that has consumers: their own, and the writes that they treat specially.
 
-All other changes reach the queues from the history, when their entry ends (`Keyspace.queue_changes`). So the
+All other changes reach the queues from the history, when their entry ends (keyspace.py). So the
 short paths for puts need not know of queues.
 
 Invariants:
@@ -18,11 +18,11 @@ from holdfast._shared.retry import UNSTORED
 from holdfast.errors import Reason
 
 from holdfast_node.cache import operations
-from holdfast_node.cache.keyspace.change_queue import ChangeQueue, PageLimit
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
-from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.queues.change_queue import ChangeQueue, PageLimit
+from holdfast_node.cache.queues.keyspace import QueuedKeyspace
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import SCAN_BYTES_MAX
 
@@ -38,7 +38,7 @@ _MARKER_WITHOUT_FLAG: Final = OpResult(
 )
 
 
-def take(space: Keyspace, op: Op, now_ms: int) -> OpResult:
+def take(space: QueuedKeyspace, op: Op, now_ms: int) -> OpResult:
     """Serves a Take. Changes nothing."""
     asked = op.feature
     assert isinstance(asked, Take), "only a Take comes here"
@@ -52,7 +52,7 @@ def take(space: Keyspace, op: Op, now_ms: int) -> OpResult:
     return OpResult(changes=queue.take(space.buckets, op.range, limit, space.revision, now_ms))
 
 
-def write(space: Keyspace, op: Op) -> OpResult:
+def write(space: QueuedKeyspace, op: Op) -> OpResult:
     """Applies one write, as `operations.write` does in a shard without consumers."""
     if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and _is_stored(space, op.key):
         return _MARKER_WITHOUT_FLAG
@@ -63,7 +63,7 @@ def write(space: Keyspace, op: Op) -> OpResult:
     return _write_with_checks(space, op)
 
 
-def _write_with_checks(space: Keyspace, op: Op) -> OpResult:
+def _write_with_checks(space: QueuedKeyspace, op: Op) -> OpResult:
     operations.expire_named(space, op)  # or the conditions would be judged by keys that are about to go
     space.queue_changes()
     steps = operations.expected_steps(space, op)
@@ -84,7 +84,7 @@ def _write_with_checks(space: Keyspace, op: Op) -> OpResult:
     return result
 
 
-def _fill(space: Keyspace, op: Op) -> OpResult | None:
+def _fill(space: QueuedKeyspace, op: Op) -> OpResult | None:
     """A short way for the usual cached write. None: a change of its key is not stored yet."""
     space.queue_changes()
     for queue in space.queues.values():
@@ -98,7 +98,7 @@ def _fill(space: Keyspace, op: Op) -> OpResult | None:
     return result
 
 
-def _is_stored(space: Keyspace, key: bytes) -> bool:
+def _is_stored(space: QueuedKeyspace, key: bytes) -> bool:
     return any(queue.consumer.stores and queue.consumer.wants(key) for queue in space.queues.values())
 
 
@@ -118,7 +118,7 @@ def _hidden_write(consumer: Consumer, steps: tuple[Op, ...]) -> OpResult | None:
     return None
 
 
-def _refusal(space: Keyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
+def _refusal(space: QueuedKeyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
     consumer = queue.consumer
     if consumer.stores and step.meaning == CACHED:
         if reason := queue.refusal_of(step.key):
@@ -142,7 +142,7 @@ def _refusal(space: Keyspace, queue: ChangeQueue, step: Op) -> OpResult | None:
 
 
 def _queue_by_meaning(
-    space: Keyspace, steps: tuple[Op, ...], result: OpResult, *, has_revision: bool
+    space: QueuedKeyspace, steps: tuple[Op, ...], result: OpResult, *, has_revision: bool
 ) -> OpResult:
     """Queues the changes of a write that has just been applied. For each key, its last write decides."""
     meanings = {step.key: step.meaning for step in steps if step.meaning or step.kind in _STORING}
@@ -159,7 +159,7 @@ def _queue_by_meaning(
     return result
 
 
-def confirm(space: Keyspace, op: Op) -> OpResult:
+def confirm(space: QueuedKeyspace, op: Op) -> OpResult:
     """Applies a Confirm."""
     page = op.feature
     assert isinstance(page, Confirm), "only a Confirm comes here"

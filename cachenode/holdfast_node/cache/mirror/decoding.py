@@ -1,4 +1,4 @@
-"""Decodes and validates the step of a mirror. operations.py decodes the operation around it."""
+"""Decodes and validates the step of a mirror. encoding/operations.py decodes the operation around it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import DecodeError, checked_value, key_problem
+from holdfast_node.cache.bounds import DecodeError, checked_value, key_problem
 from holdfast_node.cache.keyspace.history import DELETED, EVICTED, EXPIRED, PUT
 from holdfast_node.cache.op import MirroredChange, MirrorStep
 from holdfast_node.cache.policy import Mirror

@@ -4,7 +4,7 @@ Invariants:
 - The ranges are disjoint and in order. A place that is in none has not been copied.
 - The revision and the times of a place never decrease, also through splits and merges.
 
-The state is immutable, so images and other shards share it. mirror/steps.py applies the pages.
+A MirrorState is immutable, so images and other shards share it. steps.py applies the pages.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from holdfast.keys import KeyRange
 
+from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Mirror, Role
 
 _START: Final = attrgetter("span.start")
@@ -113,6 +114,21 @@ class MirrorState:
 
 
 NO_MIRROR_STATE: Final = MirrorState()
+
+
+class MirroredKeyspace(Keyspace):
+    """A keyspace with its namespace's part in a mirror. content.py makes the objects."""
+
+    mirrored: MirrorState
+    is_read_only: bool
+    """Another cluster takes the writes, or may do so, at the stamp of this entry."""
+
+    def refuses_writes_at(self, stamp_ms: int) -> bool:
+        """Whether the namespace's part in a mirror forbids writes."""
+        mirror = self.policy.mirror
+        if mirror.role == Role.LEASED:
+            return stamp_ms >= self.mirrored.renewed_ms + mirror.silence_ms
+        return mirror.is_copy or mirror.role == Role.SUPERSEDED
 
 
 def _united(ranges: Iterable[CopiedRange]) -> list[CopiedRange]:

@@ -38,8 +38,8 @@ from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
 from holdfast_node.cache.keyspace.inherited_events import Change
-from holdfast_node.cache.keyspace.queue_age import QueueAge
 from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.queues.queue_age import QueueAge
 from holdfast_node.cache.results import ChangePage, QueuedChange, QueueFigures
 
 # The first byte of a record whose key is gone: this bit, the kind of the event, and whether a value follows.

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 from holdfast.types import Level
 from holdfast_node import limits
-from holdfast_node.cache.encoding.bounds import (
+from holdfast_node.cache.bounds import (
     DecodeError,
     checked_level,
     checked_ttl,

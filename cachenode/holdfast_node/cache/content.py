@@ -1,0 +1,63 @@
+"""Joins a shard's keyspace with what queues and a mirror keep beside it, and begins and ends its entries.
+
+queues/ and mirror/ each extend the Keyspace, and do not know each other. Here alone it is decided whether an
+entry may take the fast paths (overwrite.py, plain_puts.py), which know neither.
+"""
+
+from __future__ import annotations
+
+from holdfast_node.cache.keyspace.history import History
+from holdfast_node.cache.mirror.mirror_state import NO_MIRROR_STATE, MirroredKeyspace
+from holdfast_node.cache.policy import Mirror, Policy
+from holdfast_node.cache.queues.keyspace import QueuedKeyspace
+from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
+
+
+class Content(QueuedKeyspace, MirroredKeyspace):
+    """The keys of a shard, its queues and its part in a mirror."""
+
+    def __init__(self, policy: Policy) -> None:
+        super().__init__(policy)
+        self.mirrored, self.is_read_only = NO_MIRROR_STATE, False
+        self.follow_consumers({})
+
+    def begin_entry(self, stamp_ms: int) -> None:
+        """Adopts an entry's stamp (the clock never moves back) and resets what eviction may do."""
+        self.stamp_ms = max(self.stamp_ms, stamp_ms)
+        self.evicts_left = EVICT_KEYS_MAX
+        self.visits_left = EVICT_VISITS_MAX
+        if self.policy.mirror.role:
+            self.is_read_only = self.refuses_writes_at(self.stamp_ms)
+        if self.queues:
+            self.begin_queueing()
+        self.allows_fast_paths = not (self.is_read_only or self.has_full_queue)
+
+    def end_entry(self) -> None:
+        """Queues the entry's changes, and trims the history to its bounds."""
+        if self.queues:
+            self.queue_changes()
+        history, policy = self.history, self.policy
+        if history.sift_entries:
+            history.sift()
+        elif (
+            len(history.events) + history.closed_events > policy.history_events
+            or history.byte_count > policy.history_bytes
+        ):
+            history.trim(policy.history_events, policy.history_bytes)
+
+    def set_policy(self, policy: Policy) -> None:
+        """Also starts the queues of new consumers, and drops those of former ones."""
+        self.policy = policy
+        self.follow_consumers(self.queues)
+
+    def follow_role(self, before: Mirror) -> None:
+        """The policy has just replaced one with this part in a mirror."""
+        mirror, self.is_read_only = self.policy.mirror, False
+        self.mirrored = self.mirrored.under(mirror, before, self.stamp_ms)
+        if mirror.ends_watches(before):
+            self.restart_history()
+
+    def restart_history(self) -> None:
+        """No watch can continue, so whoever keeps copies of keys reads them again."""
+        self.history, self._queued_events = History(), 0
+        self.revision = self.history.oldest_revision = self.revision + 1
