@@ -149,13 +149,13 @@ CACHE_BUGS = (
         "Reads at one replica while the memory budget is nearly full, followed by an eviction.",
         (
             Edit(
-                "holdfast_node.shard.leader_tasks",
+                "holdfast_node.eviction.driver",
                 "from holdfast_node.cache.op import GET, Op\n",
                 "from holdfast_node.cache.keyspace.eviction import touch_samples\n"
                 "from holdfast_node.cache.op import GET, Op\n",
             ),
             Edit(
-                "holdfast_node.shard.leader_tasks",
+                "holdfast_node.eviction.driver",
                 "                samples[key] = None\n",
                 "                touch_samples(self._shard.state._space, (key,))\n",
             ),

@@ -46,9 +46,9 @@ FOUND_BUGS = (
         "A leader near its memory budget cannot commit its entry for recency, or transfers its leadership.",
         (
             Edit(
-                "holdfast_node.shard.leader_tasks",
-                "        touch_at = self._touch_at if self._samples and self._touch_at > now else _NEVER\n",
-                "        touch_at = self._touch_at if self._samples else _NEVER\n",
+                "holdfast_node.eviction.driver",
+                "        if self._samples and self._touch_at > now:\n",
+                "        if self._samples:\n",
             ),
             # A sleeping group would spin within one turn, which the simulator cannot end.
             Edit(

@@ -43,7 +43,7 @@ PURE = (
     "holdfast_node.quotas.memory",
     "holdfast_node.cache",
     "holdfast_node.cache.*",
-    "holdfast_node.eviction.*",
+    "holdfast_node.eviction.[!d]*",  # the driver logs the failure of a policy
     "holdfast_node.placement.[!cr]*",
     "holdfast_node.placement.cluster",
     "holdfast_node.placement.commands",

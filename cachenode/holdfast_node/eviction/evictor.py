@@ -13,7 +13,7 @@ Invariants:
 - A victim that its entry has not evicted returns to the policy.
 - No call takes time for the number of keys in the shard.
 
-shard/leader_tasks.py decides when an evictor exists. cache/keyspace/eviction.py applies its victims.
+driver.py decides when an evictor exists. cache/keyspace/eviction.py applies its victims.
 """
 
 from __future__ import annotations

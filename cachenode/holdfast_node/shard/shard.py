@@ -161,7 +161,7 @@ class Shard:
         circuit = self._circuit = CircuitBreaker(group, self.entry, self.clock)
         self._leader_tasks = LeaderTasks(self, self._policy)
         self._writes = Writes(self, circuit, self._leader_tasks)
-        self._reads = Reads(self, circuit, self._leader_tasks.note_reads)
+        self._reads = Reads(self, circuit, self._leader_tasks.eviction.note_reads)
         self.want_strict_ttl(self._strict_ttl)
         self._is_bound = True
         if self.state.stamp_ms:  # from a snapshot, or from the shards it continues
@@ -481,7 +481,7 @@ class Shard:
             self._writes.refuse_queue()
 
     def received(self, sender: int, data: bytes) -> None:  # noqa: ARG002 - part of StateMachine
-        self._leader_tasks.received(data)
+        self._leader_tasks.eviction.received(data)
 
     def turn(self) -> None:
         self.hub.turn()
@@ -492,7 +492,7 @@ class Shard:
         self._writes.refuse_queue()
         self._reads.close(why)
         self.hub.seal(why)
-        self._leader_tasks.close()
+        self._leader_tasks.eviction.close()
 
     # ---- watches ------------------------------------------------------------
 

@@ -374,7 +374,9 @@ class Writes:
         number = self.entries
         self._proposed_at[number] = self._clock.monotonic()
         stamp_ms = self._tasks.next_stamp_ms()
-        victims, done = self._tasks.with_victims(entry.context, partial(self._proposed, number, parts))
+        victims, done = self._tasks.eviction.with_victims(
+            entry.context, partial(self._proposed, number, parts)
+        )
         data = encode_batch(stamp_ms, entry.runs, self._entry.units, has_columns=has_columns, victims=victims)
         self._latest_times = self._group.propose(data, entry.context, deadline, done)
         for part in parts:

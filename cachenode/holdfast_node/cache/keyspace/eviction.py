@@ -13,7 +13,7 @@ Invariants:
   rest.
 - CLOCK evicts nothing for a write that is then refused.
 
-Reads are sampled in shard/leader_tasks.py.
+Reads are sampled in eviction/driver.py.
 """
 
 from __future__ import annotations

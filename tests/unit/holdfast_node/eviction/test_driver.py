@@ -351,7 +351,7 @@ def test_a_search_without_victims_leaves_nothing_under_way():
     replica.shard.want_policy(Policy(4990 * SIZE))
     settle(replica)
 
-    assert not replica.shard._leader_tasks._evictor._under_way
+    assert not replica.shard._leader_tasks.eviction._evictor._under_way
 
 
 def test_a_restore_that_replaces_the_history_is_applied():

@@ -1,0 +1,315 @@
+"""Drives the eviction of one replica: samples its reads, keeps its evictor, and proposes the entries.
+
+Invariants:
+- Read samples tell eviction which keys are in use. They are collected only near the budget, and followers
+  send theirs to the leader. For CLOCK they go into the log, at most TOUCH_KEYS_MAX keys every
+  TOUCH_INTERVAL_MS.
+- With another policy the leader has an evictor while the shard is near its budget. It receives the samples,
+  and names the victims of every entry with writes. A follower's samples leave soon after each entry.
+- An exception of an evictor stops nothing else: CLOCK evicts until the leader or the policy changes.
+
+shard/leader_tasks.py calls it in the shard's turns, and owns the timer and the proposals.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import compress
+from typing import Any, Protocol, TypeVar
+
+from holdfast.errors import HoldfastError
+from holdfast.shardmap import Shard as MapEntry
+from holdfast_raft.consensus.proposals import Applied, ProposalDone
+from holdfast_raft.errors import RaftError
+from holdfast_raft.platform.clock import Clock
+
+from holdfast_node import limits
+from holdfast_node.cache.encoding.commands import (
+    TOUCH_SAMPLES,
+    UnknownEntryError,
+    Victims,
+    decode_entry,
+    encode_batch,
+    encode_evict,
+    encode_touch,
+)
+from holdfast_node.cache.op import GET, Op
+from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.state import State
+from holdfast_node.eviction.evictor import Choice, Evictor, Sampler
+from holdfast_node.eviction.policies import POLICIES
+from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_node.raft_group import RaftGroup
+
+logger = logging.getLogger(__name__)
+_T = TypeVar("_T")
+
+# All times are in seconds.
+# A policy other than CLOCK follows a shard that could not grow by as much as it holds, and by this much more.
+NEAR_BYTES, NEAR_KEYS = 4 * limits.MIB, 4096
+# Its samples are passed on when there are this many. A follower also sends fewer after an entry, this often.
+HITS_MAX, HITS_EVERY = 512, 0.005
+# The pause between the steps in which an evictor adopts keys. It grows while the node is busy.
+ADOPT_PAUSE_MIN, ADOPT_PAUSE_MAX = 0.001, 0.1
+# How often to check whether an evictor that knows all keys is still needed.
+REVIEW_EVERY = 0.1
+_NEVER = float("inf")
+# The kinds of its proposals.
+EVICT, _TOUCH = "evict", "touch"
+
+
+class Replica(Protocol):
+    """What eviction sees of shard.Shard."""
+
+    @property
+    def entry(self) -> MapEntry: ...
+    @property
+    def node(self) -> int: ...
+    @property
+    def eviction_policy(self) -> str: ...
+    @property
+    def clock(self) -> Clock: ...
+    @property
+    def group(self) -> RaftGroup: ...
+    @property
+    def state(self) -> State: ...
+    def request_turn(self) -> None: ...
+
+
+class Tasks(Protocol):
+    """What it sees of shard.LeaderTasks."""
+
+    def estimated_ms(self) -> int: ...
+    def request_turn_at(self, when: float) -> None: ...
+    def may_propose(self, kind: str) -> bool: ...
+    def propose(
+        self, kind: str, encode: Callable[[int], bytes], now: float, then: ProposalDone | None = None
+    ) -> bool: ...
+
+
+class EvictionDriver:
+    """See the module docstring."""
+
+    def __init__(self, shard: Replica, tasks: Tasks) -> None:
+        self._shard = shard
+        self._tasks = tasks
+        self._group = shard.group
+        self._clock = shard.clock
+        self._samples: dict[bytes, None] = {}
+        self._evictor: Evictor | None = None
+        self._failed_policy = ""
+        self._hit_sampler, self._overwrite_sampler = Sampler(), Sampler(uses_an_eviction=0)
+        self.hits: list[bytes] = []  # the samples for an evictor
+        self._hits_sent_at = 0.0
+        self._adopt_at = _NEVER
+        self._review_at = 0.0
+        self._touch_at = 0.0  # the earliest time for the next samples
+
+    def note_reads(self, ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> None:
+        """Samples the keys that were read, if eviction is near."""
+        if self._has_own_policy():
+            if self._evictor is not None or self._is_near_budget():
+                self._note_hits(_keys_found(ops, results))
+            return
+        if not self._shard.state.wants_touch():
+            return
+        samples = self._samples
+        for op in ops:
+            for key in (op.key,) if op.kind == GET else op.many.keys if op.many else ():
+                if len(samples) >= limits.TOUCH_KEYS_MAX:
+                    break
+                samples[key] = None
+        self._tasks.request_turn_at(self._touch_at)
+
+    def received(self, data: bytes) -> None:
+        """Samples of a follower have arrived."""
+        try:
+            entry = decode_entry(data)
+        except UnknownEntryError:
+            return  # from a newer release; samples may be lost
+        if entry.kind != TOUCH_SAMPLES or not self._group.is_leader:
+            return
+        if self._has_own_policy():
+            self._note_hits(entry.keys[:])
+        elif self._shard.state.wants_touch():
+            room = limits.TOUCH_KEYS_MAX - len(self._samples)
+            self._samples.update(dict.fromkeys(entry.keys[:room]))
+            self._tasks.request_turn_at(self._touch_at)
+
+    def propose_samples(self, now: float) -> float:
+        """Proposes the samples for CLOCK, if they are due. Returns when eviction needs its next turn."""
+        if self._samples and now >= self._touch_at:
+            samples = list(self._samples)
+            if self._tasks.propose(_TOUCH, lambda stamp_ms: encode_touch(stamp_ms, samples), now):
+                self._samples.clear()
+                self._touch_at = now + limits.TOUCH_INTERVAL_MS / 1000
+        # Samples that are due but could not be proposed need no timer: a turn follows when the window has
+        # room.
+        if self._samples and self._touch_at > now:
+            return min(self._touch_at, self._adopt_at)
+        return self._adopt_at
+
+    def role_changed(self) -> None:
+        self._set_evictor(None)
+        self._failed_policy = ""
+
+    def close(self) -> None:
+        self._samples.clear()
+        self._set_evictor(None)
+
+    # ---- policies other than CLOCK ------------------------------------------------------------
+
+    def with_victims(
+        self, runs: Sequence[Sequence[Op]], done: ProposalDone
+    ) -> tuple[Victims | None, ProposalDone]:
+        """The victims for an entry with these writes, and the `done` with which it must be proposed."""
+        if (evictor := self._evictor) is None or (choice := self._choose(evictor, runs)) is None:
+            return None, done
+
+        def settle(outcome: Applied | RaftError) -> None:
+            self._guarded(evictor, evictor.settle, choice)
+            done(outcome)
+
+        return choice.victims, settle
+
+    def _choose(self, evictor: Evictor, runs: Sequence[Sequence[Op]]) -> Choice | None:
+        if not evictor.is_overwriting or len(evictor.overwritten) >= HITS_MAX or not runs:
+            self._pass_hits()
+        return self._guarded(evictor, evictor.choose, runs, self._tasks.estimated_ms())
+
+    def _guarded(self, evictor: Evictor, method: Callable[..., _T], *arguments: Any) -> _T | None:
+        """Calls a method of an evictor or its policy. None: the evictor has ended, now or before."""
+        if evictor is not self._evictor:
+            return None
+        try:
+            return method(*arguments)
+        except Exception:
+            message = "the policy %s has failed, so shard %d evicts by clock; please report this"
+            logger.exception(message, evictor.name, self._shard.entry.group)
+            self._failed_policy = evictor.name
+            self._set_evictor(None)
+            return None
+
+    def _has_own_policy(self) -> bool:
+        name = self._shard.eviction_policy
+        return name in POLICIES and name != self._failed_policy and self._shard.state.level >= EVICTION_LEVEL
+
+    def _is_near_budget(self, factor: int = 1) -> bool:
+        state = self._shard.state
+        return state.over_budget(factor * state.byte_count + NEAR_BYTES, factor * state.key_count + NEAR_KEYS)
+
+    def _set_evictor(self, evictor: Evictor | None) -> None:
+        self._evictor = evictor
+        self._shard.state.on_changes = (
+            None if evictor is None else partial(self._guarded, evictor, evictor.follow)
+        )
+        self._adopt_at = _NEVER
+
+    def keep_evictor(self, now: float) -> None:
+        """Starts, replaces or ends the evictor, and lets it adopt keys."""
+        evictor, shard = self._evictor, self._shard
+        if evictor is None and not shard.eviction_policy:
+            return
+        if evictor is not None and evictor.name == shard.eviction_policy and now < self._review_at:
+            return
+        if shard.state.sealed is not None:  # the Seal may be lifted
+            self._adopt_at = _NEVER
+            return
+        if not (self._has_own_policy() and self._is_near_budget(1 if evictor is None else 3)):
+            self._set_evictor(None)
+            return
+        if evictor is None or evictor.name != shard.eviction_policy or evictor.policy.is_worn_out:
+            evictor = Evictor(shard.eviction_policy, shard.state)
+            self._set_evictor(evictor)
+        if now >= self._adopt_at or self._adopt_at == _NEVER:
+            pause = min(max(ADOPT_PAUSE_MIN, 2 * (now - self._adopt_at)), ADOPT_PAUSE_MAX)
+            self._adopt_at = now + pause if self._guarded(evictor, evictor.adopt) else _NEVER
+        self._review_at = now + REVIEW_EVERY if self._adopt_at == _NEVER else now
+
+    def evict(self, now: float) -> None:
+        """Evicts without a write. Also while keys are being adopted: writes may wait for the room."""
+        if (evictor := self._evictor) is None:
+            self._tasks.propose(EVICT, encode_evict, now)
+            return
+        if not self._tasks.may_propose(EVICT) or not evictor.is_behind:
+            return
+        if (choice := self._choose(evictor, ())) is None:
+            self._tasks.propose(EVICT, encode_evict, now)
+            return
+        settle = partial(self._guarded, evictor, evictor.settle, choice)
+        if choice.victims.before:
+            self._tasks.propose(
+                EVICT, partial(encode_batch, runs=(), victims=choice.victims), now, lambda _: settle()
+            )
+            return
+        settle()
+        if choice.victims.is_all:  # the search goes on
+            self._shard.request_turn()
+        else:
+            self._tasks.propose(EVICT, encode_evict, now)
+
+    def _note_hits(self, keys: Sequence[bytes]) -> None:
+        self.hits += keys
+        if len(self.hits) >= HITS_MAX:
+            self._pass_hits()
+        elif not self._group.is_leader:
+            self._tasks.request_turn_at(self._touch_at)
+
+    def _pass_hits(self) -> None:
+        """Gives the samples to the evictor, or sends them to the leader."""
+        evictor, state, now = self._evictor, self._shard.state, self._clock.monotonic()
+        if evictor is not None and evictor.overwritten:
+            self._guarded(
+                evictor,
+                evictor.policy.overwrite,
+                self._overwrite_sampler.sample(evictor.overwritten, state, now),
+            )
+            evictor.overwritten = []
+        if not self.hits:
+            return
+        keys, self.hits = self._hit_sampler.sample(self.hits, state, now), []
+        if evictor is not None:
+            self._guarded(evictor, evictor.policy.read, keys)
+        else:
+            self._hits_sent_at = now
+            for first in range(0, len(keys), limits.TOUCH_KEYS_MAX):
+                self._send_to_leader(keys[first : first + limits.TOUCH_KEYS_MAX])
+
+    # ---- a follower ------------------------------------------------------------
+
+    def send_hits_soon(self) -> None:
+        """A follower has applied an entry while it has `hits`."""
+        self._touch_at = min(self._touch_at, self._hits_sent_at + HITS_EVERY)
+        self._tasks.request_turn_at(self._touch_at)
+
+    def send_samples(self, now: float) -> None:
+        """A follower's turn: sends its samples to the leader, if they are due."""
+        if not (self._samples or self.hits):
+            return
+        if now < self._touch_at:
+            self._tasks.request_turn_at(self._touch_at)
+            return
+        self._pass_hits()
+        if self._samples:
+            self._send_to_leader(list(self._samples))
+        self._samples.clear()
+        self._touch_at = now + limits.TOUCH_INTERVAL_MS / 1000
+
+    def _send_to_leader(self, keys: list[bytes]) -> None:
+        leader = self._group.leader
+        if leader is not None and leader != self._shard.node:
+            self._group.send_payload(leader, encode_touch(0, keys))
+
+
+def _keys_found(ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> list[bytes]:
+    """The keys that Gets have found. A miss is no use of a key: the write that follows it is."""
+    keys = []
+    for op, result in zip(ops, results, strict=True):
+        if isinstance(result, OpResult):
+            if result.value is not None:
+                keys.append(op.key)
+            elif op.many is not None and result.many is not None:
+                keys += compress(op.many.keys, result.many.revisions)
+    return keys
