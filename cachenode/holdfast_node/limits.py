@@ -268,9 +268,9 @@ WATCHES_PER_STREAM_MAX: Final = 10_000
 PREFIX_POINT_BYTES_MAX: Final = 2 * MIB
 # Bytes that may be queued for a slow watcher. Beyond it the watch is cancelled BUSY, with its resume point.
 WATCHER_QUEUE_BYTES_MAX: Final = 4 * MIB
-# The intended size of a slice of a replay or snapshot. It occupies the event loop for a few ms.
-SLICE_BYTES: Final = 256 * KIB
-# Slices of replays and snapshots that wait for their receivers, for one stream and for all. The first limit
+# The intended size of a batch of a replay or snapshot. It occupies the event loop for a few ms.
+WATCH_BATCH_BYTES: Final = 256 * KIB
+# Batches of replays and snapshots that wait for their receivers, for one stream and for all. The first limit
 # keeps one client from using up the second. Beyond it watches are queued.
 STREAM_REPLAY_BYTES_MAX: Final = MIB
 NODE_REPLAY_BYTES_MAX: Final = 64 * MIB
@@ -285,7 +285,7 @@ assert FRAME_BYTES_MAX * FRAMES_IN_FLIGHT_MAX <= NODE_IN_FLIGHT_BYTES_MAX, "one 
 assert RESPONSE_FREE_BYTES < RESPONSE_BYTES < NODE_UNSENT_BYTES_MAX, "large responses must be possible"
 assert VALUE_BYTES_MAX < ANSWER_BYTES_MAX < NODE_WRITES_ANSWER_BYTES_MAX, "the largest answer must have room"
 assert OPERATION_BYTES_MAX < MANY_RESULTS_BYTES_MAX, "a GetMany must answer its first key"
-assert SLICE_BYTES <= STREAM_REPLAY_BYTES_MAX < NODE_REPLAY_BYTES_MAX, "a stream must not fill the node"
+assert WATCH_BATCH_BYTES <= STREAM_REPLAY_BYTES_MAX < NODE_REPLAY_BYTES_MAX, "a stream must not fill the node"
 assert NODE_IN_FLIGHT_OPERATIONS_A_SECOND >= 2 * FRAME_OPERATIONS_MAX, "two of the largest frames must fit"
 assert TIMEOUT_MS_DEFAULT <= TIMEOUT_MS_MAX <= NOT_AFTER_AHEAD_MS_MAX, "a deadline must be a valid not_after"
 assert TXN_OPERATIONS_MAX + TXN_COMPARES_MAX <= ENTRY_KEYS_MAX, "a transaction must fit an entry"

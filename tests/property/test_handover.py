@@ -24,7 +24,7 @@ from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
 from holdfast_node.shard import watch_hub
 from holdfast_node.shard.watch_hub import WatchHub
-from holdfast_node.shard.watcher import WatchSlice
+from holdfast_node.shard.watcher import WatchBatch
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -270,13 +270,13 @@ class WatchedShard(NamedTuple):
     ancestors: list[int]
 
 
-def watch(shard: WatchedShard, keys: KeyRange, point: tuple[int, int], slices_max: int) -> list[WatchSlice]:
-    """Starts a watch and ends it after `slices_max` slices, or when it is live."""
-    got: list[WatchSlice] = []
+def watch(shard: WatchedShard, keys: KeyRange, point: tuple[int, int], batches_max: int) -> list[WatchBatch]:
+    """Starts a watch and ends it after `batches_max` batches, or when it is live."""
+    got: list[WatchBatch] = []
     source = Watched(shard.state, shard.group)
     hub = WatchHub(shard.group, source, lambda event, *_: b"%b@%d" % (event.key, event.revision))
     watcher = hub.subscribe(keys, got.append, point=point)
-    while not watcher.live and len(got) < slices_max:
+    while not watcher.live and len(got) < batches_max:
         hub.turn()
     return got
 
@@ -304,21 +304,21 @@ def test_a_watcher_sees_each_event_once_across_splits_and_merges(
     written: list[bytes] = []
     seen: list[bytes] = []
 
-    def come_back(slices_max: int) -> tuple[int, int]:
+    def come_back(batches_max: int) -> tuple[int, int]:
         at = point
         shard = next(shard for shard in shards if keys.start in shard.keys)
         if point[0] not in (shard.group, *shard.ancestors[-16:]):
             with pytest.raises(HoldfastError, match="no longer kept"):
-                watch(shard, keys, point, slices_max)
+                watch(shard, keys, point, batches_max)
             seen[:] = written  # it starts over with a snapshot
             return shard.group, shard.state.revision
-        for piece in watch(shard, keys, point, slices_max)[:slices_max]:
+        for piece in watch(shard, keys, point, batches_max)[:batches_max]:
             seen.extend(piece.events)
             assert piece.revision is not None
             at = (piece.group, piece.revision)
         return at
 
-    with mock.patch.object(watch_hub, "SLICE_BYTES", 1), mock.patch.object(watch_hub, "REPLAY_EVENTS", 2):
+    with mock.patch.object(watch_hub, "BATCH_BYTES", 1), mock.patch.object(watch_hub, "REPLAY_EVENTS", 2):
         for act, what in [*steps, ("watch", 1000)]:
             if act == "put":
                 state = next(shard.state for shard in shards if what in shard.keys)

@@ -22,7 +22,7 @@ from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.watch_link import WatchLink, relay
 from holdfast_node.shard.shard import Shard
-from holdfast_node.shard.watcher import WatchSlice
+from holdfast_node.shard.watcher import WatchBatch
 
 BEHIND_MS: Final = 3000
 """A replica that cannot prove to be younger may be cut off. Its signals then fire every few seconds."""
@@ -69,7 +69,7 @@ class Signals:
     def _local(self, shard: Shard, place: bytes) -> Iterator[Signal]:
         signal, loop = Signal(), asyncio.get_running_loop()
 
-        def deliver(part: WatchSlice) -> None:
+        def deliver(part: WatchBatch) -> None:
             loop.call_soon(watcher.taken, part.size_bytes)
             if part.cancelled is not None:
                 signal.end()

@@ -31,7 +31,7 @@ from holdfast_node.cache.op import Op
 from holdfast_node.requests.messages import error_message, invalid, refusal_of, say_places
 from holdfast_node.rpc.field_count import has_more_fields
 from holdfast_node.shard.watch_hub import Encode
-from holdfast_node.shard.watcher import WatchSlice
+from holdfast_node.shard.watcher import WatchBatch
 from holdfast_node.v1 import frame_pb2 as private
 
 
@@ -196,21 +196,21 @@ def event_bytes(event: Event, with_previous: bool, keys_only: bool) -> bytes:
 
 
 def watch_message(
-    slices: Sequence[tuple[int, int, WatchSlice]],
+    batches: Sequence[tuple[int, int, WatchBatch]],
     cluster_id: str = "",
     incarnation: int = 0,
     feature_level: int = 0,
 ) -> bytes:
-    """Encodes slices, given as (watch, group, slice), as one holdfast.v1.WatchResponse."""
-    first, *rest = [_watch_response(*each, cluster_id, incarnation, feature_level) for each in slices]
+    """Encodes batches, given as (watch, group, batch), as one holdfast.v1.WatchResponse."""
+    first, *rest = [_watch_response(*each, cluster_id, incarnation, feature_level) for each in batches]
     first.also.extend([response.SerializeToString() for response in rest])
     return first.SerializeToString()
 
 
 def _watch_response(
-    watch: int, group: int, part: WatchSlice, cluster_id: str, incarnation: int, feature_level: int
+    watch: int, group: int, part: WatchBatch, cluster_id: str, incarnation: int, feature_level: int
 ) -> private.RawWatchResponse:
-    """One slice as a response. Its resume point may belong to an earlier group of the same range."""
+    """One batch as a response. Its resume point may belong to an earlier group of the same range."""
     point = b""
     if part.revision is not None:
         place = pb.WatchPoint(

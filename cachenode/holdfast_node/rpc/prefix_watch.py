@@ -55,7 +55,7 @@ HEARTBEAT_S: Final = 4.0
 NEW_POINT_S: Final = 0.5
 """A point that has advanced without events waits this long for those of other shards."""
 RESPONSE_BYTES: Final = 128 * limits.KIB
-"""While the next response has this size, no replica is read. The last slice in it may exceed the size."""
+"""While the next response has this size, no replica is read. The last batch in it may exceed the size."""
 
 
 @dataclass(slots=True, eq=False)

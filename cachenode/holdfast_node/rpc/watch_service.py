@@ -1,11 +1,11 @@
 """The service holdfast.v1.Watch: many watches on one stream. prefix_watch.py builds WatchPrefix on it.
 
-Each watch subscribes to the hub of its shard, which delivers slices of encoded events. The stream adds the
-number of the watch and sends the slices in order. If the client supports it, several slices share one
+Each watch subscribes to the hub of its shard, which delivers batches of encoded events. The stream adds the
+number of the watch and sends the batches in order. If the client supports it, several batches share one
 message.
 
-Unsent slices count against their watcher. The hub cancels the watch of a slow client with BUSY and a point to
-resume from, so memory stays bounded.
+Unsent batches count against their watcher. The hub cancels the watch of a slow client with BUSY and a point
+to resume from, so memory stays bounded.
 
 Invariants: an invalid request does not end the stream; if it cannot be parsed, watch 0 is cancelled in
 response. After a half-close by the client, its watches continue until the last one ends (grpcurl closes its
@@ -39,14 +39,14 @@ from holdfast_node.rpc.prefix_watch import PrefixWatch
 from holdfast_node.rpc.text import events_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
-from holdfast_node.shard.watcher import ReplayRoom, Watcher, WatchSlice
+from holdfast_node.shard.watcher import ReplayRoom, WatchBatch, Watcher
 
 # Unsent responses. Above this limit, no further requests of the client are read.
 ANSWERS_WAITING_MAX = 1000
-# Target size of a message. The last slice in it may exceed the target.
+# Target size of a message. The last batch in it may exceed the target.
 MESSAGE_BYTES = 256 * limits.KIB
-# Minimum size that a slice counts for. The last slice of a watch has no events but names the new shards.
-SLICE_BYTES_MIN = 1024
+# Minimum size that a batch counts for. The last batch of a watch has no events but names the new shards.
+BATCH_BYTES_MIN = 1024
 
 
 class WatchService:
@@ -107,16 +107,16 @@ class WatchStream:
         self._stream = stream
         self._caller = caller
         self._watches: dict[int, _Watch] = {}
-        # Unsent slices, in order. The response to an invalid request has no watch.
-        self._queue: deque[tuple[_Watch | None, int, WatchSlice]] = deque()
-        self._is_sending = False  # slices that have left the queue
+        # Unsent batches, in order. The response to an invalid request has no watch.
+        self._queue: deque[tuple[_Watch | None, int, WatchBatch]] = deque()
+        self._is_sending = False  # batches that have left the queue
         self._packed = False
         self._room = ReplayRoom(limits.STREAM_REPLAY_BYTES_MAX)
         self._wake = asyncio.Event()
         self._sent = asyncio.Event()
 
     async def run(self) -> None:
-        """Reads requests and sends slices until both sides are done."""
+        """Reads requests and sends batches until both sides are done."""
         writer = asyncio.create_task(self._write(), name="holdfast-watch-writer")
         writer.add_done_callback(lambda _: self._sent.set())
         self._context.gate.listeners.add(self._check_rights)
@@ -168,7 +168,7 @@ class WatchStream:
         except HoldfastError as problem:
             self._context.traffic.failed(problem.reason)
             problem.__traceback__ = problem.__context__ = None  # they refer to the request
-            self._queue.append((None, number, WatchSlice([], 0, None, cancelled=problem)))
+            self._queue.append((None, number, WatchBatch([], 0, None, cancelled=problem)))
             self._wake.set()
 
     def _prove(self, probe: int) -> None:
@@ -176,7 +176,7 @@ class WatchStream:
         for watch in self._watches.values():
             age_ms, watcher = watch.shard.proven_age_ms(), watch.watcher
             if age_ms is not None and watcher is not None and watcher.live and not watcher.closed:
-                self._deliver(watch, WatchSlice([], 0, None, probe=probe, age_ms=age_ms))
+                self._deliver(watch, WatchBatch([], 0, None, probe=probe, age_ms=age_ms))
 
     def _check_room(self, number: int) -> None:
         if not number:
@@ -247,11 +247,11 @@ class WatchStream:
                 self._caller.check(entry.namespace, watch.scan, self._context.key_offset(entry.namespace))
             except HoldfastError as problem:
                 self._forget(watch)
-                self._queue.append((None, watch.number, WatchSlice([], 0, None, cancelled=problem)))
+                self._queue.append((None, watch.number, WatchBatch([], 0, None, cancelled=problem)))
                 self._wake.set()
 
     def _forget(self, watch: _Watch) -> None:
-        """Ends a watch and drops its unsent slices."""
+        """Ends a watch and drops its unsent batches."""
         if self._watches.get(watch.number) is not watch:
             return
         del self._watches[watch.number]
@@ -262,9 +262,9 @@ class WatchStream:
             watch.shard.hub.cancel(watch.watcher)
         self._sent.set()
 
-    # ---- slices ---------------------------------------------------------------------
+    # ---- batches ---------------------------------------------------------------------
 
-    def _deliver(self, watch: _Watch, part: WatchSlice) -> None:
+    def _deliver(self, watch: _Watch, part: WatchBatch) -> None:
         if watch.has_text:
             part = part._replace(events=events_with_text(part.events))
         self._queue.append((watch, watch.number, part))
@@ -276,12 +276,12 @@ class WatchStream:
             self._wake.clear()
             while leaving := self._leaving():
                 self._is_sending = True
-                slices = [
+                batches = [
                     (number, watch.shard.entry.group if watch else 0, part) for watch, number, part in leaving
                 ]
                 context = self._context
                 message = convert.watch_message(
-                    slices, context.cluster_id, context.incarnation, context.feature_level
+                    batches, context.cluster_id, context.incarnation, context.feature_level
                 )
                 if len(message) <= limits.RESPONSE_FREE_BYTES:
                     await self._stream.write(message)
@@ -318,22 +318,22 @@ class WatchStream:
         for watch in list(self._watches.values()):
             if watch.watcher is not None and watch.watcher.replayed_bytes:
                 self._forget(watch)
-                self._queue.append((None, watch.number, WatchSlice([], 0, None, cancelled=why)))
+                self._queue.append((None, watch.number, WatchBatch([], 0, None, cancelled=why)))
         waiting = [item for item in self._queue if item[0] is None or self._watches.get(item[1]) is item[0]]
         self._queue = deque(waiting)
 
-    def _leaving(self) -> list[tuple[_Watch | None, int, WatchSlice]]:
-        """Removes the slices for the next message from the queue."""
-        leaving: list[tuple[_Watch | None, int, WatchSlice]] = []
+    def _leaving(self) -> list[tuple[_Watch | None, int, WatchBatch]]:
+        """Removes the batches for the next message from the queue."""
+        leaving: list[tuple[_Watch | None, int, WatchBatch]] = []
         room = MESSAGE_BYTES
         while self._queue and room > 0 and (self._packed or not leaving):
             watch, number, part = self._queue.popleft()
             if watch is None or self._watches.get(number) is watch:
                 leaving.append((watch, number, part))
-                room -= max(part.size_bytes, SLICE_BYTES_MIN)
+                room -= max(part.size_bytes, BATCH_BYTES_MIN)
         return leaving
 
-    def _has_left(self, watch: _Watch, part: WatchSlice) -> None:
+    def _has_left(self, watch: _Watch, part: WatchBatch) -> None:
         if part.cancelled is not None:
             self._context.traffic.failed(part.cancelled.reason)
             self._forget(watch)

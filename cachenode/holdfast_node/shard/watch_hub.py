@@ -3,22 +3,22 @@
 A watch goes through these states:
 
 1. `subscribe` places it at its resume point, at the present, or at the start of a snapshot.
-2. Replay: each `turn` sends slices of the history or the snapshot, as fast as the receiver takes them.
+2. Replay: each `turn` sends batches of the history or the snapshot, as fast as the receiver takes them.
 3. Live: when nothing is left to replay, the watcher joins the index in the same synchronous call, so that no
    event is missed. From then on `publish` sends it the events of every applied entry. An event is encoded
    once for all watchers.
 4. It ends when its owner cancels it, when the receiver is too slow (BUSY), or when the shard is sealed or
-   stops. The last slice carries the resume point.
+   stops. The last batch carries the resume point.
 
 Invariants:
-- A watcher receives revisions in increasing order, each complete in one slice, none twice and none left out.
-- The `revision` of a slice is its resume point: everything up to it was delivered. It is None during a
+- A watcher receives revisions in increasing order, each complete in one batch, none twice and none left out.
+- The `revision` of a batch is its resume point: everything up to it was delivered. It is None during a
   snapshot, because a watch cannot resume in the middle of one.
 - What waits for a receiver is bounded: a replay pauses, a live watcher is cancelled with its resume point.
 
 Snapshots: each page is read at the revision that the shard has then. The events that follow are sent too,
 except those that the page of their key already contains. At `caught_up` the receiver has exactly the state of
-that slice's revision.
+that batch's revision.
 
 Resume points: a point names a group and a revision. It may come from a group whose keys this shard has taken
 over. If that group ended in a merge, the rest of its history is replayed first, with resume points of that
@@ -44,20 +44,20 @@ from holdfast.units import HASH_BYTES
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.history import CompactedError, Event
 from holdfast_node.shard.watch_index import WatchIndex
-from holdfast_node.shard.watcher import ReplayRoom, SnapshotUnderWay, Source, WatchBudget, Watcher, WatchSlice
+from holdfast_node.shard.watcher import ReplayRoom, SnapshotUnderWay, Source, WatchBatch, WatchBudget, Watcher
 
 logger = logging.getLogger(__name__)
 
-SLICE_BYTES = limits.SLICE_BYTES
+BATCH_BYTES = limits.WATCH_BATCH_BYTES
 # Keys in one page of a snapshot.
 PAGE_KEYS = 1000
 # Events of the history that a replaying watcher holds at a time.
 REPLAY_EVENTS = 16 * 1024
 # Previous values of a revision beyond this are left out, so that a message stays within gRPC's limit.
 PREVIOUS_BYTES_MAX = 2 * limits.MIB
-# Bounds for the replays of one turn. A slice of many small events takes 2 to 3 ms.
-SLICES_A_TURN = 32
-TURN_BYTES = 2 * SLICE_BYTES
+# Bounds for the replays of one turn. A batch of many small events takes 2 to 3 ms.
+BATCHES_A_TURN = 32
+TURN_BYTES = 2 * BATCH_BYTES
 # Added to the size of each event, so that many small ones fill a queue too.
 EVENT_OVERHEAD = 64
 # Idle watchers receive a new resume point every MARK_EVERY seconds.
@@ -100,7 +100,7 @@ class WatchHub:
     def subscribe(
         self,
         keys: KeyRange,
-        deliver: Callable[[WatchSlice], None],
+        deliver: Callable[[WatchBatch], None],
         *,
         point: tuple[int, int] | None,
         among: KeyRange | None = None,
@@ -110,11 +110,11 @@ class WatchHub:
         now: float = 0.0,
         room: ReplayRoom | None = None,
     ) -> Watcher:
-        """Starts a watch. Its first slice is sent in the next turn.
+        """Starts a watch. Its first batch is sent in the next turn.
 
         Args:
             keys: a range inside the shard.
-            deliver: called with every slice, on the loop thread; must only queue it.
+            deliver: called with every batch, on the loop thread; must only queue it.
             point: (group, revision) to resume at; None: from now, or after a snapshot if `or_snapshot`.
             among: as in Op: which keys of `keys` are watched, in a hashed namespace.
             or_snapshot: start with a snapshot if the events after the point are no longer kept.
@@ -150,7 +150,7 @@ class WatchHub:
         return watcher
 
     def cancel(self, watcher: Watcher) -> None:
-        """Ends a watch without a last slice. Idempotent."""
+        """Ends a watch without a last batch. Idempotent."""
         if watcher.closed:
             return
         watcher.closed = True
@@ -232,9 +232,9 @@ class WatchHub:
         return matching
 
     def turn(self) -> None:
-        """Sends a bounded number of replayed slices, and requests another turn if there are more."""
+        """Sends a bounded number of replayed batches, and requests another turn if there are more."""
         self._replayed = 0
-        for _ in range(min(len(self._replaying), SLICES_A_TURN)):
+        for _ in range(min(len(self._replaying), BATCHES_A_TURN)):
             watcher = self._replaying.popleft()
             watcher.queued = False
             if not watcher.closed and not watcher.must_wait():
@@ -247,7 +247,7 @@ class WatchHub:
             self._source.request_turn()
 
     def tick(self, now: float) -> None:
-        """Sends progress marks to idle watchers: empty slices with a new resume point.
+        """Sends progress marks to idle watchers: empty batches with a new resume point.
 
         Call every MARK_TICK seconds.
         """
@@ -296,7 +296,7 @@ class WatchHub:
     # ---- replay ------------------------------------------------------------
 
     def _advance(self, watcher: Watcher) -> None:
-        """Sends one slice of the history or snapshot, or makes the watcher live."""
+        """Sends one batch of the history or snapshot, or makes the watcher live."""
         if watcher.snapshot is not None and watcher.snapshot.reading:
             self._advance_snapshot(watcher, watcher.snapshot)
         elif watcher.backlog or self._fetch(watcher):
@@ -344,7 +344,7 @@ class WatchHub:
         backlog = watcher.backlog
         events: list[bytes] = []
         size = 0
-        while backlog and size < SLICE_BYTES:
+        while backlog and size < BATCH_BYTES:
             revision = backlog[0].revision
             while backlog and backlog[0].revision == revision:
                 with_previous = watcher.with_previous and size < PREVIOUS_BYTES_MAX
@@ -370,12 +370,12 @@ class WatchHub:
 
     def _advance_snapshot(self, watcher: Watcher, snapshot: SnapshotUnderWay) -> None:
         start, revision = snapshot.next, self._source.revision
-        page, snapshot.next = self._source.page(start, watcher.keys.end, PAGE_KEYS, SLICE_BYTES)
+        page, snapshot.next = self._source.page(start, watcher.keys.end, PAGE_KEYS, BATCH_BYTES)
         snapshot.read(start, revision)
         events = [self._encode(event, False, watcher.keys_only) for event in page if watcher.wants(event.key)]
         size = sum(map(len, events)) + EVENT_OVERHEAD * len(events)
         if snapshot.next:
-            if events or not watcher.started:  # a page without watched keys needs no slice
+            if events or not watcher.started:  # a page without watched keys needs no batch
                 self._deliver(watcher, events, None, size)
             return
         snapshot.reading = False
@@ -441,7 +441,7 @@ class WatchHub:
         events: list[bytes] = []
         size, last = 0, watcher.cursor
         for event in matching:
-            if size >= SLICE_BYTES and event.revision > last:
+            if size >= BATCH_BYTES and event.revision > last:
                 if not self._deliver_live(watcher, events, last, size):
                     return
                 events, size = [], 0
@@ -484,15 +484,15 @@ class WatchHub:
         if not watcher.live:
             self._replayed += size
             watcher.take_room(size)
-        self._send(watcher, WatchSlice(events, size, revision, started, caught_up, None, watcher.line))
+        self._send(watcher, WatchBatch(events, size, revision, started, caught_up, None, watcher.line))
 
     def _end(self, watcher: Watcher, why: HoldfastError) -> None:
-        """Ends a watch with a last slice."""
+        """Ends a watch with a last batch."""
         point, started = watcher.point, not watcher.started
         self.cancel(watcher)
-        self._send(watcher, WatchSlice([], 0, point, started, cancelled=why, group=watcher.line))
+        self._send(watcher, WatchBatch([], 0, point, started, cancelled=why, group=watcher.line))
 
-    def _send(self, watcher: Watcher, piece: WatchSlice) -> None:
+    def _send(self, watcher: Watcher, piece: WatchBatch) -> None:
         try:
             watcher.deliver(piece)
         except Exception:

@@ -19,16 +19,16 @@ from holdfast_node import limits
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
 
 
-class WatchSlice(NamedTuple):
+class WatchBatch(NamedTuple):
     """One delivery to the receiver of a watch.
 
     Attributes:
         events: encoded events, complete revisions.
-        size_bytes: what the slice counts for in the watcher's queue; report it with `Watcher.taken`.
-        revision: the resume point after this slice; None during a snapshot.
-        started: this is the watcher's first slice.
-        caught_up: the snapshot ends with this slice.
-        cancelled: why the watch has ended; no slice follows.
+        size_bytes: what the batch counts for in the watcher's queue; report it with `Watcher.taken`.
+        revision: the resume point after this batch; None during a snapshot.
+        started: this is the watcher's first batch.
+        caught_up: the snapshot ends with this batch.
+        cancelled: why the watch has ended; no batch follows.
         group: the group that counts `revision`: the hub's own, or an ancestor while its events are replayed.
         probe, age_ms: as in holdfast.v1.WatchResponse.
     """
@@ -119,7 +119,9 @@ class ReplayRoom:
         Also call it after a watcher has continued: it may not have used the room that it was given.
         """
         if self._queue and not self.is_full:
-            for _ in range(min(len(self._queue), 1 + (self.bytes_max - self.bytes) // limits.SLICE_BYTES)):
+            for _ in range(
+                min(len(self._queue), 1 + (self.bytes_max - self.bytes) // limits.WATCH_BATCH_BYTES)
+            ):
                 watcher = next(iter(self._queue))
                 del self._queue[watcher]
                 watcher.hub.resume(watcher)
@@ -189,7 +191,7 @@ class Watcher:
     )  # fmt: skip
 
     def __init__(
-        self, hub: Hub, group: int, keys: KeyRange, deliver: Callable[[WatchSlice], None],
+        self, hub: Hub, group: int, keys: KeyRange, deliver: Callable[[WatchBatch], None],
         with_previous: bool, keys_only: bool, or_snapshot: bool, among: KeyRange | None = None,
         rooms: Sequence[ReplayRoom] = (),
     ) -> None:  # fmt: skip
@@ -223,19 +225,19 @@ class Watcher:
     def taken(self, size_bytes: int) -> None:
         """The receiver has taken this many bytes. A paused replay continues."""
         self.pending_bytes -= size_bytes
-        if self.replayed_bytes:  # replayed slices are delivered before live ones
+        if self.replayed_bytes:  # replayed batches are delivered before live ones
             self.give_back(min(size_bytes, self.replayed_bytes))
         if not self.live and not self.closed:
             self.hub.resume(self)
 
     def take_room(self, size_bytes: int) -> None:
-        """Counts a replayed slice in all its rooms."""
+        """Counts a replayed batch in all its rooms."""
         self.replayed_bytes += size_bytes
         for room in self.rooms:
             room.bytes += size_bytes
 
     def give_back(self, size_bytes: int) -> None:
-        """Frees the room of replayed slices that were taken, or never will be."""
+        """Frees the room of replayed batches that were taken, or never will be."""
         self.replayed_bytes -= size_bytes
         for room in self.rooms:
             room.bytes -= size_bytes

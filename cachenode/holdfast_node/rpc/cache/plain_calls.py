@@ -206,7 +206,7 @@ class _PlainCalls(ABC):
     ) -> None:
         """An attempt that gets no answer would hide the cause, and leave a refused put in doubt.
 
-        A row that a limit has refused has had its wait.
+        Do not retry a row that a rate limit refused: it has already waited in the tenant's queue.
         """
         now = self._context.now()
         has_time = call.deadline - now >= min(LATE_S, LATE_SHARE * (now - call.began))

@@ -1,9 +1,10 @@
 """Barrier rounds: the proof that a leader may serve a linearizable read (ReadIndex, Raft thesis 6.4).
 
-One round covers all groups of the node with waiting reads. It asks as few peers as make a majority: one
-message to each, with a nonce and a list of (group, term). The peers that completed the previous round are
-asked first. The others are asked only when a reply is late (LATE_AFTER), with a nonce of their own, because
-each exchange costs both sides, and about 0.1 ms to wake a sleeping core. The driver carries the messages.
+A round belongs to one group. Groups whose rounds start together share only the messages: one to each peer,
+with a nonce and a list of (group, term). A round asks as few peers as make a majority, first those that
+completed the previous round. The others are asked only when a reply is late (LATE_AFTER), with a nonce of
+their own, because each exchange costs both sides, and about 0.1 ms to wake a sleeping core. The driver
+carries the messages.
 
 Rules (docs/design/replication.md#reads; etcd issues 20418 and 21399 show what happens without them):
 - A read joins the *next* round, never one that has started.

@@ -20,7 +20,7 @@ from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.results import OpResult, Page, TxnOutcome
 from holdfast_node.requests import messages
 from holdfast_node.rpc import convert
-from holdfast_node.shard.watcher import WatchSlice
+from holdfast_node.shard.watcher import WatchBatch
 from holdfast_node.v1 import frame_pb2 as private
 from hypothesis import given
 from hypothesis import strategies as st
@@ -30,11 +30,11 @@ SHARD = Shard(
 )
 
 
-def test_packed_slices_are_read_one_by_one() -> None:
-    """The SDK sees one response for each slice, in order."""
-    slices = [(watch, 2, WatchSlice([], 9, watch + 10)) for watch in (3, 1, 3)]
+def test_packed_batches_are_read_one_by_one() -> None:
+    """The SDK sees one response for each batch, in order."""
+    batches = [(watch, 2, WatchBatch([], 9, watch + 10)) for watch in (3, 1, 3)]
 
-    found = wire.watch_responses(convert.watch_message(slices))
+    found = wire.watch_responses(convert.watch_message(batches))
 
     assert [(each.watch, each.point.revision) for each in found] == [(3, 13), (1, 11), (3, 13)]
 
@@ -300,7 +300,7 @@ def test_a_map_entry_describes_the_hashing() -> None:
 def test_a_watch_response_reads_as_the_public_message() -> None:
     """This covers encoded events, the resume point and the cancellation."""
     event = pb.Event(kind=pb.Event.KIND_PUT, key=b"k", value=b"v", revision=6)
-    part = WatchSlice([event.SerializeToString()], 9, 6, started=True, cancelled=error(Reason.BUSY, "slow"))
+    part = WatchBatch([event.SerializeToString()], 9, 6, started=True, cancelled=error(Reason.BUSY, "slow"))
 
     found = pb.WatchResponse.FromString(convert.watch_message([(3, 2, part)], "c"))
 

@@ -10,7 +10,7 @@ from holdfast_node.cache.encoding.commands import encode_abort, encode_seal, enc
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.seal import Abort, Seal, Target
 from holdfast_node.shard.shard import Shard
-from holdfast_node.shard.watcher import WatchSlice
+from holdfast_node.shard.watcher import WatchBatch
 from holdfast_raft.consensus.proposals import Applied
 from holdfast_raft.errors import Busy
 from holdfast_raft.state_machine import CorruptImage, UnknownEntry
@@ -100,24 +100,24 @@ def test_the_configured_policy_enters_by_an_entry() -> None:
 def test_a_watcher_sees_what_was_applied() -> None:
     """Events reach the hub in the call that applies them."""
     replica = Replica1()
-    slices: list[WatchSlice] = []
-    replica.shard.hub.subscribe(KeyRange(b"", b""), slices.append, point=None)
+    batches: list[WatchBatch] = []
+    replica.shard.hub.subscribe(KeyRange(b"", b""), batches.append, point=None)
     replica.turn()
 
     replica.put(b"a", b"x")
 
-    assert slices[-1].events == [b"1|a|1|x|"]
-    assert slices[-1].revision == 1
+    assert batches[-1].events == [b"1|a|1|x|"]
+    assert batches[-1].revision == 1
 
 
 def test_a_watch_continues_after_an_installed_snapshot() -> None:
     """A live watcher misses nothing: it replays the history of the new state."""
     source = Replica1()
     replica = Replica1(leading=False)
-    slices: list[WatchSlice] = []
+    batches: list[WatchBatch] = []
     source.put(b"a")
     replica.group.follow(source.group.log[0])
-    replica.shard.hub.subscribe(KeyRange(b"", b""), slices.append, point=None)
+    replica.shard.hub.subscribe(KeyRange(b"", b""), batches.append, point=None)
     replica.turn()
     source.put(b"b")
     source.put(b"c")
@@ -130,33 +130,33 @@ def test_a_watch_continues_after_an_installed_snapshot() -> None:
     replica.turn()
     replica.group.follow(source.group.log[-1])
 
-    assert [event for piece in slices for event in piece.events] == [b"1|b|2|v|", b"1|c|3|v|"]
+    assert [event for piece in batches for event in piece.events] == [b"1|b|2|v|", b"1|c|3|v|"]
 
 
 def test_idle_watchers_receive_progress_marks() -> None:
     """While only other keys change."""
     replica = Replica1()
-    slices: list[WatchSlice] = []
-    replica.shard.hub.subscribe(KeyRange(b"z", b""), slices.append, point=None, now=replica.clock.now)
+    batches: list[WatchBatch] = []
+    replica.shard.hub.subscribe(KeyRange(b"z", b""), batches.append, point=None, now=replica.clock.now)
     replica.turn()
-    size = slices[0].size_bytes
+    size = batches[0].size_bytes
     replica.put(b"a")
     for _ in range(40):
         replica.turn(0.25)
-        if len(slices) == 1 and size:
+        if len(batches) == 1 and size:
             next(iter(replica.shard.hub._all)).taken(size)
             size = 0
 
-    assert [piece.revision for piece in slices] == [0, 1]
-    assert slices[-1].events == []
+    assert [piece.revision for piece in batches] == [0, 1]
+    assert batches[-1].events == []
 
 
 def test_closing_answers_all_clients() -> None:
     """Queued writes, waiting reads and watches."""
     replica = Replica1()
     reads: list[object] = []
-    slices: list[WatchSlice] = []
-    replica.shard.hub.subscribe(KeyRange(b"", b""), slices.append, point=None)
+    batches: list[WatchBatch] = []
+    replica.shard.hub.subscribe(KeyRange(b"", b""), batches.append, point=None)
     told = replica.write(put(b"a"))
     replica.shard.read(Level.LINEARIZABLE, 0, False, [get(b"a")], None, replica.clock.now + 5, reads.append)
     replica.group.is_leader, replica.group.stopped = False, "the disk failed"
@@ -166,10 +166,10 @@ def test_closing_answers_all_clients() -> None:
     assert told[0][0].reason is Reason.STOPPED
     assert isinstance(reads[0], HoldfastError)
     assert reads[0].reason is Reason.STOPPED
-    assert slices[-1].cancelled is not None
-    assert slices[-1].cancelled.reason is Reason.STOPPED
+    assert batches[-1].cancelled is not None
+    assert batches[-1].cancelled.reason is Reason.STOPPED
     with pytest.raises(HoldfastError):
-        replica.shard.hub.subscribe(KeyRange(b"", b""), slices.append, point=None)
+        replica.shard.hub.subscribe(KeyRange(b"", b""), batches.append, point=None)
 
 
 def test_figures_are_consistent() -> None:
@@ -339,16 +339,16 @@ def test_a_shard_continues_from_its_initial_state() -> None:
 def test_watchers_end_at_a_seal_that_decides() -> None:
     """With the targets, where they can continue."""
     replica = Replica1()
-    slices: list[WatchSlice] = []
-    replica.shard.hub.subscribe(KeyRange(b"", b""), slices.append, point=None)
+    batches: list[WatchBatch] = []
+    replica.shard.hub.subscribe(KeyRange(b"", b""), batches.append, point=None)
     replica.turn()
     replica.put(b"a")
 
     replica.group.follow(seal())
     replica.turn()
 
-    assert slices[-1].cancelled is not None
-    assert slices[-1].cancelled.reason is Reason.WRONG_SHARD
+    assert batches[-1].cancelled is not None
+    assert batches[-1].cancelled.reason is Reason.WRONG_SHARD
 
 
 def test_a_seal_command_waits_for_the_groups_clock() -> None:

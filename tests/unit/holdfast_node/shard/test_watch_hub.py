@@ -15,7 +15,7 @@ from holdfast_node.cache.keyspace.bucket import HEADER, pack_record
 from holdfast_node.cache.keyspace.history import CompactedError, Event, RemainingEvents
 from holdfast_node.shard import watch_hub
 from holdfast_node.shard.watch_hub import MARK_EVERY, WatchHub
-from holdfast_node.shard.watcher import WatchBudget, Watcher, WatchSlice
+from holdfast_node.shard.watcher import WatchBatch, WatchBudget, Watcher
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -92,22 +92,22 @@ class Source:
 
 
 class Receiver:
-    """Collects slices. `drain` reports them as taken."""
+    """Collects batches. `drain` reports them as taken."""
 
     def __init__(self) -> None:
-        self.slices: list[WatchSlice] = []
+        self.batches: list[WatchBatch] = []
         self.watcher: Watcher
 
-    def __call__(self, piece: WatchSlice) -> None:
-        self.slices.append(piece)
+    def __call__(self, piece: WatchBatch) -> None:
+        self.batches.append(piece)
 
     @property
     def events(self) -> list[bytes]:
-        return [event for piece in self.slices for event in piece.events]
+        return [event for piece in self.batches for event in piece.events]
 
     @property
     def cancelled(self) -> HoldfastError | None:
-        return self.slices[-1].cancelled if self.slices else None
+        return self.batches[-1].cancelled if self.batches else None
 
     def drain(self) -> None:
         self.watcher.taken(self.watcher.pending_bytes)
@@ -141,17 +141,17 @@ class Stage:
     def settle(self, *receivers: Receiver) -> None:
         """Turns until nothing is left to deliver."""
         for _ in range(1000):
-            before = sum(len(receiver.slices) for receiver in receivers)
+            before = sum(len(receiver.batches) for receiver in receivers)
             for receiver in receivers:
                 receiver.drain()
             self.hub.turn()
-            if before == sum(len(receiver.slices) for receiver in receivers) and not self.hub._replaying:
+            if before == sum(len(receiver.batches) for receiver in receivers) and not self.hub._replaying:
                 return
         raise AssertionError("deliveries do not end")
 
 
 def test_a_watch_without_a_point_sees_only_later_events() -> None:
-    """Its first slice has the present revision."""
+    """Its first batch has the present revision."""
     stage = Stage()
     stage.write(b"old")
     receiver = stage.watch()
@@ -159,7 +159,7 @@ def test_a_watch_without_a_point_sees_only_later_events() -> None:
     stage.write(b"a")
 
     assert receiver.events == [b"1|a|2|v|"]
-    assert [(piece.revision, piece.started) for piece in receiver.slices] == [(1, True), (2, False)]
+    assert [(piece.revision, piece.started) for piece in receiver.batches] == [(1, True), (2, False)]
 
 
 def test_events_before_the_first_turn_are_delivered() -> None:
@@ -186,7 +186,7 @@ def test_a_watch_from_a_point_replays_and_goes_live_without_gap_or_duplicate() -
     stage.write(b"live")
 
     assert [event.split(b"|")[2] for event in receiver.events] == [b"3", b"4", b"5", b"6", b"7"]
-    assert receiver.slices[-1].revision == 7
+    assert receiver.batches[-1].revision == 7
 
 
 def test_only_the_watched_keys_are_delivered() -> None:
@@ -199,7 +199,7 @@ def test_only_the_watched_keys_are_delivered() -> None:
         stage.write(key)
 
     assert [receiver.events for receiver in receivers] == [[b"1|a|2|v|", b"1|b1|3|v|"], [b"1|b1|3|v|"]]
-    assert receivers[1].slices[-1].revision == 3
+    assert receivers[1].batches[-1].revision == 3
 
 
 def test_a_hashed_range_delivers_only_the_selected_keys() -> None:
@@ -247,14 +247,14 @@ def test_snapshot_pages_without_selected_keys_are_not_sent(
     stage.settle(receiver)
 
     assert len(receiver.events) == 1
-    assert [(bool(piece.events), piece.started, piece.caught_up) for piece in receiver.slices] == [
+    assert [(bool(piece.events), piece.started, piece.caught_up) for piece in receiver.batches] == [
         (False, True, False), (True, False, True),
     ]  # fmt: skip
 
 
-def test_a_revision_is_never_split_over_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_revision_is_never_split_over_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """All events of a revision come together, whatever their size, in a replay and live."""
-    monkeypatch.setattr(watch_hub, "SLICE_BYTES", 100)
+    monkeypatch.setattr(watch_hub, "BATCH_BYTES", 100)
     monkeypatch.setattr(watch_hub, "REPLAY_EVENTS", 3)
     stage = Stage()
     for i in range(6):
@@ -262,10 +262,10 @@ def test_a_revision_is_never_split_over_slices(monkeypatch: pytest.MonkeyPatch) 
     receiver = stage.watch(point=0)
     stage.settle(receiver)
     stage.hub.publish(stage.source.write(*(b"x%d" % j for j in range(5))) + stage.source.write(b"y"))
-    slices = [[event.split(b"|")[2] for event in piece.events] for piece in receiver.slices if piece.events]
+    batches = [[event.split(b"|")[2] for event in piece.events] for piece in receiver.batches if piece.events]
 
-    assert slices == [[b"%d" % i] * 5 for i in range(1, 8)] + [[b"8"]]
-    assert [piece.revision for piece in receiver.slices if piece.events] == list(range(1, 9))
+    assert batches == [[b"%d" % i] * 5 for i in range(1, 8)] + [[b"8"]]
+    assert [piece.revision for piece in receiver.batches if piece.events] == list(range(1, 9))
 
 
 def test_an_event_is_encoded_once_for_equal_options() -> None:
@@ -295,7 +295,7 @@ def test_the_previous_value_comes_on_request() -> None:
     assert receiver.events[-1] == replay.events[-1] == b"1|a|2|new|old"
 
 
-def test_previous_values_are_left_out_of_a_large_slice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_previous_values_are_left_out_of_a_large_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a revision with many large values would not fit a message."""
     monkeypatch.setattr(watch_hub, "PREVIOUS_BYTES_MAX", 1000)
     stage = Stage()
@@ -315,8 +315,8 @@ def test_previous_values_are_left_out_of_a_large_slice(monkeypatch: pytest.Monke
 
 
 def test_a_replay_pauses_while_its_receiver_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It continues as the receiver takes slices. Nothing piles up, and nothing is lost."""
-    monkeypatch.setattr(watch_hub, "SLICE_BYTES", 1000)
+    """It continues as the receiver takes batches. Nothing piles up, and nothing is lost."""
+    monkeypatch.setattr(watch_hub, "BATCH_BYTES", 1000)
     monkeypatch.setattr(limits, "WATCHER_QUEUE_BYTES_MAX", 4000)
     stage = Stage()
     for i in range(200):
@@ -343,7 +343,7 @@ def test_a_slow_live_watcher_is_cancelled_with_its_point(monkeypatch: pytest.Mon
         stage.write(b"k%02d" % i)
     assert receiver.cancelled is not None
     assert receiver.cancelled.reason is Reason.BUSY
-    again = stage.watch(point=receiver.slices[-1].revision)
+    again = stage.watch(point=receiver.batches[-1].revision)
     stage.settle(again)
 
     assert receiver.events + again.events == [b"1|k%02d|%d|v|" % (i, i + 1) for i in range(20)]
@@ -380,14 +380,14 @@ def test_the_nodes_watchers_are_bounded() -> None:
     assert budget.count == 2
 
 
-def test_a_turn_delivers_a_bounded_number_of_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_turn_delivers_a_bounded_number_of_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """It requests another turn for the rest."""
-    monkeypatch.setattr(watch_hub, "SLICES_A_TURN", 3)
+    monkeypatch.setattr(watch_hub, "BATCHES_A_TURN", 3)
     stage = Stage()
     stage.write(b"a")
     receivers = [stage.watch(point=0) for _ in range(5)]
     stage.hub.turn()
-    assert sum(bool(receiver.slices) for receiver in receivers) == 3
+    assert sum(bool(receiver.batches) for receiver in receivers) == 3
     before = stage.source.turns_requested
 
     stage.hub.turn()
@@ -400,7 +400,7 @@ def test_a_receiver_that_fails_harms_no_other(caplog: pytest.LogCaptureFixture) 
     """An exception in one receiver ends its watch. The others get their events."""
     stage = Stage()
 
-    def broken(_: WatchSlice) -> None:
+    def broken(_: WatchBatch) -> None:
         raise RuntimeError("a receiver's defect")
 
     stage.hub.subscribe(ALL, broken, point=None)
@@ -442,7 +442,7 @@ def test_or_snapshot_sends_the_present_keys_and_then_changes() -> None:
 
     for receiver in receivers:
         assert receiver.events == [b"5|a|1|v|", b"5|b|2|v|", b"1|c|3|v|"]
-        assert [(p.revision, p.started, p.caught_up) for p in receiver.slices] == [
+        assert [(p.revision, p.started, p.caught_up) for p in receiver.batches] == [
             (2, True, True),
             (3, False, False),
         ]
@@ -454,7 +454,7 @@ def test_an_empty_snapshot_ends_with_caught_up() -> None:
     receiver = stage.watch(or_snapshot=True)
     stage.hub.turn()
 
-    assert [(piece.revision, piece.started, piece.caught_up) for piece in receiver.slices] == [
+    assert [(piece.revision, piece.started, piece.caught_up) for piece in receiver.batches] == [
         (0, True, True)
     ]
 
@@ -470,7 +470,7 @@ def test_a_snapshot_under_way_has_no_resume_point(monkeypatch: pytest.MonkeyPatc
     stage.write(b"z")
     stage.hub.seal(HoldfastError(Reason.STOPPED, "over"))
 
-    assert [piece.revision for piece in receiver.slices] == [None, None]
+    assert [piece.revision for piece in receiver.batches] == [None, None]
     assert receiver.cancelled is not None
 
 
@@ -493,12 +493,12 @@ def test_a_point_of_a_later_group_is_wrong_shard() -> None:
     stage, receiver = Stage(), Receiver()
     stage.hub.subscribe(ALL, receiver, point=(GROUP + 1, 1))
     stage.hub.turn()
-    assert receiver.slices == []
+    assert receiver.batches == []
 
     [proof] = stage.source.proofs
     proof(HoldfastError(Reason.WRONG_SHARD, "the shard has ended"))
 
-    [end] = receiver.slices
+    [end] = receiver.batches
     assert end.cancelled is not None
     assert end.cancelled.reason is Reason.WRONG_SHARD
     assert (end.group, end.revision) == (GROUP + 1, 1)
@@ -512,7 +512,7 @@ def test_a_point_ahead_of_this_replica_waits_for_it() -> None:
     stage.hub.turn()
     for key in (b"b", b"c", b"d"):
         stage.write(key)
-    assert receiver.slices == []
+    assert receiver.batches == []
 
     stage.source.proofs[0](None)
     stage.settle(receiver)
@@ -540,7 +540,7 @@ def test_a_point_ahead_of_the_whole_group_is_compacted(point: tuple[int, int]) -
 
     assert reasons or [told.cancelled and told.cancelled.reason] == [Reason.COMPACTED]
     assert anew.events == [b"5|a|1|v|"]
-    assert [piece.group for piece in anew.slices] == [GROUP]
+    assert [piece.group for piece in anew.batches] == [GROUP]
 
 
 def test_a_watch_that_ended_before_its_proof_stays_ended() -> None:
@@ -552,7 +552,7 @@ def test_a_watch_that_ended_before_its_proof_stays_ended() -> None:
     stage.source.proofs[0](None)
     stage.hub.turn()
 
-    assert receiver.slices == []
+    assert receiver.batches == []
 
 
 # ---- idling, replacing, ending ---------------------------------------------------------------------------
@@ -566,13 +566,13 @@ def test_an_idle_watcher_receives_progress_marks() -> None:
     receiver.drain()
     stage.write(b"other")
     stage.hub.tick(10.0 + MARK_EVERY - 0.1)
-    assert len(receiver.slices) == 1
+    assert len(receiver.batches) == 1
 
     stage.hub.tick(10.0 + MARK_EVERY)
     receiver.drain()
     stage.hub.tick(10.0 + 2 * MARK_EVERY)
 
-    assert [(piece.events, piece.revision) for piece in receiver.slices[1:]] == [([], 1)]
+    assert [(piece.events, piece.revision) for piece in receiver.batches[1:]] == [([], 1)]
 
 
 def test_marks_are_spread_over_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -583,11 +583,11 @@ def test_marks_are_spread_over_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
     stage.settle(*receivers)
     stage.write(b"other")
     stage.hub.tick(MARK_EVERY)
-    told = [len(receiver.slices) for receiver in receivers]
+    told = [len(receiver.batches) for receiver in receivers]
     stage.hub.tick(MARK_EVERY)
 
     assert told == [2, 2, 1]
-    assert [len(receiver.slices) for receiver in receivers] == [2, 2, 2]
+    assert [len(receiver.batches) for receiver in receivers] == [2, 2, 2]
 
 
 def test_a_replaced_state_sends_live_watchers_to_its_history() -> None:
@@ -607,7 +607,7 @@ def test_a_replaced_state_sends_live_watchers_to_its_history() -> None:
 
     assert receiver.cancelled is not None
     assert receiver.cancelled.reason is Reason.COMPACTED
-    assert receiver.slices[-1].revision == 1
+    assert receiver.batches[-1].revision == 1
 
 
 def test_a_cancelled_watcher_receives_nothing() -> None:
@@ -618,13 +618,13 @@ def test_a_cancelled_watcher_receives_nothing() -> None:
     stage.settle(live)
     stage.hub.cancel(live.watcher)
     stage.hub.cancel(replaying.watcher)
-    heard = len(live.slices), len(replaying.slices)
+    heard = len(live.batches), len(replaying.batches)
     stage.write(b"b")
     stage.hub.turn()
     stage.hub.tick(100.0)
     live.watcher.taken(64)
 
-    assert (len(live.slices), len(replaying.slices)) == heard
+    assert (len(live.batches), len(replaying.batches)) == heard
     assert stage.source.watched[-1] is False
     assert len(stage.hub) == 0
 
@@ -653,15 +653,15 @@ def test_a_point_of_the_group_before_a_split_keeps_its_revision() -> None:
     stage.write(b"c")
 
     assert receiver.events == [b"1|b|2|v|", b"1|c|3|v|"]
-    assert {piece.group for piece in receiver.slices} == {GROUP}
+    assert {piece.group for piece in receiver.batches} == {GROUP}
 
 
 @pytest.mark.parametrize("pieces", [1, 100])
 def test_a_line_that_ended_is_replayed_before_the_own_one(
     monkeypatch: pytest.MonkeyPatch, pieces: int
 ) -> None:
-    """In whole revisions, without duplicates. Until its end slices have that line's group and revisions."""
-    monkeypatch.setattr(watch_hub, "SLICE_BYTES", pieces)
+    """In whole revisions, without duplicates. Until its end batches have that line's group and revisions."""
+    monkeypatch.setattr(watch_hub, "BATCH_BYTES", pieces)
     monkeypatch.setattr(watch_hub, "REPLAY_EVENTS", pieces)
     stage = Stage()
     stage.source.revision = stage.source.oldest_revision = 10
@@ -673,14 +673,14 @@ def test_a_line_that_ended_is_replayed_before_the_own_one(
     stage.write(b"e")
 
     assert receiver.events == [b"1|b|3|v|", b"1|c|4|v|", b"1|d|11|v|", b"1|e|12|v|"]
-    points = [(piece.group, piece.revision) for piece in receiver.slices if piece.events]
+    points = [(piece.group, piece.revision) for piece in receiver.batches if piece.events]
     assert points[-2:] == [(GROUP, 11), (GROUP, 12)]
     assert points[:-2] == ([(GROUP - 2, 3), (GROUP - 2, 4)] if pieces == 1 else [(GROUP - 2, 4)])
 
 
 def test_every_point_of_a_replay_across_a_merge_can_be_resumed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client that stops after any slice and resumes at its point sees each event once."""
-    monkeypatch.setattr(watch_hub, "SLICE_BYTES", 1)
+    """A client that stops after any batch and resumes at its point sees each event once."""
+    monkeypatch.setattr(watch_hub, "BATCH_BYTES", 1)
     stage = Stage()
     stage.source.revision = stage.source.oldest_revision = 10
     stage.source.ended = ended(b"a", b"b")
@@ -689,19 +689,19 @@ def test_every_point_of_a_replay_across_a_merge_can_be_resumed(monkeypatch: pyte
     for _ in range(5):
         receiver = Receiver()
         receiver.watcher = stage.hub.subscribe(ALL, receiver, point=point)
-        while not receiver.slices:
+        while not receiver.batches:
             stage.hub.turn()
         stage.hub.cancel(receiver.watcher)
-        seen += receiver.slices[0].events
-        assert receiver.slices[0].revision is not None
-        point = (receiver.slices[0].group, receiver.slices[0].revision)
+        seen += receiver.batches[0].events
+        assert receiver.batches[0].revision is not None
+        point = (receiver.batches[0].group, receiver.batches[0].revision)
 
     assert seen == [b"1|a|1|v|", b"1|b|2|v|", b"1|c|11|v|"]
     assert point == (GROUP, 11)
 
 
 def test_a_watch_at_the_end_of_a_merged_line_goes_live() -> None:
-    """There is nothing to replay. The first slice has the start of the new line."""
+    """There is nothing to replay. The first batch has the start of the new line."""
     stage = Stage()
     stage.source.revision = stage.source.oldest_revision = 10
     stage.source.ended = ended(b"a")
@@ -710,7 +710,7 @@ def test_a_watch_at_the_end_of_a_merged_line_goes_live() -> None:
     stage.settle(receiver)
 
     assert receiver.watcher.live
-    assert [(piece.group, piece.revision, piece.started) for piece in receiver.slices] == [(GROUP, 10, True)]
+    assert [(piece.group, piece.revision, piece.started) for piece in receiver.batches] == [(GROUP, 10, True)]
 
 
 def test_a_merged_line_that_is_trimmed_under_a_replay_is_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -727,7 +727,7 @@ def test_a_merged_line_that_is_trimmed_under_a_replay_is_compacted(monkeypatch: 
 
     assert receiver.cancelled is not None
     assert receiver.cancelled.reason is Reason.COMPACTED
-    assert (receiver.slices[-1].group, receiver.slices[-1].revision) == (GROUP - 2, 1)
+    assert (receiver.batches[-1].group, receiver.batches[-1].revision) == (GROUP - 2, 1)
 
 
 def test_a_seal_ends_all_watches_after_everything_published() -> None:
@@ -744,7 +744,7 @@ def test_a_seal_ends_all_watches_after_everything_published() -> None:
     assert watching.events == [b"1|a|1|v|"]
     for receiver, revision in ((watching, 1), (quiet, 1), (replaying, 0)):
         assert receiver.cancelled is why
-        assert (receiver.slices[-1].group, receiver.slices[-1].revision) == (GROUP, revision)
+        assert (receiver.batches[-1].group, receiver.batches[-1].revision) == (GROUP, revision)
     with pytest.raises(HoldfastError) as refused:
         stage.watch()
     assert refused.value is why
@@ -779,11 +779,11 @@ def test_delivered_events_lead_to_the_state(
 ) -> None:
     """Applying a watch's events to its start gives the present state, whatever happens in between.
 
-    Revisions increase, none comes twice, and caught_up comes once, with a slice whose state is exact.
+    Revisions increase, none comes twice, and caught_up comes once, with a batch whose state is exact.
     """
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(watch_hub, "PAGE_KEYS", 2)
-        patched.setattr(watch_hub, "SLICE_BYTES", 70)
+        patched.setattr(watch_hub, "BATCH_BYTES", 70)
         patched.setattr(watch_hub, "REPLAY_EVENTS", 2)
         stage = Stage()
         states: dict[int, dict[bytes, bytes]] = {0: {}}
@@ -811,7 +811,7 @@ def test_delivered_events_lead_to_the_state(
 
     held = {} if snapshot else {k: HEADER.unpack_from(r)[1] for k, r in states[began].items() if k in keys}
     last = 0
-    for piece in receiver.slices:
+    for piece in receiver.batches:
         for event in piece.events:
             kind, key, revision, *_ = event.split(b"|")
             if kind != b"5":
@@ -825,7 +825,7 @@ def test_delivered_events_lead_to_the_state(
         if piece.revision is not None:
             truth = states[piece.revision].items()
             assert held == {k: HEADER.unpack_from(r)[1] for k, r in truth if k in keys}
-    assert sum(piece.caught_up for piece in receiver.slices) == snapshot
-    assert sum(piece.started for piece in receiver.slices) == 1
+    assert sum(piece.caught_up for piece in receiver.batches) == snapshot
+    assert sum(piece.started for piece in receiver.batches) == 1
     final = stage.source.records.items()
     assert held == {k: HEADER.unpack_from(r)[1] for k, r in final if k in keys}

@@ -8,14 +8,14 @@ from holdfast_node.shard.watcher import ReplayRoom, WatchBudget
 
 from tests.unit.holdfast_node.shard.test_watch_hub import ALL, Receiver, Stage
 
-SLICE = limits.SLICE_BYTES
+BATCH = limits.WATCH_BATCH_BYTES
 
 
-def stage_of(slices: int, budget: WatchBudget | None = None) -> Stage:
-    """A hub whose snapshot has this many slices."""
+def stage_of(batches: int, budget: WatchBudget | None = None) -> Stage:
+    """A hub whose snapshot has this many batches."""
     stage = Stage(budget)
-    for number in range(1000 * slices):
-        stage.write(b"%06d" % number, value=b"x" * (SLICE // 1000))
+    for number in range(1000 * batches):
+        stage.write(b"%06d" % number, value=b"x" * (BATCH // 1000))
     return stage
 
 
@@ -32,15 +32,15 @@ def turns(stage: Stage) -> None:
 
 
 def has_all(receiver: Receiver) -> bool:
-    return any(piece.caught_up for piece in receiver.slices)
+    return any(piece.caught_up for piece in receiver.batches)
 
 
 def test_watches_of_one_stream_share_its_room() -> None:
     """However many snapshots a client requests, it gets only as much as it takes."""
-    stage, room, other = stage_of(3), ReplayRoom(SLICE), ReplayRoom(SLICE)
+    stage, room, other = stage_of(3), ReplayRoom(BATCH), ReplayRoom(BATCH)
     slow = [watch(stage, room) for _ in range(10)]
     turns(stage)
-    assert sum(len(receiver.slices) for receiver in slow) == 1
+    assert sum(len(receiver.batches) for receiver in slow) == 1
 
     quick = watch(stage, other)
     stage.settle(quick)
@@ -52,17 +52,17 @@ def test_watches_of_one_stream_share_its_room() -> None:
 
 
 def test_all_streams_share_the_nodes_room_and_none_is_left_waiting() -> None:
-    """A watch without room continues when other receivers have taken their slices or are gone."""
+    """A watch without room continues when other receivers have taken their batches or are gone."""
     budget = WatchBudget()
-    budget.room = ReplayRoom(2 * SLICE)
+    budget.room = ReplayRoom(2 * BATCH)
     stage = stage_of(2, budget)
-    receivers = [watch(stage, ReplayRoom(4 * SLICE)) for _ in range(10)]
+    receivers = [watch(stage, ReplayRoom(4 * BATCH)) for _ in range(10)]
     turns(stage)
     assert budget.room.is_full
     assert budget.room.is_waited_for
-    assert budget.room.bytes < 4 * SLICE
+    assert budget.room.bytes < 4 * BATCH
 
-    gone = next(receiver for receiver in receivers if receiver.slices)
+    gone = next(receiver for receiver in receivers if receiver.batches)
     stage.hub.cancel(gone.watcher)
     receivers.remove(gone)
     stage.settle(*receivers)
@@ -74,11 +74,11 @@ def test_all_streams_share_the_nodes_room_and_none_is_left_waiting() -> None:
 def test_a_turn_is_bounded_in_bytes() -> None:
     """Many snapshots that start together leave time for other work."""
     stage = stage_of(1)
-    receivers = [watch(stage, ReplayRoom(SLICE)) for _ in range(20)]
+    receivers = [watch(stage, ReplayRoom(BATCH)) for _ in range(20)]
 
     stage.hub.turn()
 
-    begun = sum(len(receiver.slices) for receiver in receivers)
-    assert 0 < begun <= 1 + watch_hub.TURN_BYTES // SLICE
+    begun = sum(len(receiver.batches) for receiver in receivers)
+    assert 0 < begun <= 1 + watch_hub.TURN_BYTES // BATCH
     stage.settle(*receivers)
     assert all(map(has_all, receivers))
