@@ -12,11 +12,12 @@ delivery.
 
 from __future__ import annotations
 
-from bisect import bisect_right, insort
-from collections import Counter
+from bisect import bisect_right
+from collections.abc import Iterable
 from typing import Generic, TypeVar
 
 from holdfast.keys import KeyRange
+from sortedcontainers import SortedDict, SortedList
 
 W = TypeVar("W")
 BLOCK_RANGES_MAX = 128
@@ -25,16 +26,17 @@ BLOCK_RANGES_MAX = 128
 class _Block:
     """Ranges that are neighbours by their start."""
 
-    __slots__ = ("endless", "furthest", "ranges")
+    __slots__ = ("endless", "furthest", "ranges", "start")
 
-    def __init__(self, ranges: list[KeyRange]) -> None:
-        self.ranges = ranges
+    def __init__(self, ranges: Iterable[KeyRange]) -> None:
+        self.ranges = SortedList(ranges)
         self.refresh()
 
     def refresh(self) -> None:
-        """Computes the furthest end again."""
+        """Computes the first start and the furthest end again. The block must not be empty."""
+        self.start: bytes = self.ranges[0].start
         self.endless = any(not keys.end for keys in self.ranges)
-        self.furthest = max((keys.end for keys in self.ranges), default=b"")
+        self.furthest = max(keys.end for keys in self.ranges)
 
 
 class WatchIndex(Generic[W]):
@@ -43,8 +45,9 @@ class WatchIndex(Generic[W]):
     def __init__(self) -> None:
         self._exact: dict[bytes, dict[W, None]] = {}
         self._prefixes: dict[bytes, dict[W, None]] = {}
-        self._lengths: list[int] = []  # lengths of the prefixes in use, ordered
-        self._of_length: Counter[int] = Counter()  # the number of prefixes by length
+        # The number of prefixes by length. A thousand watches may end in one turn, so removing one must not
+        # search through the others.
+        self._lengths = SortedDict()
         self._ranges: dict[KeyRange, dict[W, None]] = {}
         self._blocks: list[_Block] = []
         self.size = 0
@@ -90,7 +93,7 @@ class WatchIndex(Generic[W]):
             if watchers is not None:
                 found += watchers
         for block in self._blocks:
-            if block.ranges[0].start > key:
+            if block.start > key:
                 break
             if block.endless or key < block.furthest:
                 for keys in block.ranges:
@@ -99,23 +102,18 @@ class WatchIndex(Generic[W]):
         return found
 
     def _count_length(self, length: int, by: int) -> None:
-        """Counts the prefixes of each length.
-
-        A thousand watches may end in one turn, so removing one must not search through the others.
-        """
-        self._of_length[length] += by
-        if self._of_length[length] == by:  # the first
-            insort(self._lengths, length)
-        elif not self._of_length[length]:
-            self._lengths.remove(length)
+        if count := self._lengths.get(length, 0) + by:
+            self._lengths[length] = count
+        else:
+            del self._lengths[length]
 
     def _add_range(self, keys: KeyRange) -> None:
         if not self._blocks:
             self._blocks.append(_Block([keys]))
             return
-        at = max(0, bisect_right(self._blocks, keys.start, key=lambda block: block.ranges[0].start) - 1)
+        at = max(0, bisect_right(self._blocks, keys.start, key=lambda block: block.start) - 1)
         block = self._blocks[at]
-        insort(block.ranges, keys)
+        block.ranges.add(keys)
         if len(block.ranges) > BLOCK_RANGES_MAX:
             half = len(block.ranges) // 2
             self._blocks.insert(at + 1, _Block(block.ranges[half:]))
@@ -123,7 +121,7 @@ class WatchIndex(Generic[W]):
         block.refresh()
 
     def _remove_range(self, keys: KeyRange) -> None:
-        at = bisect_right(self._blocks, keys.start, key=lambda block: block.ranges[0].start) - 1
+        at = bisect_right(self._blocks, keys.start, key=lambda block: block.start) - 1
         # Ranges with the same start may be spread over several blocks.
         while keys not in self._blocks[at].ranges:
             at -= 1

@@ -90,4 +90,4 @@ def test_removing_a_watcher_does_not_visit_the_others() -> None:
     assert (index.match(b"b"), index.match(b"aab"), index.match(b"a")) == ([1], [2], [])
     index.remove(KeyRange.of_prefix(b"b"), 1)
     assert (index.match(b"b"), index.match(b"aab")) == ([], [2])
-    assert index._lengths == [2]
+    assert index._lengths == {2: 1}
