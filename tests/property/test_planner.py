@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Planning, Policy
+from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.image import Builder
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
@@ -68,7 +68,7 @@ def check_wishes(world: World, proposals: Any) -> None:
         size = 0 if row.is_placement else world.shards[row.group].bytes
         for node in set(proposal.shape.targets[0].replicas) - set(row.replicas):
             coming.setdefault(node, []).append(size)
-        if proposal.shape.kind is Kind.MOVE and proposal.policy is Policy.BALANCE:
+        if proposal.shape.kind is Kind.MOVE and proposal.policy is PlannerRule.BALANCE:
             assert crowding(state.nodes, proposal.shape.targets[0].replicas) <= crowding(
                 state.nodes, row.replicas
             )

@@ -16,8 +16,7 @@ from unittest.mock import patch
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_node.feature_levels import EVICTION_LEVEL, QUEUES_LEVEL
 from holdfast_node.placement import namespaces
-from holdfast_node.placement.cluster import Planning
-from holdfast_node.placement.cluster import Policy as Planned
+from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.commands import SetNamespace, SetPlanning
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.state import PlacementState
@@ -94,7 +93,7 @@ class ReshapeSchedule(Schedule):
             return
         rate = SLOW_COPY if self._slow_copies else 0
         limits = Planning(frozenset(), 0, 0, 0, rate, 0, 0, 0, 0)
-        node.core.placement.propose(SetPlanning(tuple(Planned), (), limits), answered)
+        node.core.placement.propose(SetPlanning(tuple(PlannerRule), (), limits), answered)
 
     # ---- faults --------------------------------------------------------------------------------------
 

@@ -164,7 +164,7 @@ class ShardRow(NamedTuple):
         return self.namespace == PLACEMENT_NAMESPACE
 
 
-class Policy(IntEnum):
+class PlannerRule(IntEnum):
     """What the planner does on its own; numbers as in placement.proto."""
 
     SPLIT_BY_SIZE = 1
@@ -178,7 +178,7 @@ class Policy(IntEnum):
 class Planning(NamedTuple):
     """The settings of the planner; see Planning in placement.proto."""
 
-    paused: frozenset[Policy] = frozenset()
+    paused: frozenset[PlannerRule] = frozenset()
     split_bytes: int = 256 * MIB
     merge_bytes: int = 32 * MIB
     plans_max: int = 4

@@ -18,7 +18,7 @@ from holdfast_node.cache.encoding.commands import UnknownEntryError, seal_messag
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.namespace_limits import LimitChanges
-from holdfast_node.placement.cluster import Labels, Namespace, Node, Planning, Policy, ShardRow
+from holdfast_node.placement.cluster import Labels, Namespace, Node, PlannerRule, Planning, ShardRow
 from holdfast_node.placement.codec import read, write
 from holdfast_node.placement.plan import Part, Phase, Shape
 from holdfast_node.v1 import placement_pb2 as pb
@@ -157,8 +157,8 @@ class CancelPlan(NamedTuple):
 class SetPlanning(NamedTuple):
     """Pauses and resumes policies. Sets the fields of `limits` that are not 0, except `paused`."""
 
-    pause: tuple[Policy, ...] = ()
-    resume: tuple[Policy, ...] = ()
+    pause: tuple[PlannerRule, ...] = ()
+    resume: tuple[PlannerRule, ...] = ()
     limits: Planning = Planning(frozenset(), 0, 0, 0, 0, 0, 0, 0, 0)
 
 

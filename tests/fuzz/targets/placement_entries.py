@@ -7,7 +7,7 @@ from functools import partial
 
 from holdfast_node.cache.seal import Abort, Seal, Target
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, Policy, ShardRow
+from holdfast_node.placement.cluster import Namespace, PlannerRule, ShardRow
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from holdfast_node.placement.state import PlacementState
 
@@ -35,7 +35,7 @@ _LOGS = [
     [_plan(Kind.MERGE, (2, 3), _WHOLE), c.CancelPlan(1, "why", 7)],
     [_plan(Kind.MOVE, (1,), Part(b"", b"", (2,))), _STEPS[0], Seal(1, True, (Target(4, b"", b"", (2,)),))],
     [c.RaiseLevel(2, (1, 2)), c.ChangeAccess(1, (("user/a", b"row"), ("role/b", b"")))],
-    [c.SetPlanning((Policy(1),), (Policy(2),)), Abort(1)],
+    [c.SetPlanning((PlannerRule(1),), (PlannerRule(2),)), Abort(1)],
 ]
 SEEDS = [log_of([c.encode(each) for each in (_FIRST, *commands)], header_bytes=2) for commands in _LOGS]
 check = partial(check_log, PlacementState)

@@ -18,7 +18,7 @@ from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from holdfast_node.placement.cluster import Node, Policy, ids
+from holdfast_node.placement.cluster import Node, PlannerRule, ids
 from holdfast_node.placement.policies.node_choice import crowding
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S
@@ -46,7 +46,7 @@ class Share(NamedTuple):
 
 def balance_bytes(cluster: ProjectedCluster) -> None:
     """Moves single replicas from nodes above their share to nodes below it."""
-    policy, limit = Policy.BALANCE, skew_limit(cluster)
+    policy, limit = PlannerRule.BALANCE, skew_limit(cluster)
     unreported = [s.row.group for s in cluster.ordered() if s.load is None]
     if unreported or cluster.unknown():
         cluster.explain_idle(
@@ -192,7 +192,7 @@ TRANSFERS_MAX = 8
 
 def balance_leaders(cluster: ProjectedCluster) -> None:
     """Transfers leaderships until every node leads its share."""
-    policy = Policy.BALANCE
+    policy = PlannerRule.BALANCE
     for _ in range(TRANSFERS_MAX):
         leads, wanted = _leads(cluster)
         path = _transfer_path(cluster, leads, wanted)
@@ -281,7 +281,7 @@ def _move_leading_replica(
     cluster: ProjectedCluster, leads: Mapping[int, int], wanted: Mapping[int, float]
 ) -> None:
     """Moves a leading replica to a node that should lead more, if the bytes stay balanced."""
-    policy = Policy.BALANCE
+    policy = PlannerRule.BALANCE
     over, allowed = _over(cluster, leads, wanted)
     if all(abs(over[n]) < allowed[n] for n in over):
         cluster.explain_idle(policy, "leaders are balanced")

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from statistics import median_low
 
-from holdfast_node.placement.cluster import Policy, ShardRow, ids
+from holdfast_node.placement.cluster import PlannerRule, ShardRow, ids
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S, ROUNDS, Trial
@@ -41,7 +41,7 @@ UNDONE_COUNTS_MS = 24 * 3_600_000
 UNDONE = "the split did not help"
 """Starts the reason of a merge that undoes a split. Stored plans are recognised by it: do not reword it."""
 
-_POLICY = Policy.SPLIT_BY_LOAD
+_POLICY = PlannerRule.SPLIT_BY_LOAD
 
 
 # ---- splits --------------------------------------------------------------------------------------------
@@ -230,7 +230,7 @@ def _has_helped(trial: Trial, rate: int, busy: int) -> bool:
 
 
 def _merge_obstacle(cluster: ProjectedCluster, left: ProjectedShard, right: ProjectedShard) -> str:
-    if Policy.MERGE in cluster.planning.paused:
+    if PlannerRule.MERGE in cluster.planning.paused:
         return "merges are paused"
     if not (left.may_be_planned and right.may_be_planned):
         return "they wait for a leader, or for an open plan"

@@ -5,7 +5,7 @@ No move is reversed: a node gives from NEARLY_FULL on, and no move for balance f
 
 from __future__ import annotations
 
-from holdfast_node.placement.cluster import Policy
+from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.policies.node_choice import crowding
 from holdfast_node.placement.policies.projection import ROOMY, ProjectedCluster
 
@@ -26,9 +26,11 @@ def relieve(cluster: ProjectedCluster) -> None:
         why = f"the memory of node {node.id} is nearly full"
         found = _best_move(cluster, node.id)
         if found is None:
-            cluster.explain_idle(Policy.BALANCE, f"{why}, and no other node has room for one of its replicas")
-        elif not cluster.is_full(Policy.BALANCE):
-            cluster.move(Policy.BALANCE, *found, why)
+            cluster.explain_idle(
+                PlannerRule.BALANCE, f"{why}, and no other node has room for one of its replicas"
+            )
+        elif not cluster.is_full(PlannerRule.BALANCE):
+            cluster.move(PlannerRule.BALANCE, *found, why)
 
 
 def _best_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[int]] | None:

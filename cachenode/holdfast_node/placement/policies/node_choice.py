@@ -17,7 +17,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from holdfast.errors import Reason
 from holdfast.units import even_cuts
 
-from holdfast_node.placement.cluster import Namespace, Node, Policy, Refusal, ids
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Refusal, ids
 from holdfast_node.placement.commands import CreateNamespace
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import creation_problem, shard_count_problem
@@ -117,7 +117,7 @@ def new_namespace(
 
 def spread(cluster: ProjectedCluster) -> None:
     """Gives each shard the wanted number of replicas, in distinct zones and on distinct hosts."""
-    policy, held = Policy.BALANCE, cluster.held()
+    policy, held = PlannerRule.BALANCE, cluster.held()
     able = {node.id for node in cluster.participants()}
     least = _LeastCrowding(cluster)
     for shard in cluster.everything():

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from holdfast_node.placement.cluster import Policy
+from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.policies import (
     balance,
@@ -26,14 +26,14 @@ from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, Me
 
 __all__ = ["PlanningRound", "Proposal", "propose"]
 
-_POLICIES: tuple[tuple[Policy, tuple[Callable[[ProjectedCluster], None], ...]], ...] = (
-    (Policy.REPLACE, (replacement.replace,)),
-    (Policy.DRAIN, (replacement.drain,)),
-    (Policy.SPLIT_BY_SIZE, (split_and_merge.split_by_size,)),
-    (Policy.SPLIT_BY_LOAD, (load_splits.follow_trials, load_splits.split_by_load)),
-    (Policy.MERGE, (split_and_merge.merge,)),
+_POLICIES: tuple[tuple[PlannerRule, tuple[Callable[[ProjectedCluster], None], ...]], ...] = (
+    (PlannerRule.REPLACE, (replacement.replace,)),
+    (PlannerRule.DRAIN, (replacement.drain,)),
+    (PlannerRule.SPLIT_BY_SIZE, (split_and_merge.split_by_size,)),
+    (PlannerRule.SPLIT_BY_LOAD, (load_splits.follow_trials, load_splits.split_by_load)),
+    (PlannerRule.MERGE, (split_and_merge.merge,)),
     (
-        Policy.BALANCE,
+        PlannerRule.BALANCE,
         (memory_relief.relieve, node_choice.spread, balance.balance_bytes, balance.balance_leaders),
     ),
 )
@@ -65,6 +65,6 @@ def propose(content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEM
             continue
         for part in parts:
             part(cluster)
-    cancels = () if Policy.REPLACE in paused else tuple(replacement.stuck_plans(cluster))
+    cancels = () if PlannerRule.REPLACE in paused else tuple(replacement.stuck_plans(cluster))
     memory = Memory(cluster.recent, tuple(cluster.trials))
     return PlanningRound(tuple(cluster.proposals), tuple(cluster.idle), cancels, memory)

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from holdfast_node.limits import KEPT_SHARE, KEY_MEMORY_BYTES
-from holdfast_node.placement.cluster import Node, Policy, ShardRow
+from holdfast_node.placement.cluster import Node, PlannerRule, ShardRow
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, Loads, Memory, ShardLoad, Trial
@@ -32,7 +32,7 @@ ROOMY = 0.7
 class Proposal(NamedTuple):
     """What a policy proposes: a plan (`shape`), or a leadership transfer (`transfer_...`)."""
 
-    policy: Policy
+    policy: PlannerRule
     why: str
     shape: Shape | None = None
     transfer_group: int = 0
@@ -150,7 +150,7 @@ class ProjectedCluster:
 
     # ---- proposals -------------------------------------------------------------------------------------
 
-    def move(self, policy: Policy, group: int, replicas: Iterable[int], why: str) -> None:
+    def move(self, policy: PlannerRule, group: int, replicas: Iterable[int], why: str) -> None:
         """Proposes other nodes for a shard or for the placement group."""
         shard = self._shard(group)
         wanted = _led_by(shard.leader, tuple(replicas))
@@ -160,7 +160,7 @@ class ProjectedCluster:
         self._propose(policy, why, Kind.MOVE, (group,), (Part(row.start, row.end, wanted),))
         self._moved(group, wanted)
 
-    def split(self, policy: Policy, group: int, key: bytes, right_leader: int, why: str) -> None:
+    def split(self, policy: PlannerRule, group: int, key: bytes, right_leader: int, why: str) -> None:
         """Proposes a split at `key`. `right_leader` should lead the right part."""
         shard = self.shards[group]
         row = shard.row
@@ -168,13 +168,13 @@ class ProjectedCluster:
         right = Part(key, row.end, _led_by(right_leader, row.replicas))
         self._propose(policy, why, Kind.SPLIT, (group,), (left, right))
 
-    def merge(self, policy: Policy, left: int, right: int, why: str) -> None:
+    def merge(self, policy: PlannerRule, left: int, right: int, why: str) -> None:
         """Proposes to merge two neighbours."""
         one, two = self.shards[left], self.shards[right]
         part = Part(one.row.start, two.row.end, _led_by(one.leader, one.row.replicas))
         self._propose(policy, why, Kind.MERGE, (left, right), (part,))
 
-    def transfer(self, policy: Policy, group: int, to_node: int, why: str) -> None:
+    def transfer(self, policy: PlannerRule, group: int, to_node: int, why: str) -> None:
         """Proposes a leadership transfer, which needs no plan."""
         shard = self.shards[group]
         self.shards[group] = shard._replace(leader=to_node, is_taken=True)
@@ -185,7 +185,7 @@ class ProjectedCluster:
         self.shards[group] = self.shards[group]._replace(is_taken=True)
 
     def _propose(
-        self, policy: Policy, why: str, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]
+        self, policy: PlannerRule, why: str, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]
     ) -> None:
         is_placement = sources == (self.content.placement.group,)
         assert self.slots > 0 or is_placement, "policies check is_full first"
@@ -195,11 +195,11 @@ class ProjectedCluster:
         shape = Shape(kind, sources, parts, self.content.epoch)
         self.proposals.append(Proposal(policy, why, shape))
 
-    def explain_idle(self, policy: Policy, why: str) -> None:
+    def explain_idle(self, policy: PlannerRule, why: str) -> None:
         """Records why a policy does nothing more."""
         self.idle.append(f"{policy.name.lower()}: {why}")
 
-    def is_full(self, policy: Policy, shard: ProjectedShard | None = None) -> bool:
+    def is_full(self, policy: PlannerRule, shard: ProjectedShard | None = None) -> bool:
         """Whether the limit of plans allows no other one, for `shard`. Explains it if so."""
         if self.slots > 0 or (shard is not None and shard.row.is_placement):
             return False

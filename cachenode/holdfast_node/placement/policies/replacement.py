@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from holdfast_node.placement.cluster import REPLICAS_USUAL, START_OR_RECOVER, Policy, ids
+from holdfast_node.placement.cluster import REPLICAS_USUAL, START_OR_RECOVER, PlannerRule, ids
 from holdfast_node.placement.plan import Kind, Phase
 from holdfast_node.placement.policies.node_choice import filled_up
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
@@ -31,7 +31,7 @@ def lost_nodes(cluster: ProjectedCluster) -> dict[int, str]:
 
 def replace(cluster: ProjectedCluster) -> None:
     """Replaces replicas of lost nodes."""
-    policy, lost = Policy.REPLACE, lost_nodes(cluster)
+    policy, lost = PlannerRule.REPLACE, lost_nodes(cluster)
     for node in cluster.content.members().values():
         down_ms = cluster.loads.node(node.id).down_ms
         if not down_ms or node.id in lost:
@@ -53,12 +53,12 @@ def replace(cluster: ProjectedCluster) -> None:
 def drain(cluster: ProjectedCluster) -> None:
     """Moves replicas off draining nodes."""
     draining = {node.id: "is being drained" for node in cluster.content.members().values() if node.draining}
-    _move_away(cluster, Policy.DRAIN, draining, lambda s: not s.is_taken and not s.is_settling)
+    _move_away(cluster, PlannerRule.DRAIN, draining, lambda s: not s.is_taken and not s.is_settling)
 
 
 def _move_away(
     cluster: ProjectedCluster,
-    policy: Policy,
+    policy: PlannerRule,
     leaving: dict[int, str],
     may_be_moved: Callable[[ProjectedShard], bool],
 ) -> None:

@@ -14,7 +14,7 @@ from holdfast._shared.text import size_text
 from holdfast.keys import KeyRange
 
 from holdfast_node.config import SHARDS_MAX
-from holdfast_node.placement.cluster import Policy, ids
+from holdfast_node.placement.cluster import PlannerRule, ids
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
 
 SHARDS_IN_MEMORY = 8
@@ -27,7 +27,7 @@ RESERVE_SHARE = 0.2
 
 def split_by_size(cluster: ProjectedCluster) -> None:
     """Splits shards above their size limit in the middle, the largest first."""
-    policy = Policy.SPLIT_BY_SIZE
+    policy = PlannerRule.SPLIT_BY_SIZE
     large = [
         s
         for s in cluster.ordered()
@@ -79,7 +79,7 @@ def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]
     return [limit // SHARDS_IN_MEMORY for limit in limits if limit]
 
 
-def lacks_memory(cluster: ProjectedCluster, policy: Policy, shard: ProjectedShard) -> bool:
+def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: ProjectedShard) -> bool:
     """Whether a node of the shard has no memory for its split. Explains it if so.
 
     Until a source is removed it keeps the values that its targets replace, and a restart loads both.
@@ -116,7 +116,7 @@ def _least_leading(cluster: ProjectedCluster, shard: ProjectedShard) -> int:
     return min(able, key=lambda node: (leads[node], node))
 
 
-def no_room(cluster: ProjectedCluster, policy: Policy) -> bool:
+def no_room(cluster: ProjectedCluster, policy: PlannerRule) -> bool:
     """Whether the limit of shards allows no other split. Explains it if so."""
     proposed = sum(proposal.shape is not None for proposal in cluster.proposals)
     if len(cluster.shards) + len(cluster.content.plans) + proposed < SHARDS_MAX:
@@ -135,7 +135,7 @@ COLD_OPS_PER_S = 50
 
 def merge(cluster: ProjectedCluster) -> None:
     """Merges neighbours that are together smaller than merge_bytes and hardly used."""
-    policy = Policy.MERGE
+    policy = PlannerRule.MERGE
     small = 0
     for namespace in sorted(cluster.content.namespaces):
         for left_row, right_row in itertools.pairwise(cluster.content.row(namespace)):
@@ -188,13 +188,13 @@ def _propose_merge(cluster: ProjectedCluster, left: ProjectedShard, right: Proje
     together = size_text(sum(s.load.bytes for s in (left, right) if s.load is not None))
     why = f"shards {left.row.group} and {right.row.group} have {together} and are rarely used"
     if set(left.replicas) == set(right.replicas):
-        cluster.merge(Policy.MERGE, left.row.group, right.row.group, why)
+        cluster.merge(PlannerRule.MERGE, left.row.group, right.row.group, why)
         return
     found = _mover_and_stayer(cluster, left, right)
     assert found is not None, "checked before"
     mover, stayer = found
     cluster.move(
-        Policy.MERGE, mover.row.group, stayer.replicas, f"{why}; they must be on the same nodes first"
+        PlannerRule.MERGE, mover.row.group, stayer.replicas, f"{why}; they must be on the same nodes first"
     )
     # The other one must stay on its nodes until they are merged.
     cluster.keep(stayer.row.group)

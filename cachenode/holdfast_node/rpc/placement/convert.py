@@ -29,8 +29,8 @@ from holdfast_node.placement.cluster import (
     PLANNING_BOUNDS,
     Namespace,
     Node,
+    PlannerRule,
     Planning,
-    Policy,
     Refusal,
     ShardRow,
 )
@@ -301,12 +301,12 @@ def planning_message(planning: Planning) -> pb.Planning:
     return write(pb.Planning, planning)
 
 
-def policies(numbers: Iterable[int], field: str) -> tuple[Policy, ...]:
+def policies(numbers: Iterable[int], field: str) -> tuple[PlannerRule, ...]:
     """Policies by their numbers. Raises HoldfastError."""
     try:
-        return tuple(Policy(number) for number in numbers)
+        return tuple(PlannerRule(number) for number in numbers)
     except ValueError:
-        known = ", ".join(policy.name.lower() for policy in Policy)
+        known = ", ".join(policy.name.lower() for policy in PlannerRule)
         raise messages.invalid(field, f"names an unknown policy; there are {known}") from None
 
 

@@ -8,8 +8,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast_node.cache.policy import Eviction, Policy
-from holdfast_node.placement.cluster import Namespace, Planning
-from holdfast_node.placement.cluster import Policy as Planner
+from holdfast_node.placement.cluster import Namespace, PlannerRule, Planning
 from holdfast_node.placement.commands import (
     CancelPlan,
     CreateNamespace,
@@ -33,7 +32,7 @@ def planned_by_hand(**more: Any) -> Cores:
     """A cluster with paused policies."""
     cluster = Cores(placement=True, **more)
     cluster.until(lambda: _all_know(cluster))
-    assert isinstance(cluster.ask(SetPlanning(tuple(Planner), (), AS_IS)), Answer)
+    assert isinstance(cluster.ask(SetPlanning(tuple(PlannerRule), (), AS_IS)), Answer)
     return cluster
 
 

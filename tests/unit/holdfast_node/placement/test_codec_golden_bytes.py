@@ -21,7 +21,7 @@ from holdfast_node.cache.seal import Abort, OtherSource, Seal, Sealed, Target
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import commands as c
 from holdfast_node.placement import node_messages as m
-from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, ShardRow
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.image import Builder, chunks_of
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape, Source
@@ -35,7 +35,7 @@ SPACE = Namespace(
 )
 ROW = ShardRow(1, "n", b"a", b"b", (2, 3), 4, 5, 6, True)
 PART, TARGET, OTHER = Part(b"a", b"b", (2, 1)), Target(7, b"a", b"b", (2, 1)), OtherSource(4, 5, 6)
-PLANNING = Planning(frozenset((Policy.DRAIN, Policy.MERGE)), 1, 2, 3, 4, 5, 6, 7, 8)
+PLANNING = Planning(frozenset((PlannerRule.DRAIN, PlannerRule.MERGE)), 1, 2, 3, 4, 5, 6, 7, 8)
 UNITS = Units(2, b":", hashed=True)
 MAP = ShardMap(4, [Shard("n", KeyRange(b"", b""), 2, 3, (Replica(1, "a:1"),), 1, UNITS)])
 MEMORY = m.MemoryReport(1, 2, 3, 4, 5, True, 6, 7, (8, 9))
@@ -81,7 +81,7 @@ COMMANDS = {
     "advance, none": c.Advance(0, Phase.PREPARE, Phase.PREPARE, 0),
     "cancel": c.CancelPlan(1, "why", 2),
     "cancel, none": c.CancelPlan(0, "", 0),
-    "planning": c.SetPlanning((Policy.DRAIN, Policy.MERGE), (Policy.BALANCE,), PLANNING),
+    "planning": c.SetPlanning((PlannerRule.DRAIN, PlannerRule.MERGE), (PlannerRule.BALANCE,), PLANNING),
     "planning, none": c.SetPlanning(),
     "seal": Seal(1, True, (TARGET,), (OTHER,)),
     "seal, least": Seal(1, False, (Target(1, b"", b"", (1,)),)),

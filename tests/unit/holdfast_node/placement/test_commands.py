@@ -9,7 +9,7 @@ from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Abort, Seal, Target
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, ShardRow
 from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from hypothesis import given
 from hypothesis import strategies as st
@@ -33,7 +33,9 @@ COMMANDS = (
     c.Advance(9, Phase.SEAL, Phase.CANCELLING, 10, "why"),
     c.CancelPlan(9, "why", 10),
     c.SetPlanning(
-        (Policy.MERGE,), (Policy.BALANCE, Policy.DRAIN), Planning(frozenset(), 1, 2, 3, 4, 5, 6, 7, 8)
+        (PlannerRule.MERGE,),
+        (PlannerRule.BALANCE, PlannerRule.DRAIN),
+        Planning(frozenset(), 1, 2, 3, 4, 5, 6, 7, 8),
     ),
     Seal(9, True, (Target(4, b"", b"", (3, 4)),)),
     Abort(9),

@@ -9,7 +9,7 @@ import pytest
 from holdfast.units import Units
 from holdfast_node.cache.seal import Target
 from holdfast_node.placement import node_messages
-from holdfast_node.placement.cluster import Namespace, Planning, Policy
+from holdfast_node.placement.cluster import Namespace, PlannerRule, Planning
 from holdfast_node.placement.commands import (
     CreateNamespace,
     DeleteNamespace,
@@ -71,7 +71,7 @@ class World:
         if joined:
             for number in HERE:
                 self.do(JoinNode(f"127.0.0.1:740{number}", 100 + number, number))
-        self.do(SetPlanning(tuple(Policy), (), AS_IS))
+        self.do(SetPlanning(tuple(PlannerRule), (), AS_IS))
 
     def do(self, command: Any) -> Any:
         results: list[Any] = []

@@ -6,7 +6,7 @@ import pytest
 from holdfast.errors import Reason
 from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, Node, Planning, Policy, ShardRow
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Planning, ShardRow
 from holdfast_node.placement.state import PlacementState
 
 from tests.placement_world import cluster, move, refusal
@@ -75,11 +75,11 @@ def test_policies_and_limits_change_one_by_one():
     """Others stay."""
     state = cluster(3).state
     limits = NO_LIMITS._replace(plans_max=9)
-    state.apply(c.SetPlanning(pause=(Policy.MERGE, Policy.DRAIN), limits=limits))
-    done = state.apply(c.SetPlanning(resume=(Policy.DRAIN,)))
+    state.apply(c.SetPlanning(pause=(PlannerRule.MERGE, PlannerRule.DRAIN), limits=limits))
+    done = state.apply(c.SetPlanning(resume=(PlannerRule.DRAIN,)))
 
-    assert done.planning == Planning(frozenset((Policy.MERGE,)), plans_max=9) == state.planning
-    assert state.apply(c.SetPlanning(resume=(Policy.DRAIN,))).changed is False
+    assert done.planning == Planning(frozenset((PlannerRule.MERGE,)), plans_max=9) == state.planning
+    assert state.apply(c.SetPlanning(resume=(PlannerRule.DRAIN,))).changed is False
 
 
 @pytest.mark.parametrize(

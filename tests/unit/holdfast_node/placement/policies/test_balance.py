@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Policy
+from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.policies.balance import byte_shares, shares
 from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import NodeLoad, ShardLoad
@@ -182,7 +182,7 @@ def test_a_paused_balance_transfers_no_leadership():
     """The policy is paused as a whole."""
     world = cluster(3, shards=30)
     world.shards = {group: load._replace(leader=1) for group, load in world.shards.items()}
-    world.state.apply(c.SetPlanning(pause=(Policy.BALANCE,)))
+    world.state.apply(c.SetPlanning(pause=(PlannerRule.BALANCE,)))
 
     assert world.propose().proposals == ()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Policy
+from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.plan import Kind, Phase
 from holdfast_node.placement.policies.load_splits import TRIAL_MS, TRIAL_MS_MAX, UNDONE_REST_MS
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, NodeLoad
@@ -33,7 +33,7 @@ def watch(world, rounds=ROUNDS):
         world.now_ms += 1000
         found = world.propose()
         world.memory = found.memory
-        proposals = [proposal for proposal in found.proposals if proposal.policy is Policy.SPLIT_BY_LOAD]
+        proposals = [proposal for proposal in found.proposals if proposal.policy is PlannerRule.SPLIT_BY_LOAD]
         if proposals:
             break
     return proposals, "\n".join(line for line in found.idle if line.startswith("split_by_load:"))
@@ -179,7 +179,7 @@ def test_the_chosen_node_gets_the_right_half():
     watch(world, 1)
     (transfer,) = world.propose().proposals
     assert (transfer.policy, transfer.transfer_group, transfer.transfer_to) == (
-        Policy.SPLIT_BY_LOAD,
+        PlannerRule.SPLIT_BY_LOAD,
         right,
         2,
     )
@@ -287,7 +287,7 @@ def test_an_undo_waits_for_all_nodes_and_while_merges_are_paused():
     world.nodes[3] = NodeLoad(down_ms=10)
     assert "should be merged, but nodes 3 are down" in refused(world, 1)
     world.nodes[3] = NodeLoad()
-    world.state.planning = world.state.planning._replace(paused=frozenset({Policy.MERGE}))
+    world.state.planning = world.state.planning._replace(paused=frozenset({PlannerRule.MERGE}))
     assert "should be merged, but merges are paused" in refused(world, 1)
     world.now_ms += TRIAL_MS_MAX
 

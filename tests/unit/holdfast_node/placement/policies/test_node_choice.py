@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from holdfast.errors import Reason
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Namespace, Policy, ShardRow
+from holdfast_node.placement.cluster import Namespace, PlannerRule, ShardRow
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.policies.node_choice import crowding, filled_up, new_namespace, replicas_wanted
 from holdfast_node.placement.policies.reported_loads import NodeLoad
@@ -95,7 +95,7 @@ def moves(world):
     found = [
         proposal
         for proposal in world.propose().proposals
-        if proposal.policy is Policy.BALANCE and proposal.shape
+        if proposal.policy is PlannerRule.BALANCE and proposal.shape
     ]
     return [proposal for proposal in found if proposal.shape.sources[0] in world.state.shards]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Planning, Policy
+from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.policies.reported_loads import NodeLoad
 
 from tests.placement_world import cluster
@@ -11,14 +11,14 @@ from tests.placement_world import cluster
 
 def test_a_paused_policy_does_nothing_and_reports_it():
     """Each policy can be paused separately."""
-    for policy in Policy:
+    for policy in PlannerRule:
         world = cluster(4, shards=1)
         world.nodes[3] = NodeLoad(down_ms=61_000)
         world.state.apply(c.SetPlanning(pause=(policy,)))
         found = world.propose()
         assert f"{policy.name.lower()}: paused" in found.idle
         assert {w.policy for w in found.proposals} == (
-            set() if policy is Policy.REPLACE else {Policy.REPLACE}
+            set() if policy is PlannerRule.REPLACE else {PlannerRule.REPLACE}
         )
 
 
@@ -32,7 +32,7 @@ def test_lost_replicas_are_replaced_first():
     world.nodes[3] = NodeLoad(down_ms=61_000)
     plans = [proposal for proposal in world.propose().proposals if proposal.shape]
 
-    assert [proposal.policy for proposal in plans] == [Policy.REPLACE]
+    assert [proposal.policy for proposal in plans] == [PlannerRule.REPLACE]
 
 
 def test_an_idle_planner_explains_every_policy():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from holdfast_node.cache.seal import Seal
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.admin_plans import AdminPlanner
-from holdfast_node.placement.cluster import START_OR_RECOVER, Planning, Policy
+from holdfast_node.placement.cluster import START_OR_RECOVER, PlannerRule, Planning
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.plan import Phase
 from holdfast_node.placement.policies.reported_loads import NodeLoad
@@ -40,7 +40,7 @@ def test_a_node_that_is_down_long_enough_is_replaced():
     """After a minute. The other replicas stay, the leader first."""
     world = cluster(4, shards=1)
     world.nodes[3] = DOWN
-    (proposal,) = shard_proposals(world, Policy.REPLACE)
+    (proposal,) = shard_proposals(world, PlannerRule.REPLACE)
 
     assert proposal.shape.targets[0].replicas == (1, 2, 4)
     assert proposal.why == "node 3 has been down for 61 s"
@@ -51,9 +51,9 @@ def test_a_node_that_is_down_briefly_is_not_replaced():
     world = cluster(4, shards=1)
     world.nodes[3] = NodeLoad(down_ms=59_999)
 
-    assert shard_proposals(world, Policy.REPLACE) == []
+    assert shard_proposals(world, PlannerRule.REPLACE) == []
     why = "replace: node 3 has been down for 59 s, and is replaced after 60 s"
-    assert idle(world, Policy.REPLACE) == [why]
+    assert idle(world, PlannerRule.REPLACE) == [why]
 
 
 def test_a_cordoned_node_is_not_replaced():
@@ -61,10 +61,10 @@ def test_a_cordoned_node_is_not_replaced():
     world = cluster(4, shards=1)
     world.nodes[3] = DOWN
     world.state.apply(c.SetNode(3, cordoned_until_ms=world.now_ms + 1))
-    assert shard_proposals(world, Policy.REPLACE) == []
+    assert shard_proposals(world, PlannerRule.REPLACE) == []
     world.now_ms += 1
 
-    assert len(shard_proposals(world, Policy.REPLACE)) == 1
+    assert len(shard_proposals(world, PlannerRule.REPLACE)) == 1
 
 
 def test_a_node_in_unknown_state_is_neither_replaced_nor_used():
@@ -73,8 +73,8 @@ def test_a_node_in_unknown_state_is_neither_replaced_nor_used():
     world.nodes[3] = DOWN
     world.nodes[4] = NodeLoad(down_ms=None)
 
-    assert shard_proposals(world, Policy.REPLACE) == []
-    assert "replace: waiting for the first reports of nodes 4" in idle(world, Policy.REPLACE)
+    assert shard_proposals(world, PlannerRule.REPLACE) == []
+    assert "replace: waiting for the first reports of nodes 4" in idle(world, PlannerRule.REPLACE)
 
 
 def test_a_gone_node_is_replaced_immediately():
@@ -82,7 +82,7 @@ def test_a_gone_node_is_replaced_immediately():
     world = cluster(3, shards=1)
     world.state.apply(c.JoinNode("10.0.0.3:7400", 77))
     world.nodes[4] = NodeLoad()
-    (proposal,) = shard_proposals(world, Policy.REPLACE)
+    (proposal,) = shard_proposals(world, PlannerRule.REPLACE)
 
     assert set(proposal.shape.targets[0].replicas) == {1, 2, 4}
 
@@ -93,9 +93,9 @@ def test_a_shard_without_a_majority_cannot_be_moved():
     world.nodes[2] = world.nodes[3] = DOWN
     world.shards[2] = world.shards[2]._replace(has_quorum=False)
 
-    assert shard_proposals(world, Policy.REPLACE) == []
+    assert shard_proposals(world, PlannerRule.REPLACE) == []
     why = f"replace: shard 2 cannot move without a majority of its replicas. {START_OR_RECOVER}"
-    assert why in idle(world, Policy.REPLACE)
+    assert why in idle(world, PlannerRule.REPLACE)
 
 
 def test_the_last_report_of_a_dead_leader_starts_no_move():
@@ -103,7 +103,7 @@ def test_the_last_report_of_a_dead_leader_starts_no_move():
     world = cluster(5, shards=1)
     world.nodes[1] = world.nodes[2] = DOWN
 
-    assert shard_proposals(world, Policy.REPLACE) == []
+    assert shard_proposals(world, PlannerRule.REPLACE) == []
     assert "recover plan" in AdminPlanner(world.state, world.loads, world.now_ms).move_one(2, 1, 4).message
 
 
@@ -112,8 +112,8 @@ def test_nothing_is_replaced_without_another_node():
     world = cluster(3, shards=1)
     world.nodes[3] = DOWN
 
-    assert shard_proposals(world, Policy.REPLACE) == []
-    assert "no node can take the replicas of" in idle(world, Policy.REPLACE)[0]
+    assert shard_proposals(world, PlannerRule.REPLACE) == []
+    assert "no node can take the replicas of" in idle(world, PlannerRule.REPLACE)[0]
 
 
 def test_a_target_in_retire_is_moved_away_from_a_lost_node():
@@ -124,7 +124,7 @@ def test_a_target_in_retire_is_moved_away_from_a_lost_node():
     world.state.apply(c.Advance(plan.id, Phase.SEAL, Phase.RETIRE, 1))
     world.shards[3] = world.shards.pop(2)
     world.nodes[4] = DOWN
-    (proposal,) = shard_proposals(world, Policy.REPLACE)
+    (proposal,) = shard_proposals(world, PlannerRule.REPLACE)
 
     assert (proposal.shape.sources, set(proposal.shape.targets[0].replicas)) == ((3,), {1, 2, 3})
 
@@ -153,7 +153,7 @@ def test_a_plan_that_waits_for_a_lost_node_is_cancelled():
 def test_a_merge_that_waits_for_a_lost_replica_is_cancelled():
     """A merge needs every replica, a split only a majority."""
     world = cluster(3, shards=4, kept=False)
-    (merge, *_) = shard_proposals(world, Policy.MERGE)
+    (merge, *_) = shard_proposals(world, PlannerRule.MERGE)
     world.carry_out(merge)
     world.nodes[3] = DOWN
 
@@ -176,7 +176,7 @@ def test_a_lost_replica_of_the_placement_group_is_replaced_first():
     assert (first.shape.sources, first.why) == ((1,), "node 1 has been down for 61 s")
     assert set(first.shape.targets[0].replicas) == {2, 3, 4}
     assert isinstance(world.state.apply(c.StartPlan(first.shape, "", 1)), Answer)
-    assert placement_proposals(world, Policy.REPLACE) == [], "one plan for it at a time"
+    assert placement_proposals(world, PlannerRule.REPLACE) == [], "one plan for it at a time"
 
 
 def test_the_placement_group_does_not_wait_for_other_copies():
@@ -186,7 +186,7 @@ def test_the_placement_group_does_not_wait_for_other_copies():
     assert isinstance(world.state.apply(move(world, 2, 1, 2, 4)), Answer)
     world.nodes[3] = DOWN
 
-    (proposal,) = placement_proposals(world, Policy.REPLACE)
+    (proposal,) = placement_proposals(world, PlannerRule.REPLACE)
 
     assert set(proposal.shape.targets[0].replicas) == {1, 2, 4}
 
@@ -209,7 +209,7 @@ def test_a_gone_node_of_the_placement_group_is_replaced():
     world.state.apply(c.JoinNode("10.0.0.3:7400", 77))
     world.nodes[4] = NodeLoad()
 
-    (proposal,) = placement_proposals(world, Policy.REPLACE)
+    (proposal,) = placement_proposals(world, PlannerRule.REPLACE)
 
     assert set(proposal.shape.targets[0].replicas) == {1, 2, 4}
     assert proposal.why == "node 3 has lost its data directory"
@@ -225,7 +225,7 @@ def test_a_placement_group_in_retire_is_moved_away_from_a_lost_node():
     assert world.state.plans[plan.id].phase is Phase.RETIRE
     world.nodes[4] = DOWN
 
-    (proposal,) = placement_proposals(world, Policy.REPLACE)
+    (proposal,) = placement_proposals(world, PlannerRule.REPLACE)
 
     assert (proposal.shape.sources, set(proposal.shape.targets[0].replicas)) == (
         (plan.targets[0].group,),

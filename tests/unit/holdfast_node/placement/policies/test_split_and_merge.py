@@ -7,7 +7,7 @@ from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.results import QueueFigures
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import commands as c
-from holdfast_node.placement.cluster import Planning, Policy
+from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.plan import Kind
 from holdfast_node.placement.policies.reported_loads import NodeLoad
 from holdfast_node.placement.policies.split_and_merge import MERGE_REST_MS
@@ -27,7 +27,7 @@ def test_a_large_shard_is_split_in_the_middle():
     """Above split_bytes, where its bytes halve. Another node leads the right part."""
     world = cluster(3, shards=1)
     world.shards[2] = world.shards[2]._replace(bytes=LARGE, middle=b"k")
-    (proposal,), _ = planned(world, Policy.SPLIT_BY_SIZE)
+    (proposal,), _ = planned(world, PlannerRule.SPLIT_BY_SIZE)
 
     assert (proposal.shape.kind, proposal.shape.targets[0].end) == (Kind.SPLIT, b"k")
     assert [part.replicas[0] for part in proposal.shape.targets] == [1, 2]
@@ -39,19 +39,19 @@ def test_a_shard_at_the_limit_is_not_split():
     world = cluster(3, shards=1)
     world.shards[2] = world.shards[2]._replace(bytes=256 << 20, middle=b"k")
 
-    assert planned(world, Policy.SPLIT_BY_SIZE)[0] == []
+    assert planned(world, PlannerRule.SPLIT_BY_SIZE)[0] == []
 
 
 def test_a_shard_without_eviction_is_split_before_it_is_full():
     """At three quarters of its budget, before it refuses writes."""
     world = cluster(3, shards=1)
     world.shards[2] = world.shards[2]._replace(bytes=200 << 20, middle=b"k")
-    assert planned(world, Policy.SPLIT_BY_SIZE)[0] == []
+    assert planned(world, PlannerRule.SPLIT_BY_SIZE)[0] == []
 
     namespace = world.state.namespaces["default"]
     world.state.namespaces["default"] = namespace._replace(eviction=Eviction.NOEVICT)
 
-    assert [proposal.shape.kind for proposal in planned(world, Policy.SPLIT_BY_SIZE)[0]] == [Kind.SPLIT]
+    assert [proposal.shape.kind for proposal in planned(world, PlannerRule.SPLIT_BY_SIZE)[0]] == [Kind.SPLIT]
 
 
 def test_under_a_limit_on_bytes_the_budget_causes_no_split():
@@ -61,7 +61,7 @@ def test_under_a_limit_on_bytes_the_budget_causes_no_split():
     namespace = world.state.namespaces["default"]
     world.state.namespaces["default"] = namespace._replace(eviction=Eviction.NOEVICT, limits=Limits(1 << 30))
 
-    assert planned(world, Policy.SPLIT_BY_SIZE)[0] == []
+    assert planned(world, PlannerRule.SPLIT_BY_SIZE)[0] == []
 
 
 def test_a_large_shard_of_one_unit_is_reported():
@@ -71,10 +71,10 @@ def test_a_large_shard_of_one_unit_is_reported():
     world.state.namespaces["default"] = namespace._replace(unit_parts=1)
     for middle in (b"", b"/x"):
         world.shards[2] = world.shards[2]._replace(bytes=LARGE, middle=middle)
-        proposals, idle = planned(world, Policy.SPLIT_BY_SIZE)
+        proposals, idle = planned(world, PlannerRule.SPLIT_BY_SIZE)
         assert len(proposals) + len(idle) == 1
     world.shards[2] = world.shards[2]._replace(middle=b"dev/7/x")
-    (proposal,), _ = planned(world, Policy.SPLIT_BY_SIZE)
+    (proposal,), _ = planned(world, PlannerRule.SPLIT_BY_SIZE)
 
     assert proposal.shape.targets[1].start == b"dev/", "aligned to the unit"
 
@@ -85,7 +85,7 @@ def test_the_largest_shards_are_split_first():
     for i, group in enumerate(sorted(world.shards)):
         row = world.state.shards[group]
         world.shards[group] = world.shards[group]._replace(bytes=LARGE + i, middle=row.start + b"\1")
-    proposals, idle = planned(world, Policy.SPLIT_BY_SIZE)
+    proposals, idle = planned(world, PlannerRule.SPLIT_BY_SIZE)
 
     assert [proposal.shape.sources for proposal in proposals] == [(9,), (8,), (7,), (6,)]
     assert idle == ["split_by_size: 4 plans are open or proposed, which is the limit"]
@@ -96,14 +96,14 @@ def test_a_shard_without_a_leader_is_not_split():
     world = cluster(3, shards=1)
     world.shards[2] = world.shards[2]._replace(bytes=LARGE, middle=b"k", leader=0)
 
-    assert planned(world, Policy.SPLIT_BY_SIZE)[0] == []
+    assert planned(world, PlannerRule.SPLIT_BY_SIZE)[0] == []
 
 
 # ---- merges --------------------------------------------------------------------------------------------
 
 
 def merges(world):
-    return [proposal for proposal in world.propose().proposals if proposal.policy is Policy.MERGE]
+    return [proposal for proposal in world.propose().proposals if proposal.policy is PlannerRule.MERGE]
 
 
 def test_small_unused_neighbours_are_merged():

@@ -9,7 +9,7 @@ import pytest
 from holdfast.errors import Reason
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.feature_levels import LIMITS_LEVEL
-from holdfast_node.placement.cluster import Policy
+from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.commands import SetNamespace, SetPlanning, StartPlan
 from holdfast_node.placement.plan import Kind, Part, Shape
 from holdfast_node.quotas.slices.holder import FULL_FOR, IDLE_AFTER
@@ -27,7 +27,7 @@ class Limited(Cores):
 
     def __init__(self, splits: tuple[str, ...] = CUTS, **space: Any) -> None:
         super().__init__(placement=True, splits=splits, level=LIMITS_LEVEL, **space)
-        self.ask(SetPlanning(pause=tuple(Policy)))
+        self.ask(SetPlanning(pause=tuple(PlannerRule)))
         self.written = 0
         self.results: list[Any] = []
 

@@ -11,7 +11,14 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.cache.seal import Target
 from holdfast_node.placement.admin_plans import AdminPlanner
-from holdfast_node.placement.cluster import PLANNING_BOUNDS, Namespace, Planning, Policy, Refusal, ShardRow
+from holdfast_node.placement.cluster import (
+    PLANNING_BOUNDS,
+    Namespace,
+    PlannerRule,
+    Planning,
+    Refusal,
+    ShardRow,
+)
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape, Source
 from holdfast_node.placement.policies.projection import Proposal
 from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
@@ -94,7 +101,7 @@ def test_a_plan_contains_addresses() -> None:
 
 
 @pytest.mark.parametrize(
-    ("enum", "known"), [(pb.Plan.Kind, Kind), (pb.Plan.Phase, Phase), (pb.Planning.Policy, Policy)]
+    ("enum", "known"), [(pb.Plan.Kind, Kind), (pb.Plan.Phase, Phase), (pb.Planning.Policy, PlannerRule)]
 )
 def test_enum_numbers_match_the_public_protocol(enum: Any, known: Any) -> None:
     """An unknown number would be shown without a name."""
@@ -104,9 +111,9 @@ def test_enum_numbers_match_the_public_protocol(enum: Any, known: Any) -> None:
 def test_a_proposal_becomes_a_plan_or_a_transfer() -> None:
     """It has no ids, because it has not started."""
     shape = Shape(Kind.SPLIT, (2,), (Part(b"", b"m", HERE), Part(b"m", b"", HERE)), 1)
-    told = convert.wish_message(state(), Proposal(Policy.SPLIT_BY_SIZE, "too large", shape), 0)
+    told = convert.wish_message(state(), Proposal(PlannerRule.SPLIT_BY_SIZE, "too large", shape), 0)
     moved = convert.wish_message(
-        state(), Proposal(Policy.BALANCE, "spread", transfer_group=2, transfer_to=3), 0
+        state(), Proposal(PlannerRule.BALANCE, "spread", transfer_group=2, transfer_to=3), 0
     )
 
     assert (told.why, told.plan.id, len(told.plan.targets)) == ("too large", 0, 2)
@@ -166,13 +173,13 @@ def test_a_new_namespace_has_as_many_shards_as_its_cuts_make() -> None:
 
 def test_planning_is_converted_in_both_directions() -> None:
     """Every limit has a field. An absent field keeps the present value."""
-    planning = Planning(frozenset((Policy.MERGE, Policy.SPLIT_BY_SIZE)))
+    planning = Planning(frozenset((PlannerRule.MERGE, PlannerRule.SPLIT_BY_SIZE)))
     message = convert.planning_message(planning)
 
-    assert list(message.paused) == [int(Policy.SPLIT_BY_SIZE), int(Policy.MERGE)]
+    assert list(message.paused) == [int(PlannerRule.SPLIT_BY_SIZE), int(PlannerRule.MERGE)]
     assert convert.limits_asked(message) == planning._replace(paused=frozenset())
     assert set(PLANNING_BOUNDS) == {field.name for field in pb.Planning.DESCRIPTOR.fields} - {"paused"}
-    assert convert.policies((1, 3), "pause") == (Policy.SPLIT_BY_SIZE, Policy.MERGE)
+    assert convert.policies((1, 3), "pause") == (PlannerRule.SPLIT_BY_SIZE, PlannerRule.MERGE)
     assert refusal(lambda: convert.policies((99,), "pause")).field == "pause"
 
 
@@ -181,7 +188,7 @@ def test_a_proposal_for_the_placement_group_is_shown_like_others() -> None:
     content = state()
     shape = Shape(Kind.MOVE, (1,), (Part(b"", b"", (1, 2)),), content.epoch)
 
-    plan = convert.wish_message(content, Proposal(Policy.REPLACE, "why", shape), 7).plan
+    plan = convert.wish_message(content, Proposal(PlannerRule.REPLACE, "why", shape), 7).plan
 
     assert [(s.group, s.namespace, s.start, s.end) for s in plan.sources] == [(1, "", b"", b"")]
     assert [replica.address for replica in plan.targets[0].replicas] == ["127.0.0.1:7401", "127.0.0.1:7402"]
