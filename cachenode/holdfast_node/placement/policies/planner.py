@@ -13,14 +13,7 @@ from typing import NamedTuple
 
 from holdfast_node.placement.cluster import PlannerRule
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.policies import (
-    balance,
-    load_splits,
-    memory_relief,
-    node_choice,
-    replacement,
-    split_and_merge,
-)
+from holdfast_node.placement.policies import balance, load_splits, node_choice, replacement, split_and_merge
 from holdfast_node.placement.policies.projection import ProjectedCluster, Proposal
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, Memory
 
@@ -34,7 +27,7 @@ _POLICIES: tuple[tuple[PlannerRule, tuple[Callable[[ProjectedCluster], None], ..
     (PlannerRule.MERGE, (split_and_merge.merge,)),
     (
         PlannerRule.BALANCE,
-        (memory_relief.relieve, node_choice.spread, balance.balance_bytes, balance.balance_leaders),
+        (balance.relieve_memory, node_choice.spread, balance.balance_bytes, balance.balance_leaders),
     ),
 )
 
