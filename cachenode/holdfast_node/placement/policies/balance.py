@@ -354,7 +354,7 @@ def _shortest(
     return []
 
 
-# ---- memory -----------------------------------------------------------------------------------------------
+# ---- memory --------------------------------------------------------------------------------------------
 
 NEARLY_FULL = 0.85
 """Of a node's memory for keys."""
@@ -363,7 +363,7 @@ assert ROOMY < NEARLY_FULL, "a node that has taken a replica must not give it aw
 
 
 def relieve_memory(cluster: ProjectedCluster) -> None:
-    """Moves one replica at a time from each node that is nearly full, the largest that another node can take."""
+    """Moves one replica at a time from each nearly full node, the largest that another node can take."""
     giving = {n for shard in cluster.shards.values() for n in shard.row.replicas if n not in shard.replicas}
     giving.update(n for plan in cluster.content.plans.values() for s in plan.sources for n in s.replicas)
     for node in cluster.participants():
