@@ -5,8 +5,8 @@ It needs the extra `cli` (click, rich, tomlkit). The commands `dev` and `serve` 
 Only this package uses click and rich. Importing it imports neither of them, so that the script can print a
 sentence instead of a traceback when the extra is not installed.
 
-Start with commands.py. data/ reads and writes keys, admin/ operates a cluster through the client in
-placement/, server/ runs nodes, bench/ measures a cluster.
+Start with commands.py. data/ reads and writes keys, admin/ operates a cluster by way of calls.py,
+server/ runs nodes, tools/bench/ measures a cluster.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import sys
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "context", "context_file", "failures", "suggestions")
+load_on_use(__name__, "context", "context_file", "failures", "progress_display", "suggestions")
 
 # For each library that a command imports, the smallest extra that has it.
 _EXTRAS = dict.fromkeys(("click", "rich", "tomlkit", "cryptography", "fsspec"), "cli") | {"paho": "worker"}

@@ -21,7 +21,7 @@ from holdfast._shared.distribution import conflict
 
 from holdfast_cli import completion, context, failures
 from holdfast_cli.access import auth, history, role, token, user
-from holdfast_cli.admin import cluster, namespace, node, plan, shard
+from holdfast_cli.admin import cluster, node, plan, shard
 from holdfast_cli.backup import command as backup
 from holdfast_cli.certs import command as certs
 from holdfast_cli.commands import (
@@ -39,6 +39,7 @@ from holdfast_cli.devices import command as device
 from holdfast_cli.jobs import job, worker
 from holdfast_cli.mirror import command as mirror
 from holdfast_cli.mqtt import command as mqtt
+from holdfast_cli.namespace import command as namespace
 from holdfast_cli.recovery import command as recover
 from holdfast_cli.rollouts import command as rollout
 from holdfast_cli.server import serve, wal

@@ -31,7 +31,7 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 
 from holdfast_cli import context_file, suggestions
-from holdfast_cli.lazy import asyncio
+from holdfast_cli.lazy import admin_failures, asyncio
 from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
@@ -376,14 +376,16 @@ def explain(problem: HoldfastError) -> str:
 
 
 def run(
-    work: Coroutine[Any, Any, Returned], *, writes: bool = False, next_step: str = "", continues: str = ""
-) -> Returned:
+    work: Coroutine[Any, Any, Returned], *, writes: bool = False, next_step: str = "", if_unknown: str = "",
+    continues: str = "",
+) -> Returned:  # fmt: skip
     """Runs a command's coroutine. Raises CommandError with a sentence and an exit code.
 
     Args:
         work: the coroutine.
         writes: an interrupted command may have changed something.
         next_step: which command helps after a refusal. The server's message gives the reason.
+        if_unknown: the same after a failure whose outcome is unknown.
         continues: what continues in the cluster after Ctrl-C, and which command follows it.
     """
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # or gRPC prints each failed handshake, in its own words
@@ -394,9 +396,15 @@ def run(
         run_coroutine = (options and options.run_coroutine) or asyncio.run
         return run_coroutine(work)  # type: ignore[no-any-return]
     except HoldfastError as problem:
+        if isinstance(problem, admin_failures.UnansweredError):  # no node has seen it: neither 3 nor 4
+            has_choice = isinstance(problem, admin_failures.UnreachableError)
+            advice = " Use --endpoints HOST:PORT[,...] to choose other nodes" * has_choice
+            raise CommandError(problem.message + advice) from None
         text = explain(problem)
         if next_step and problem.outcome is Outcome.REFUSED and problem.reason is not Reason.NO_QUORUM:
             text += f"\nNext: {next_step}"
+        elif if_unknown and problem.outcome is Outcome.UNKNOWN:
+            text += f"\nNext: {if_unknown}"
         raise CommandError(text, exit_code_of(problem), problem) from None
     except KeyboardInterrupt:
         if continues:

@@ -12,7 +12,15 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli import context_file
 from holdfast_cli.commands import Options, complete_context, note, noun, output_option, tls_options, verb
-from holdfast_cli.output import print_json, print_table
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    print_json,
+    print_result,
+    print_rows,
+    print_table,
+    remark,
+)
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
@@ -181,16 +189,14 @@ def list_contexts(options: Options) -> None:
     known = context_file.read()
     used = _used(options, known)
     rows = [_fields(found, used) for _, found in sorted(known.named.items())]
-    if options.is_json:
-        print_json(rows)
-        return
-    if not rows:
-        note("no contexts; to add one: holdfast context add NAME --endpoints HOST:PORT[,...]")
-        return
-    names = ("name", "endpoints", "namespace", "timeout")
-    table = [("*" if row["current"] else " ", *(row[name] for name in names)) for row in rows]
-    print_table((" ", "NAME", "ENDPOINTS", "NAMESPACE", "TIMEOUT"), table)
-    _note_environment(options)
+    columns: Columns[Fields] = {
+        " ": lambda row: "*" if row["current"] else " ", "NAME": "name", "ENDPOINTS": "endpoints",
+        "NAMESPACE": "namespace", "TIMEOUT": "timeout",
+    }  # fmt: skip
+    none = "no contexts; to add one: holdfast context add NAME --endpoints HOST:PORT[,...]"
+    print_rows(options, rows, columns, empty=none)
+    if rows and not options.is_json:
+        _note_environment(options)
 
 
 @click.argument("name", shell_complete=complete_context)
@@ -229,12 +235,9 @@ def remove(options: Options, name: str) -> None:
         del document["contexts"][name]
         if document.get("current") == name:
             del document["current"]
-    if options.is_json:
-        print_json(_fields(found, None))
-        return
-    note(f"context {name} is removed")
+    print_result(options, _fields(found, None), f"context {name} is removed")
     if known.current == name:
-        note("no context is in use now; to choose one: holdfast context use NAME")
+        remark(options, "no context is in use now; to choose one: holdfast context use NAME")
 
 
 @click.argument("name", shell_complete=complete_context)

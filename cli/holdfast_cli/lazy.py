@@ -2,23 +2,27 @@
 
 The packages of the command line name such modules with `load_on_use`. Import them as a whole:
 
-    from holdfast_cli.placement import client     # costs nothing
-    client.PlacementClient(...)                   # loads the module, and gRPC with it
+    from holdfast_cli.backup import store     # costs nothing
+    store.Folder(...)                         # loads the module, and fsspec with it
 
-Importing a name from inside the module loads it at once, so types are imported under TYPE_CHECKING. A package
+Importing a name from inside the module loads it at once, so types are imported under TYPE_CHECKING. A module
 from elsewhere is named below, and imported from here.
 """
 
 from __future__ import annotations
 
 import sys
+from importlib import import_module
 from importlib.util import LazyLoader, find_spec, module_from_spec
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from types import ModuleType
 
-__all__ = ["asyncio", "load_on_use", "on_use"]
+__all__ = [
+    "access_pb2", "admin_failures", "asyncio", "cache_pb2", "cluster_pb2", "connection", "load_on_use",
+    "on_use", "placement_pb2", "polling", "recovery_pb2", "shard_messages", "survey", "tracing_pb2",
+]  # fmt: skip
 
 
 def load_on_use(package: str, *names: str) -> None:
@@ -41,7 +45,36 @@ def on_use(name: str) -> ModuleType:
     return module
 
 
+class _SdkModule:
+    """Stands for a module of the SDK. Unlike `on_use` it puts nothing into sys.modules.
+
+    A generated module needs those that it imports to have run, since they register their messages.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = f"holdfast.{name}"
+
+    def __getattr__(self, attribute: str) -> object:
+        return getattr(import_module(self._name), attribute)
+
+
 if TYPE_CHECKING:
     import asyncio
+
+    from holdfast._admin import connection, polling, survey
+    from holdfast._admin import failures as admin_failures
+    from holdfast._shared.protocol import shard_messages
+    from holdfast.v1 import access_pb2, cache_pb2, cluster_pb2, placement_pb2, recovery_pb2, tracing_pb2
 else:
     asyncio = on_use("asyncio")
+    admin_failures = _SdkModule("_admin.failures")
+    connection = _SdkModule("_admin.connection")
+    polling = _SdkModule("_admin.polling")
+    survey = _SdkModule("_admin.survey")
+    shard_messages = _SdkModule("_shared.protocol.shard_messages")
+    access_pb2 = _SdkModule("v1.access_pb2")
+    cache_pb2 = _SdkModule("v1.cache_pb2")
+    cluster_pb2 = _SdkModule("v1.cluster_pb2")
+    placement_pb2 = _SdkModule("v1.placement_pb2")
+    recovery_pb2 = _SdkModule("v1.recovery_pb2")
+    tracing_pb2 = _SdkModule("v1.tracing_pb2")

@@ -11,10 +11,11 @@ import binascii
 import json
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, MutableSequence, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import click
+from holdfast._shared.status.overview import enum_word
 from holdfast._shared.text import BASE64 as BASE64  # noqa: PLC0414 - commands import it here
 from holdfast._shared.text import age_text as age_text  # noqa: PLC0414 - commands import it here
 from holdfast._shared.text import bytes_text as bytes_text  # noqa: PLC0414 - commands import it here
@@ -35,6 +36,8 @@ Fields: TypeAlias = dict[str, Any]
 """An object of the JSON output."""
 Columns: TypeAlias = Mapping[str, str | tuple[str, Callable[[Any], object]] | Callable[[Item], object]]
 """Heading -> cell: a JSON field, a field and how to write it if not null, or a function of the item."""
+
+DRY_RUN = "dry run: nothing was changed"
 
 # Control characters but TAB and the ends of lines, other ends of lines, and marks that reverse text.
 _CONTROLS = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]|\r(?!\n)")
@@ -62,7 +65,7 @@ def steers_terminal(data: bytes) -> bool:
     return text is None or _CONTROLS.search(text) is not None
 
 
-def bytes_field(name: str, data: bytes | None) -> dict[str, Any]:
+def bytes_field(name: str, data: bytes | None) -> Fields:
     """The JSON field of some bytes: `name`, or `name`_b64 if they are not UTF-8."""
     if data is None:
         return {name: None}
@@ -73,7 +76,7 @@ def bytes_field(name: str, data: bytes | None) -> dict[str, Any]:
 # ---- reads and shards --------------------------------------------------------------
 
 
-def served_fields(served: Served | None) -> dict[str, Any]:
+def served_fields(served: Served | None) -> Fields:
     """The JSON fields that every read has: its level, the node that answered, and how fresh the answer is."""
     if served is None:
         return {"level": None, "served_by": None, "applied_index": None, "age_ms": None}
@@ -93,7 +96,7 @@ def served_text(served: Served | None) -> str:
     return f"{served.level.name} from node {served.node}, index {served.applied_index}, {age}"
 
 
-def shard_fields(shard: Shard) -> dict[str, Any]:
+def shard_fields(shard: Shard) -> Fields:
     """The JSON fields of a shard."""
     start, end = shard.range
     if shard.units is None:
@@ -115,6 +118,45 @@ def shard_fields(shard: Shard) -> dict[str, Any]:
 def namespace_text(namespace: str) -> str:
     """A namespace. The placement group has none, and is marked as such."""
     return namespace or "(placement)"
+
+
+# ---- messages and times ------------------------------------------------------------
+
+
+def json_fields(message: Any, names: str = "") -> Fields:
+    """The fields of a message as JSON. An enum is a word, and absent bytes are null.
+
+    Args:
+        message: any protobuf message.
+        names: the fields in order, separated by spaces. `pid?` is null if it is not set: a field that is not
+            optional is then 0 or empty. Default: all fields but hashes of secrets and the text forms of keys.
+    """
+    known = message.DESCRIPTOR.fields_by_name
+    public = (
+        f.name for f in message.DESCRIPTOR.fields if f.name != "sha256" and not f.name.endswith("_text")
+    )
+    found: Fields = {}
+    for written in names.split() or public:
+        name = written.removesuffix("?")
+        field, value = known[name], getattr(message, name)
+        is_set = message.HasField(name) if field.has_presence else bool(value)
+        if not is_set and (written != name or (field.has_presence and isinstance(value, bytes))):
+            found[name] = None
+        elif isinstance(value, bytes):
+            found |= bytes_field(name, value)
+        elif isinstance(value, Mapping):
+            found[name] = dict(sorted(value.items()))
+        elif isinstance(value, MutableSequence):  # protobuf 5 and 7 share no way to ask the field
+            found[name] = [_json_value(field, each) for each in value]
+        else:
+            found[name] = _json_value(field, value)
+    return found
+
+
+def _json_value(field: Any, value: Any) -> Any:
+    if field.message_type is not None:
+        return json_fields(value)
+    return value if field.enum_type is None else enum_word(field, value)
 
 
 def time_text(ms: int) -> str:
@@ -170,6 +212,17 @@ def print_result(options: Options, document: object, *sentences: str | None) -> 
     if options.is_json:
         print_json(document)
     remark(options, *sentences)
+
+
+def print_change(options: Options, fields: Fields, explanation: str, text: str, *, dry_run: bool) -> None:
+    """Prints the changed thing as JSON, or the server's sentence about the change; without one, `text`."""
+    document = {**fields, "explanation": explanation, "dry_run": dry_run}
+    print_result(options, document, explanation or text, DRY_RUN * dry_run)
+
+
+def warn(options: Options, *warnings: str) -> None:
+    """As `remark`, for warnings."""
+    remark(options, *(f"warning: {text}" for text in warnings if text))
 
 
 def remark(options: Options, *sentences: str | None) -> None:

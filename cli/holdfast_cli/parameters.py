@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # generic for type checkers only in newer clicks
 else:
     _ParamType = click.ParamType
 
-# The planner's policies, as they are typed. admin/plan.py maps them to the enum.
+# The planner's policies, as they are typed. admin/planner.py maps them to the enum.
 POLICIES = ("split-by-size", "split-by-load", "merge", "balance", "replace", "drain")
 
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(?:([kmgt])(?:i?b?)|b|bytes?)?\Z", re.IGNORECASE)

@@ -9,8 +9,7 @@ from pathlib import Path
 import holdfast
 import pytest
 from holdfast import MarkKind
-from holdfast_cli.backup import store
-from holdfast_cli.backup.client import BackupClient
+from holdfast_cli.backup import restore, store
 from holdfast_cli.commands import CommandError
 
 from tests.integration.command_line import Holdfast
@@ -134,7 +133,7 @@ def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):
 
 def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch):
     """A node that was paused may forward them after the command has repeated them elsewhere."""
-    send, sent = BackupClient.repeatable, []
+    send, sent = restore.repeatable, []
 
     async def repeating(client, method, request):
         sent.append((method, request))
@@ -142,7 +141,7 @@ def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch)
             await send(client, *earlier)
         return await send(client, method, request)
 
-    monkeypatch.setattr(BackupClient, "repeatable", repeating)
+    monkeypatch.setattr(restore, "repeatable", repeating)
     command(cluster, f"backup restore {cluster.backup} -n default --as twice")
 
     assert content_of(cluster, "twice") == KEYS

@@ -16,7 +16,7 @@ from tests.integration.command_line import Holdfast
 from tests.integration.direct import Node, text_key
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import eventually, running
-from tests.unit.holdfast_cli.usage.sampled_cache import KEY_BYTES, SampledCache, zipf
+from tests.unit.holdfast_cli.namespace.sampled_cache import KEY_BYTES, SampledCache, zipf
 
 BUDGET = 1 << 20
 # With keys of 10 bytes, these count as 1 KiB and 8 KiB.

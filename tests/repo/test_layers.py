@@ -154,10 +154,12 @@ STOPS_AT = {
         "holdfast._shared.protocol.wire",
         "holdfast._shared.protocol.shard_messages",
         "holdfast._shared.network.channels",
-        "holdfast_cli.admin.*",  # only as types
-        "holdfast_cli.usage.*",  # only as types
+        "holdfast_cli.admin.*",
+        "holdfast_cli.namespace.*",
         "holdfast._shared.status.*",  # only as types
-        "holdfast_cli.placement.*",
+        "holdfast_cli.access.*",
+        "holdfast_cli.lazy",
+        "holdfast_cli.tools.dev.*",
         "holdfast_cli.backup.*",
         "holdfast_cli.recovery.*",
         "holdfast_cli.files.devices.*",

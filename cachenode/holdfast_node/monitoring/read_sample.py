@@ -2,7 +2,7 @@
 
 A key is in the sample if its fingerprint, a CRC-32, modulo MODULUS is below a threshold. So all nodes choose
 the same keys, and see each use of them. The threshold lets about KEYS keys of a full cache pass.
-The node only records. The command line simulates: holdfast_cli/usage/simulation.py.
+The node only records. The command line simulates: holdfast_cli/namespace/simulation.py.
 
 Invariants:
 - No key and no value is kept.

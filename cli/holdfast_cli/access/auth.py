@@ -6,10 +6,18 @@ import contextlib
 
 import click
 
-from holdfast_cli.access.calls import ask, change, note_behind, print_rows, right_cells
-from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
+from holdfast_cli.access.calls import RIGHT_COLUMNS, change, warn_of_nodes_behind
+from holdfast_cli.calls import ask, sendable
+from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
+from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.lazy import survey
+from holdfast_cli.output import (
+    json_fields,
+    print_rows,
+    remark,
+    warn,
+)
 from holdfast_cli.parameters import MILLISECONDS
-from holdfast_cli.placement.calls import ask_placement
 
 _ENABLE = """
 # Turn rights on, and keep the administrator's token in a private file
@@ -42,7 +50,11 @@ def enable(options: Options) -> None:
     All nodes must be up and require TLS. From then on clients need a user: create those of running programs
     first.
     """
-    change(options, "EnableAccess", "rights are on, and the user admin may do everything")
+    change(
+        options,
+        lambda admin: admin.enable_access(pb.EnableAccessRequest()),
+        "rights are on, and the user admin may do everything",
+    )
 
 
 @cluster_options
@@ -51,44 +63,44 @@ def disable(options: Options) -> None:
 
     A node with `tls.require_client_cert = false` is then open to anyone: change that setting first.
     """
-    change(options, "DisableAccess", "rights are off: every client may do everything")
+    change(
+        options,
+        lambda admin: admin.disable_access(pb.DisableAccessRequest()),
+        "rights are off: every client may do everything",
+    )
     _warn_of_open_nodes(options)
 
 
 def _warn_of_open_nodes(options: Options) -> None:
     if not options.is_json:
         with contextlib.suppress(CommandError):  # the command itself has succeeded
-            ask_placement(options, lambda placement: placement.nodes())
+            warn(options, *ask(options, survey.nodes)[1])
 
 
 @cluster_options
 def status(options: Options) -> None:
     """Shows whether rights are on, which nodes lack a change, and the settings of namespaces."""
-    found = ask(options, "GetAccess")
-    if not options.is_json:
-        note(f"rights are {'on' if found['enabled'] else 'off'}, version {found['version']}")
-        note_behind(found)
+    found = json_fields(ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())))
+    remark(options, f"rights are {'on' if found['enabled'] else 'off'}, version {found['version']}")
+    warn_of_nodes_behind(options, found)
     if not found["enabled"]:
         _warn_of_open_nodes(options)
-    if options.is_json or found["namespaces"]:
-        columns = ("NAMESPACE", "AUDIT WRITES", "AUTHORS", "REFUSE AFTER MS")
-        print_rows(options, found, columns, lambda _: [tuple(each.values()) for each in found["namespaces"]])
+    columns = {
+        "NAMESPACE": "name", "AUDIT WRITES": "audit_writes", "AUTHORS": "keep_authors",
+        "REFUSE AFTER MS": "refuse_after_ms",
+    }  # fmt: skip
+    print_rows(options, found["namespaces"], columns, document=found, empty="")
 
 
 @cluster_options
 def whoami(options: Options) -> None:
     """Shows as which user the cluster knows you, and your rights."""
-    found = ask(options, "WhoAmI")
-    if not options.is_json:
-        by = f", by token {found['token_id']}" if found["token_id"] else ""
-        by += f", only for device {found['device']!r}" if found["device"] else ""
-        note(
-            (f"user {found['user']}{by}" if found["user"] else "no user")
-            + ("" if found["enabled"] else "; rights are off")
-        )
-    print_rows(
-        options, found, ("PERMISSION", "NAMESPACE", "PREFIX"), lambda _: [*map(right_cells, found["rights"])]
-    )
+    found = json_fields(ask(options, lambda admin: admin.who_am_i(pb.WhoAmIRequest())))
+    by = f", by token {found['token_id']}" if found["token_id"] else ""
+    by += f", only for device {found['device']!r}" if found["device"] else ""
+    user = f"user {found['user']}{by}" if found["user"] else "no user"
+    remark(options, user if found["enabled"] else f"{user}; rights are off")
+    print_rows(options, found["rights"], RIGHT_COLUMNS, document=found)
 
 
 @click.argument("name")
@@ -105,9 +117,12 @@ def namespace(
     """Sets what is recorded about a namespace, and how fresh the rights to it must be."""
     if (audit_writes, authors, refuse_after) == (None, None, None):
         raise click.UsageError("nothing to change: give --audit-writes, --authors or --refuse-after")
-    wanted: dict[str, object] = {"name": name, "audit_writes": audit_writes, "keep_authors": authors}
+    after_ms = None
     if refuse_after is not None:
-        wanted["refuse_after_ms"] = (
-            0 if refuse_after == "never" else MILLISECONDS.convert(refuse_after, None, None)
+        after_ms = 0 if refuse_after == "never" else MILLISECONDS.convert(refuse_after, None, None)
+    with sendable():
+        wanted = pb.NamespaceAccess(
+            name=name, audit_writes=audit_writes, keep_authors=authors, refuse_after_ms=after_ms
         )
-    change(options, "SetNamespaceAccess", f"namespace {name} is changed", namespace=wanted)
+    request = pb.SetNamespaceAccessRequest(namespace=wanted)
+    change(options, lambda admin: admin.set_namespace_access(request), f"namespace {name} is changed")

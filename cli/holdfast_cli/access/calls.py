@@ -1,75 +1,52 @@
-"""How these commands ask the cluster and print its answers."""
+"""What the commands about rights share: how they report a change, and how they show a right."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
-from holdfast_cli.commands import Options, note, run
-from holdfast_cli.output import bytes_text, print_json, print_table
-from holdfast_cli.placement import access
+from holdfast_cli.calls import Work, ask
+from holdfast_cli.commands import Options
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    bytes_text,
+    json_fields,
+    print_result,
+    remark,
+    time_text,
+    warn,
+)
 
-Fields = dict[str, Any]
-
-
-def ask(options: Options, method: str, *, writes: bool = False, **request: Any) -> Fields:
-    """Calls a method, and returns the fields of its answer."""
-
-    async def work() -> Fields:
-        async with access.AccessClient(options.endpoints, options.timeout_s, **options.credentials) as client:
-            try:
-                return await client.ask(method, request, writes=writes)
-            except ValueError as problem:  # of protobuf: text that is not UTF-8, a number beyond 64 bits
-                raise click.UsageError(f"an argument cannot be sent: {problem}") from None
-
-    return run(work(), writes=writes)
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
 
 
-def change(options: Options, method: str, done: str, **request: Any) -> Fields:
-    """Calls a method that changes something, and reports it. A new token goes to stdout."""
-    options.note_cluster()
+def change(options: Options, work: Work[Message], done: str) -> Fields:
+    """Changes something, reports it, and returns the JSON fields. A new token goes to stdout."""
     found: Fields = {}
-    for name, value in ask(options, method, writes=True, **request).items():
+    for name, value in json_fields(ask(options, work, writes=True)).items():
         found |= value if isinstance(value, dict) else {name: value}
-    if options.is_json:
-        print_json(found)
-        return found
-    note(done if found["changed"] else "no change: it was so before")
-    if "secret" in found:
+    print_result(options, found, done if found["changed"] else "no change: it was so before")
+    if "secret" in found and not options.is_json:
         if found["device"]:
-            note(f"it reaches only the document of device {found['device']!r}, as user {found['user']}")
-        note(
-            f"token {found['id']} expires {time_text(found['expires_ms']) or 'never'}. It is shown only once:"
-        )
+            remark(
+                options,
+                f"it reaches only the document of device {found['device']!r}, as user {found['user']}",
+            )
+        until = time_text(found["expires_ms"]) or "never"
+        remark(options, f"token {found['id']} expires {until}. It is shown only once:")
         click.echo(found["secret"])
-    note_behind(found)
+    warn_of_nodes_behind(options, found)
     return found
 
 
-def note_behind(found: Fields) -> None:
+def warn_of_nodes_behind(options: Options, found: Fields) -> None:
     """Warns of nodes that lack the latest change."""
-    if found["nodes_behind"]:
-        nodes = ", ".join(map(str, found["nodes_behind"]))
-        note(
-            f"warning: these nodes keep the rights from before until they hear the placement leader: {nodes}"
-        )
-
-
-def print_rows(
-    options: Options,
-    found: Fields | list[Fields],
-    columns: Sequence[str],
-    cells: Callable[[Fields], list[Any]],
-) -> None:
-    """Prints one object or a list. cells: the rows of the table for an object."""
-    if options.is_json:
-        print_json(found)
-    else:
-        print_table(
-            columns, [row for each in (found if isinstance(found, list) else [found]) for row in cells(each)]
+    if nodes := ", ".join(map(str, found["nodes_behind"])):
+        warn(
+            options, f"these nodes keep the rights from before until they hear the placement leader: {nodes}"
         )
 
 
@@ -80,10 +57,6 @@ def bytes_cell(fields: Fields, name: str) -> str | None:
     return None if fields.get(name) is None else bytes_text(fields[name].encode())
 
 
-def right_cells(right: Fields) -> tuple[str, str, str | None]:
-    return right["permission"], right["namespace"], bytes_cell(right, "prefix")
-
-
-def time_text(ms: int) -> str:
-    """Empty for 0."""
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(ms / 1000)) if ms else ""
+RIGHT_COLUMNS: Columns[Fields] = {
+    "PERMISSION": "permission", "NAMESPACE": "namespace", "PREFIX": lambda right: bytes_cell(right, "prefix"),
+}  # fmt: skip

@@ -4,9 +4,19 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.access.calls import Fields, ask, bytes_cell, print_rows, time_text
-from holdfast_cli.commands import Options, cluster_options, namespace_option, note, verb
-from holdfast_cli.output import parse_bytes
+from holdfast_cli.access.calls import bytes_cell
+from holdfast_cli.calls import ask, sendable
+from holdfast_cli.commands import Options, cluster_options, namespace_option, verb
+from holdfast_cli.lazy import cache_pb2
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    json_fields,
+    parse_bytes,
+    print_rows,
+    remark,
+    time_text,
+)
 
 VALUE_CHARS_MAX = 60
 
@@ -33,23 +43,25 @@ def history(options: Options, key: str, limit: int, namespace: str) -> None:
 
     A shard keeps its latest 32 MiB of changes. Long values are cut in the table, but not in JSON.
     """
-    found = ask(options, "History", key={"namespace": namespace, "key": parse_bytes(key)}, limit=limit)
+    with sendable():
+        request = cache_pb2.HistoryRequest(
+            key=cache_pb2.Key(namespace=namespace, key=parse_bytes(key)), limit=limit
+        )
+    found = json_fields(ask(options, lambda admin: admin.history(request)))
     changes = found["changes"] = [{**each.pop("event"), **each} for each in found["changes"]]
-    columns = ("REVISION", "TIME", "USER", "CHANGE", "FROM", "TO")
-    print_rows(options, found, columns, lambda _: [*map(_row, changes)])
-    if options.is_json:
-        return
+    columns: Columns[Fields] = {
+        "REVISION": "revision", "TIME": ("stamp_ms", time_text), "USER": "author", "CHANGE": "kind",
+        "FROM": lambda change: _cut(change, "previous"), "TO": lambda change: _cut(change, "value"),
+    }  # fmt: skip
+    print_rows(options, changes, columns, document=found)
     if found["more"]:
-        note("there are older changes: raise --limit")
+        remark(options, "there are older changes: raise --limit")
     elif found["oldest_revision"]:
-        note(f"changes up to revision {found['oldest_revision']} are no longer kept")
+        remark(options, f"changes up to revision {found['oldest_revision']} are no longer kept")
     if changes and changes[0]["kind"] in ("put", "deleted", "touched") and not changes[0]["author"]:
-        note(f"to keep user and time from now on: holdfast auth namespace {namespace} --authors")
+        remark(options, f"to keep user and time from now on: holdfast auth namespace {namespace} --authors")
 
 
-def _row(change: Fields) -> tuple[object, ...]:
-    values = (bytes_cell(change, name) for name in ("previous", "value"))
-    shown = (
-        '""' if v == "" else v and v[:VALUE_CHARS_MAX] + "..." * (len(v) > VALUE_CHARS_MAX) for v in values
-    )
-    return change["revision"], time_text(change["stamp_ms"]), change["author"], change["kind"], *shown
+def _cut(change: Fields, name: str) -> str | None:
+    text = bytes_cell(change, name)
+    return '""' if text == "" else text and text[:VALUE_CHARS_MAX] + "..." * (len(text) > VALUE_CHARS_MAX)

@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 
-from holdfast_cli.access.calls import Fields, ask, change, print_rows, right_cells
+from holdfast_cli.access.calls import RIGHT_COLUMNS, change
+from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import Function, Options, cluster_options, noun, verb
-from holdfast_cli.output import parse_bytes
+from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.output import (
+    json_fields,
+    parse_bytes,
+    print_rows,
+)
+
+if TYPE_CHECKING:
+    from holdfast.v1.access_pb2 import Right
 
 PERMISSIONS = ("read", "write", "admin", "monitor", "device")
 
@@ -33,13 +44,12 @@ def register(root: click.Group) -> None:
     verb(group, "delete", "# Delete a role that no user has\n$ holdfast role delete reader")(delete)
 
 
-def _print(options: Options, found: Fields | list[Fields]) -> None:
-    def rows(role: Fields) -> list[tuple[str | None, ...]]:
-        return [(role["name"], *right_cells(right)) for right in role["rights"]] or [
-            (role["name"], "", "", "")
-        ]
-
-    print_rows(options, found, ("ROLE", "PERMISSION", "NAMESPACE", "PREFIX"), rows)
+def _print(options: Options, name: str) -> None:
+    """Prints one role, or all without a name. The table has a row for each right."""
+    roles = json_fields(ask(options, lambda admin: admin.list_roles(pb.ListRolesRequest(name=name))))["roles"]
+    none = [{"permission": None, "namespace": None}]
+    rows = [{"role": role["name"], **right} for role in roles for right in role["rights"] or none]
+    print_rows(options, rows, {"ROLE": "role", **RIGHT_COLUMNS}, document=roles[0] if name else roles)
 
 
 def _right_options(function: Function) -> Function:
@@ -54,39 +64,41 @@ def _right_options(function: Function) -> Function:
     return click.argument("name")(function)
 
 
-def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[Fields]:
+def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[Right]:
     if prefix is not None and (
         not prefix or prefix.endswith("*")
     ):  # empty: perhaps a variable that is not set
         raise click.UsageError("--prefix is the start of the keys, without *. For all keys, leave it out")
-    where = {"namespace": namespace, "prefix": parse_bytes(prefix or "")}
-    return [{"permission": f"PERMISSION_{each.upper()}", **where} for each in dict.fromkeys(permissions)]
+    values = (pb.Right.Permission.Value(f"PERMISSION_{each.upper()}") for each in dict.fromkeys(permissions))
+    return [
+        pb.Right(permission=each, namespace=namespace, prefix=parse_bytes(prefix or "")) for each in values
+    ]
 
 
 @click.argument("name")
 @cluster_options
 def create(options: Options, name: str) -> None:
     """Creates a role. The roles admin, monitor and backup are built in."""
+    with sendable():
+        request = pb.SetRoleRequest(name=name, create=True)
     change(
         options,
-        "SetRole",
+        lambda admin: admin.set_role(request),
         f"role {name} is created; `holdfast role grant` gives it rights",
-        name=name,
-        create=True,
     )
 
 
 @cluster_options
 def list_roles(options: Options) -> None:
     """Lists all roles with their rights."""
-    _print(options, ask(options, "ListRoles")["roles"])
+    _print(options, "")
 
 
 @click.argument("name")
 @cluster_options
 def show(options: Options, name: str) -> None:
     """Shows the rights of one role."""
-    _print(options, ask(options, "ListRoles", name=name or " ")["roles"][0])
+    _print(options, name or " ")
 
 
 @_right_options
@@ -97,21 +109,22 @@ def grant(options: Options, name: str, permissions: tuple[str, ...], where: str,
     everything. monitor, only on '*', shows nodes, shards and metrics. device lets a caller report to the
     device document of its own name, and read its settings.
     """
-    change(
-        options, "SetRole", f"role {name} is changed", name=name, grant=_rights(permissions, where, prefix)
-    )
+    with sendable():
+        request = pb.SetRoleRequest(name=name, grant=_rights(permissions, where, prefix))
+    change(options, lambda admin: admin.set_role(request), f"role {name} is changed")
 
 
 @_right_options
 def revoke(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
     """Takes rights from a role, exactly as they were granted."""
-    change(
-        options, "SetRole", f"role {name} is changed", name=name, revoke=_rights(permissions, where, prefix)
-    )
+    with sendable():
+        request = pb.SetRoleRequest(name=name, revoke=_rights(permissions, where, prefix))
+    change(options, lambda admin: admin.set_role(request), f"role {name} is changed")
 
 
 @click.argument("name")
 @cluster_options
 def delete(options: Options, name: str) -> None:
     """Deletes a role that no user has."""
-    change(options, "DeleteRole", f"role {name} is deleted", name=name)
+    done = f"role {name} is deleted"
+    change(options, lambda admin: admin.delete_role(pb.DeleteRoleRequest(name=name)), done)

@@ -4,17 +4,32 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.device_names import SignedToken, id_of, revocation_key
 
 from holdfast_cli.access import signing
-from holdfast_cli.access.calls import Fields, ask, change, note_behind, print_rows, time_text
-from holdfast_cli.access.device_options import device_options, names_of
-from holdfast_cli.access.revoking import revoke_device
+from holdfast_cli.access.calls import change, warn_of_nodes_behind
+from holdfast_cli.access.devices import device_options, names_of, revoke_device
+from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
-from holdfast_cli.output import count_text, json_line, print_json
+from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    count_text,
+    json_fields,
+    json_line,
+    print_json,
+    print_rows,
+    remark,
+    time_text,
+)
 from holdfast_cli.parameters import MILLISECONDS
+
+if TYPE_CHECKING:
+    from holdfast.v1.access_pb2 import CreateDeviceTokenRequest
 
 _CREATE = """
 # A token of the user billing for 90 days, in a private file
@@ -36,6 +51,12 @@ $ holdfast token {name} 3f9c2a7b10d4e865
 $ holdfast token {name} --device lamp-17
 """
 
+_COLUMNS: Columns[Fields] = {
+    "ID": "id", "USER": "user", "CREATED": ("created_ms", time_text),
+    "EXPIRES": ("expires_ms", lambda ms: time_text(ms) or "never"), "DESCRIPTION": "description",
+    "DEVICE": lambda token: "(many)" if token["signs"] else token["device"],
+}  # fmt: skip
+
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
@@ -45,15 +66,6 @@ def register(root: click.Group) -> None:
     verb(group, "show", "# Show whose token this is\n$ holdfast token show 3f9c2a7b10d4e865")(show)
     for name in ("revoke", "delete"):
         _register_revoke(group, name)
-
-
-def _print(options: Options, found: Fields | list[Fields]) -> None:
-    def rows(token: Fields) -> list[tuple[str, ...]]:
-        times = time_text(token["created_ms"]), time_text(token["expires_ms"]) or "never"
-        device = "(many)" if token["signs"] else token["device"]
-        return [(token["id"], token["user"], *times, token["description"], device)]
-
-    print_rows(options, found, ("ID", "USER", "CREATED", "EXPIRES", "DESCRIPTION", "DEVICE"), rows)
 
 
 def _id(text: str) -> str:
@@ -81,14 +93,17 @@ def create(
     together, and each use of the key extends them.
     """
     ttl_ms = 0 if ttl == "never" else MILLISECONDS.convert(ttl, None, None)
-    request: Fields = {"user": user, "ttl_ms": ttl_ms, "description": description}
     names, done = names_of(user, device, devices), f"a token of {user} is created"
+    with sendable():
+        plain = pb.CreateTokenRequest(user=user, ttl_ms=ttl_ms, description=description)
+        request = pb.CreateDeviceTokenRequest(user=user, ttl_ms=ttl_ms, description=description)
     if not names:
         if key is not None:
             raise click.UsageError("--key signs the tokens of devices: add --device or --devices")
-        change(options, "CreateToken", done, **request)
+        change(options, lambda admin: admin.create_token(plain), done)
     elif devices is None and key is None:
-        change(options, "CreateDeviceToken", done, device=device, **request)
+        request.device = names[0]
+        change(options, lambda admin: admin.create_device_token(request), done)
     else:
         _create_signed(options, request, names, signing.Signer(key), as_lines=devices is not None)
         if key is None and ttl_ms:
@@ -96,18 +111,25 @@ def create(
 
 
 def _create_signed(
-    options: Options, request: Fields, names: list[str], signer: signing.Signer, *, as_lines: bool
+    options: Options,
+    request: CreateDeviceTokenRequest,
+    names: list[str],
+    signer: signing.Signer,
+    *,
+    as_lines: bool,
 ) -> None:
     options.note_cluster()
     token_id = id_of(signer.public_key)
-    revoked = {row["key"] for row in ask(options, "ListRevocations")["revocations"]}
+    known = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
+    revoked = {row.key for row in known.revocations}
     for name in names if revoked else ():
         if revocation_key(name) in revoked:
             raise CommandError(f"device {name!r} is revoked: leave it out, or see `certs unrevoke --device`")
         if revocation_key(name, token_id) in revoked:
             raise CommandError(f"this key's token of {name!r} is revoked: create another without --key")
-    answer = ask(options, "CreateDeviceToken", writes=True, public_key=signer.public_key, **request)
-    found = answer["change"] | answer["token"]
+    request.public_key = signer.public_key
+    answer = ask(options, lambda admin: admin.create_device_token(request), writes=True)
+    found = json_fields(answer.change) | json_fields(answer.token)
     if as_lines:
         rows = ({"device": name, "id": token_id, "secret": signer.token(name)} for name in names)
         sys.stdout.buffer.writelines(f"{json_line(row)}\n".encode() for row in rows)
@@ -116,26 +138,26 @@ def _create_signed(
         print_json(found | {"device": names[0], "secret": signer.token(names[0])})
     else:
         click.echo(signer.token(names[0]))
-    if not options.is_json:
-        until = time_text(found["expires_ms"]) or "never"
-        note(f"signed {count_text(len(names), 'token')}. All with the id {token_id} expire {until}")
-        note_behind(found)
+    until = time_text(found["expires_ms"]) or "never"
+    remark(options, f"signed {count_text(len(names), 'token')}. All with the id {token_id} expire {until}")
+    warn_of_nodes_behind(options, found)
 
 
 @click.option("--user", help="Only those of this user.")
 @cluster_options
 def list_tokens(options: Options, user: str | None) -> None:
     """Lists tokens, without their secrets."""
-    _print(
-        options, [token for token in ask(options, "ListTokens")["tokens"] if user in (None, token["user"])]
-    )
+    tokens = ask(options, lambda admin: admin.list_tokens(pb.ListTokensRequest())).tokens
+    print_rows(options, [json_fields(token) for token in tokens if user in (None, token.user)], _COLUMNS)
 
 
 @click.argument("token_id", metavar="ID")
 @cluster_options
 def show(options: Options, token_id: str) -> None:
     """Shows one token, without its secret."""
-    _print(options, ask(options, "ListTokens", id=_id(token_id))["tokens"][0])
+    answer = ask(options, lambda admin: admin.list_tokens(pb.ListTokensRequest(id=_id(token_id))))
+    token = json_fields(answer.tokens[0])
+    print_rows(options, [token], _COLUMNS, document=token)
 
 
 def _register_revoke(group: click.Group, name: str) -> None:
@@ -160,4 +182,6 @@ def _register_revoke(group: click.Group, name: str) -> None:
         if device is None and not all_devices and (signed := SignedToken.parse(token_id.strip())):
             device = signed.device
         done = f"token {_id(token_id)}{f' of device {device!r}' if device else ''} is revoked"
-        change(options, "RevokeToken", done, id=_id(token_id), device=device, all_devices=all_devices)
+        with sendable():
+            request = pb.RevokeTokenRequest(id=_id(token_id), device=device or "", all_devices=all_devices)
+        change(options, lambda admin: admin.revoke_token(request), done)

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import click
 
-from holdfast_cli.access.calls import Fields, ask, change, print_rows
-from holdfast_cli.commands import Options, cluster_options, note, noun, verb
+from holdfast_cli.access.calls import change
+from holdfast_cli.calls import ask, sendable
+from holdfast_cli.commands import Options, cluster_options, noun, verb
+from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.output import (
+    json_fields,
+    print_rows,
+    warn,
+)
 
 _CREATE = """
 # A service
@@ -17,6 +26,8 @@ $ holdfast user create 'device-*' --role device
 # Shut one of them out: a user of the exact name counts first
 $ holdfast user create device-17
 """
+
+_COLUMNS = {"USER": "name", "ROLES": "roles"}
 
 
 def register(root: click.Group) -> None:
@@ -30,8 +41,18 @@ def register(root: click.Group) -> None:
     verb(group, "delete", "# Delete a user with its tokens\n$ holdfast user delete billing")(delete)
 
 
-def _print(options: Options, found: Fields | list[Fields]) -> None:
-    print_rows(options, found, ("USER", "ROLES"), lambda user: [(user["name"], user["roles"])])
+def _set(
+    options: Options,
+    done: str,
+    name: str,
+    *,
+    create: bool = False,
+    grant: Sequence[str] = (),
+    revoke: Sequence[str] = (),
+) -> None:
+    with sendable():
+        request = pb.SetUserRequest(name=name, create=create, grant=grant, revoke=revoke)
+    change(options, lambda admin: admin.set_user(request), done)
 
 
 @click.argument("name")
@@ -42,20 +63,22 @@ def create(options: Options, name: str, roles: tuple[str, ...]) -> None:
 
     A client is this user with one of its tokens, or with a certificate whose common name is NAME.
     """
-    change(options, "SetUser", f"user {name} is created", name=name, create=True, grant=roles)
+    _set(options, f"user {name} is created", name, create=True, grant=roles)
 
 
 @cluster_options
 def list_users(options: Options) -> None:
     """Lists all users."""
-    _print(options, ask(options, "ListUsers")["users"])
+    users = ask(options, lambda admin: admin.list_users(pb.ListUsersRequest())).users
+    print_rows(options, users, _COLUMNS, json_fields)
 
 
 @click.argument("name")
 @cluster_options
 def show(options: Options, name: str) -> None:
     """Shows one user."""
-    _print(options, ask(options, "ListUsers", name=name or " ")["users"][0])
+    user = ask(options, lambda admin: admin.list_users(pb.ListUsersRequest(name=name or " "))).users[0]
+    print_rows(options, [user], _COLUMNS, json_fields, document=json_fields(user))
 
 
 @click.argument("name")
@@ -63,7 +86,7 @@ def show(options: Options, name: str) -> None:
 @cluster_options
 def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Gives a user roles."""
-    change(options, "SetUser", f"user {name} has {', '.join(roles)}", name=name, grant=roles)
+    _set(options, f"user {name} has {', '.join(roles)}", name, grant=roles)
 
 
 @click.argument("name")
@@ -71,18 +94,15 @@ def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
 @cluster_options
 def revoke(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Takes roles from a user, also on its open connections."""
-    change(options, "SetUser", f"user {name} no longer has {', '.join(roles)}", name=name, revoke=roles)
+    _set(options, f"user {name} no longer has {', '.join(roles)}", name, revoke=roles)
 
 
 @click.argument("name")
 @cluster_options
 def delete(options: Options, name: str) -> None:
     """Deletes a user and revokes its tokens."""
-    other = change(options, "DeleteUser", f"user {name} and its tokens are deleted", name=name)[
-        "falls_back_to"
-    ]
-    if other and not options.is_json:
-        note(
-            f"warning: a certificate of {name} now has the roles of {other}. To shut it out:"
-            f" holdfast user create {name}"
-        )
+    done = f"user {name} and its tokens are deleted"
+    found = change(options, lambda admin: admin.delete_user(pb.DeleteUserRequest(name=name)), done)
+    if other := found["falls_back_to"]:
+        advice = f"To shut it out: holdfast user create {name}"
+        warn(options, f"a certificate of {name} now has the roles of {other}. {advice}")

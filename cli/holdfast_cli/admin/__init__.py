@@ -1,7 +1,7 @@
-"""Verbs for operators: cluster, nodes, shards, namespaces, plans."""
+"""Verbs for operators: cluster, nodes, shards, plans."""
 
 from __future__ import annotations
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "cluster", "namespace", "node", "plan", "shard")
+load_on_use(__name__, "cluster", "comparison", "node", "plan", "shard")

@@ -2,33 +2,38 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.status.overview import Overview, node_state, scheduling_state
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.admin import cluster_check, cluster_health, cluster_upgrade
-from holdfast_cli.admin.plan_output import plan_fields
-from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
-from holdfast_cli.lazy import asyncio
-from holdfast_cli.output import count_text, print_json, print_table, size_text
-from holdfast_cli.placement import connection
-from holdfast_cli.placement.calls import ask_placement
-from holdfast_cli.placement.overview import (
-    fetch_overview,
+from holdfast_cli.admin import cluster_check, cluster_health, cluster_slow, cluster_upgrade
+from holdfast_cli.admin.overview import (
     node_fields,
     note_unanswered,
     placement_fields,
     placement_text,
     shard_row_fields,
 )
-from holdfast_cli.usage import slow
+from holdfast_cli.admin.plan_output import plan_fields
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import Options, cluster_options, note, noun, verb
+from holdfast_cli.lazy import admin_failures, asyncio, survey
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    Fields,
+    count_text,
+    print_json,
+    print_table,
+    remark,
+    size_text,
+    warn,
+)
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.v1.placement_pb2 import Node, Plan
-
-    from holdfast_cli.placement.client import PlacementClient
 
 EXAMPLES = """
 # Show nodes, shards and sizes
@@ -57,7 +62,7 @@ def register(root: click.Group) -> None:
     cluster_health.register(group)
     cluster_check.register(group)
     cluster_upgrade.register(group)
-    slow.register(group)
+    cluster_slow.register(group)
 
 
 @cluster_options
@@ -66,7 +71,10 @@ def status(options: Options) -> None:
 
     Also shows where the placement group is. It stores the shard map and plans all changes to it.
     """
-    overview, (running, why) = ask_placement(options, _overview_and_plans)
+    overview, (running, why) = ask(
+        options, lambda admin: asyncio.gather(survey.overview(admin), _running_plans(admin))
+    )
+    warn(options, *overview.warnings)
     rows = [shard_row_fields(overview, shard) for shard in overview.shards]
     if options.is_json:
         print_json(
@@ -105,9 +113,8 @@ def status(options: Options) -> None:
             note(f"the memory of node {node.id} is full: its shards that never evict refuse to grow")
     if running:
         note(f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")
-    if why:
-        note(why)
-    note_unanswered(overview)
+    remark(options, why)
+    note_unanswered(options, overview)
 
 
 def _state_text(overview: Overview, node: Node) -> str:
@@ -116,7 +123,7 @@ def _state_text(overview: Overview, node: Node) -> str:
     return "no answer" if state == "up" and node.id in overview.unanswered else state
 
 
-def _content_text(rows: list[dict[str, Any]]) -> str:
+def _content_text(rows: list[Fields]) -> str:
     """The number of keys and their size, as far as they are known."""
     known = [row for row in rows if row["keys"] is not None]
     if rows and not known:
@@ -130,21 +137,11 @@ def _content_text(rows: list[dict[str, Any]]) -> str:
     )
 
 
-async def _overview_and_plans(placement: PlacementClient) -> tuple[Overview, RunningPlans]:
-    return await asyncio.gather(fetch_overview(placement), _running_plans(placement))
-
-
-class RunningPlans(NamedTuple):
+async def _running_plans(admin: Connection) -> tuple[list[Plan] | None, str]:
     """The running plans. None: they are not known, and why. No reason: the server is too old for plans."""
-
-    plans: list[Plan] | None
-    why: str = ""
-
-
-async def _running_plans(placement: PlacementClient) -> RunningPlans:
     try:
-        return RunningPlans(list((await placement.ask("ListPlans")).plans))
-    except connection.UnsupportedVerbError:
-        return RunningPlans(None)
-    except (CommandError, HoldfastError) as problem:
-        return RunningPlans(None, f"running plans are not known: {problem}")
+        return list((await admin.list_plans(pb.ListPlansRequest())).plans), ""
+    except admin_failures.UnsupportedError:
+        return None, ""
+    except HoldfastError as problem:
+        return None, f"running plans are not known: {problem}"

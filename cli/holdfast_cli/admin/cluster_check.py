@@ -1,13 +1,13 @@
 """`holdfast cluster check`: checks of nodes, shards and plans, and a comparison of all replicas.
 
-The comparison is in placement/comparison.py, the other checks in holdfast/_shared/status.
+The comparison is in admin/comparison.py, the other checks in holdfast/_shared/status.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.status.overview import Overview
@@ -22,17 +22,25 @@ from holdfast._shared.status.problems import (
 )
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, cluster_options, note, verb
-from holdfast_cli.output import namespace_text, print_json, print_table
+from holdfast_cli.admin import comparison as replicas
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note, verb
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    namespace_text,
+    print_rows,
+    remark,
+    warn,
+)
 from holdfast_cli.parameters import SECONDS
-from holdfast_cli.placement import comparison as replicas
-from holdfast_cli.placement.calls import ask_placement
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.shardmap import Shard
 
-    from holdfast_cli.placement.client import PlacementClient
-    from holdfast_cli.placement.comparison import Comparison
+    from holdfast_cli.admin.comparison import Comparison
 
 EXAMPLES = """
 # Print one line for each shard, then one for each problem; exit code 1 if there is any
@@ -44,6 +52,11 @@ $ holdfast cluster check --wait 30s
 # List the problems in a script
 $ holdfast cluster check -o json | jq -r '.[].complaints[]'
 """
+
+_COLUMNS: Columns[Fields] = {
+    "SHARD": "shard", "NAMESPACE": "namespace", "REPLICAS": "replicas", "INDEX": "applied_index",
+    "NODES": ("digests", list), "RESULT": lambda row: "problem" if row["complaints"] else "ok",
+}  # fmt: skip
 
 
 def register(group: click.Group) -> None:
@@ -71,15 +84,15 @@ def _texts(problems: Iterable[Problem]) -> list[str]:
     return [problem.text for problem in problems]
 
 
-async def _planner_problems(placement: PlacementClient, overview: Overview) -> list[str]:
+async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
     """Overdue plans, and imbalance that the planner should have removed.
 
     Not checked if the placement group does not answer, or is too old to have a planner.
     """
     try:
-        running = (await placement.ask("ListPlans")).plans
-        settings = (await placement.ask("GetPlanning")).planning
-    except (CommandError, HoldfastError) as problem:
+        running = (await admin.list_plans(pb.ListPlansRequest())).plans
+        settings = (await admin.get_planning(pb.GetPlanningRequest())).planning
+    except HoldfastError as problem:
         note(f"plans and balance were not checked: {problem}")
         return []
     found = _texts(plan_problems(running, time.time() * 1000))
@@ -93,24 +106,25 @@ async def _planner_problems(placement: PlacementClient, overview: Overview) -> l
     return found + _texts(skew_problems(overview.shards, overview.nodes, overview.replicas, skew_percent))
 
 
-class Result(NamedTuple):
-    """What was found: for the cluster as a whole, and for each group."""
-
-    cluster_problems: list[str]
-    groups: list[tuple[Shard, Comparison, list[str]]]
-
-
-async def _check(placement: PlacementClient, wait_s: float) -> Result:
-    overview, comparisons = await replicas.compare_all(placement, wait_s)
-    groups = []
-    for shard, comparison in zip(overview.groups, comparisons, strict=True):
-        problems = [
-            *_texts(shard_problems(overview, shard)),
-            *comparison_problems(shard, comparison),
-            *_texts(spread_problems(shard, overview.nodes)),
-        ]
-        groups.append((shard, comparison, problems))
-    return Result([*_texts(node_problems(overview)), *await _planner_problems(placement, overview)], groups)
+async def _check(admin: Connection, wait_s: float) -> tuple[Overview, list[Fields], list[str]]:
+    """The cluster, the JSON fields of each group, and the problems of the cluster as a whole."""
+    overview, comparisons = await replicas.compare_all(admin, wait_s)
+    rows = [
+        {
+            "shard": shard.group,
+            "namespace": namespace_text(shard.namespace),
+            "replicas": comparison.state,
+            "applied_index": comparison.applied_index,
+            "digests": {str(node): digest for node, digest in sorted(comparison.digests.items())},
+            "complaints": [
+                *_texts(shard_problems(overview, shard)),
+                *comparison_problems(shard, comparison),
+                *_texts(spread_problems(shard, overview.nodes)),
+            ],
+        }
+        for shard, comparison in zip(overview.groups, comparisons, strict=True)
+    ]
+    return overview, rows, [*_texts(node_problems(overview)), *await _planner_problems(admin, overview)]
 
 
 @click.option(
@@ -138,47 +152,13 @@ def check(ctx: click.Context, options: Options, wait_s: float) -> None:
 
     Exit code 1: there is a problem, or replicas could not be compared because one does not answer.
     """  # noqa: D301 click keeps the line breaks after \b
-    result = ask_placement(options, lambda placement: _check(placement, wait_s))
-    found = result.cluster_problems + [problem for _, _, problems in result.groups for problem in problems]
-    if options.is_json:
-        print_json([_row_fields(*row) for row in result.groups] + _cluster_row(result.cluster_problems))
-    else:
-        print_table(
-            ("SHARD", "NAMESPACE", "REPLICAS", "INDEX", "NODES", "RESULT"),
-            [
-                (
-                    shard.group, namespace_text(shard.namespace), comparison.state, comparison.applied_index,
-                    sorted(comparison.digests), "problem" if problems else "ok",
-                )
-                for shard, comparison, problems in result.groups
-            ],
-        )  # fmt: skip
-        for problem in found:
-            note(problem)
+    overview, rows, general = ask(options, lambda admin: _check(admin, wait_s))
+    warn(options, *overview.warnings)
+    # The row for the cluster as a whole has no shard.
+    whole = dict.fromkeys(("shard", "namespace", "replicas", "applied_index"), None)
+    document = [*rows, {**whole, "digests": {}, "complaints": general}] if general else rows
+    print_rows(options, rows, _COLUMNS, document=document)
+    found = general + [problem for row in rows for problem in row["complaints"]]
+    remark(options, *found)
     if found:
         ctx.exit(EXIT_ERROR)
-
-
-def _row_fields(shard: Shard, comparison: Comparison, problems: list[str]) -> dict[str, Any]:
-    return {
-        "shard": comparison.shard,
-        "namespace": namespace_text(shard.namespace),
-        "replicas": comparison.state,
-        "applied_index": comparison.applied_index,
-        "digests": {str(node): digest for node, digest in sorted(comparison.digests.items())},
-        "complaints": problems,
-    }
-
-
-def _cluster_row(problems: list[str]) -> list[dict[str, Any]]:
-    """The row for the cluster as a whole, if it has problems: it has no shard."""
-    if not problems:
-        return []
-    empty: dict[str, Any] = {
-        "shard": None,
-        "namespace": None,
-        "replicas": None,
-        "applied_index": None,
-        "digests": {},
-    }
-    return [{**empty, "complaints": problems}]

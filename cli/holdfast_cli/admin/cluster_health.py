@@ -7,27 +7,27 @@ broken network, and nodes of earlier releases. It takes all other findings from 
 from __future__ import annotations
 
 import itertools
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.status.advice import CRITICAL, advice_for, rank_of, severity_of
-from holdfast._shared.status.overview import Overview, word
+from holdfast._shared.status.overview import word
 from holdfast._shared.status.problems import FOUND_KINDS, Problem, find_problems
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.commands import EXIT_ERROR, CommandError, Options, cluster_options, note, verb
-from holdfast_cli.lazy import asyncio
-from holdfast_cli.output import count_text, print_json
-from holdfast_cli.placement import connection
-from holdfast_cli.placement.calls import ask_placement
-from holdfast_cli.placement.overview import fetch_overview
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note, verb
+from holdfast_cli.lazy import admin_failures, asyncio, cluster_pb2, survey
+from holdfast_cli.output import (
+    Fields,
+    count_text,
+    print_json,
+    warn,
+)
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.v1.cluster_pb2 import Finding
-
-    from holdfast_cli.placement.client import PlacementClient
-
-Fields = dict[str, Any]
 
 EXAMPLES = """
 # Print one line for each problem, and what to do; exit code 1 if there is any
@@ -55,7 +55,12 @@ def health(ctx: click.Context, options: Options) -> None:
     Like the console, it also warns about memory, limits, queues, jobs, rollouts, certificates and backups.
     These warnings do not change the exit code.
     """
-    overview, further = ask_placement(options, _ask)
+    overview, (further, why_not) = ask(
+        options, lambda admin: asyncio.gather(survey.overview(admin), _further(admin))
+    )
+    if why_not:
+        note(f"only nodes and shards were checked: {why_not}")
+    warn(options, *overview.warnings)
     problems = [_problem_fields(problem) for problem in sorted(find_problems(overview), key=rank_of)]
     problems += [finding for finding in further if finding["severity"] == CRITICAL]
     warnings = [finding for finding in further if finding["severity"] != CRITICAL]
@@ -80,20 +85,13 @@ def health(ctx: click.Context, options: Options) -> None:
         ctx.exit(EXIT_ERROR)
 
 
-async def _ask(placement: PlacementClient) -> tuple[Overview, list[Fields]]:
-    overview, (further, why_not) = await asyncio.gather(fetch_overview(placement), _further(placement))
-    if why_not:
-        note(f"only nodes and shards were checked: {why_not}")
-    return overview, further
-
-
-async def _further(placement: PlacementClient) -> tuple[list[Fields], str]:
+async def _further(admin: Connection) -> tuple[list[Fields], str]:
     """The findings that the command does not make itself, or why they are not known."""
     try:
-        findings = await placement.findings()
-    except connection.UnsupportedVerbError:
+        findings = (await admin.get_status(cluster_pb2.GetStatusRequest())).findings
+    except admin_failures.UnsupportedError:
         return [], "the node that was asked runs an earlier release"
-    except (CommandError, HoldfastError) as problem:
+    except HoldfastError as problem:
         return [], str(problem)
     return [_finding_fields(finding) for finding in findings if finding.kind not in FOUND_KINDS], ""
 

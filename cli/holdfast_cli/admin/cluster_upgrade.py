@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
+from holdfast_cli.calls import ask
 from holdfast_cli.commands import Options, cluster_options, note, verb
-from holdfast_cli.output import count_text, print_json, print_table
-from holdfast_cli.placement.calls import ask_placement, request
-from holdfast_cli.placement.messages import json_fields
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    Fields,
+    count_text,
+    json_fields,
+    print_rows,
+)
 
 if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Upgrade
@@ -21,6 +26,12 @@ $ holdfast cluster upgrade
 # When all nodes run the new version and you will not go back
 $ holdfast cluster upgrade --finalize
 """
+
+FINALIZE_S = 15.0
+_COLUMNS = {
+    "NODE": "id", "ADDRESS": "address", "STATE": "state", "VERSION": "version",
+    "KNOWS LEVEL": "program_level", "DATA NEEDS LEVEL": "stored_level",
+}  # fmt: skip
 
 
 def register(group: click.Group) -> None:
@@ -37,21 +48,18 @@ def cluster_upgrade(options: Options, finalize: bool) -> None:
     --finalize activates the new level. It needs all nodes, and older versions refuse their data afterwards.
     """
     if finalize:
-        answer = ask_placement(options, lambda placement: placement.finalize_upgrade(), writes=True)
+        request, timeout_s = pb.FinalizeUpgradeRequest(), max(options.timeout_s, FINALIZE_S)
+        answer = ask(options, lambda admin: admin.finalize_upgrade(request, timeout_s=timeout_s), writes=True)
+        found = _upgrade_fields(answer.upgrade, changed=answer.changed)
     else:
-        answer = request(options, "GetUpgrade")
-    found = _upgrade_fields(answer.upgrade, changed=finalize and answer.changed)
-    if options.is_json:
-        print_json(found)
-        return
-    print_table(
-        ("NODE", "ADDRESS", "STATE", "VERSION", "KNOWS LEVEL", "DATA NEEDS LEVEL"),
-        [tuple(node.values()) for node in found["nodes"]],
-    )
-    _note_level(found)
+        upgrade = ask(options, lambda admin: admin.get_upgrade(pb.GetUpgradeRequest())).upgrade
+        found = _upgrade_fields(upgrade, changed=False)
+    print_rows(options, found["nodes"], _COLUMNS, document=found)
+    if not options.is_json:
+        _note_level(found)
 
 
-def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> dict[str, Any]:
+def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
     return {
         "active_level": upgrade.active_level,
         "next_level": upgrade.next_level if upgrade.next_level > upgrade.active_level else None,
@@ -68,7 +76,7 @@ def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> dict[str, Any]:
     }
 
 
-def _note_level(found: dict[str, Any]) -> None:
+def _note_level(found: Fields) -> None:
     active = f"feature level {found['active_level']} is active"
     if found["next_level"] is None:
         note(f"finalized: {active}" if found["changed"] else f"{active}; there is nothing to finalize")

@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.status.overview import Overview, is_placed, node_state, scheduling_state
 
 from holdfast_cli.admin import node_drain, node_reset, node_settings
-from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
-from holdfast_cli.output import age_text, namespace_text, print_json, print_table, range_text, size_text
-from holdfast_cli.placement import shard_messages
-from holdfast_cli.placement.calls import ask_placement
-from holdfast_cli.placement.overview import (
-    fetch_overview,
+from holdfast_cli.admin.overview import (
     memory_text,
     node_fields,
+    read_overview,
     replica_fields,
     unknown_replica_fields,
+)
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
+from holdfast_cli.lazy import shard_messages, survey
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    age_text,
+    namespace_text,
+    print_json,
+    print_rows,
+    print_table,
+    range_text,
+    size_text,
+    warn,
 )
 
 if TYPE_CHECKING:
@@ -50,6 +61,12 @@ _SHOW = """
 $ holdfast node show 2
 """
 
+_COLUMNS: Columns[Node] = {
+    "NODE": "id", "ADDRESS": "address", "HTTP": "http", "ZONE": "zone", "STATE": "state",
+    "SCHEDULING": "standing", "PID": "pid", "VERSION": "version", "REPLICAS": "replicas",
+    "LEADERS": "leaders", "SIZE": ("bytes", size_text), "MEMORY": memory_text,
+}  # fmt: skip
+
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
@@ -69,27 +86,9 @@ def list_nodes(options: Options) -> None:
     cordoned, draining or expected to join (no). MEMORY is the share of its limit that the node uses;
     full: shards that never evict refuse to grow.
     """
-    nodes = ask_placement(options, lambda placement: placement.nodes())
-    rows = [node_fields(node) for node in nodes]
-    if options.is_json:
-        print_json(rows)
-        return
-    columns = {
-        "id": "NODE", "address": "ADDRESS", "http": "HTTP", "zone": "ZONE", "state": "STATE",
-        "standing": "SCHEDULING", "pid": "PID", "version": "VERSION", "replicas": "REPLICAS",
-        "leaders": "LEADERS",
-    }  # fmt: skip
-    print_table(
-        [*columns.values(), "SIZE", "MEMORY"],
-        [
-            [
-                *(row[name] for name in columns),
-                None if row["bytes"] is None else size_text(row["bytes"]),
-                memory_text(node),
-            ]
-            for node, row in zip(nodes, rows, strict=True)
-        ],
-    )
+    nodes, warnings = ask(options, survey.nodes)
+    warn(options, *warnings)
+    print_rows(options, nodes, _COLUMNS, node_fields)
 
 
 def _scheduling_text(node: Node) -> str:
@@ -111,7 +110,7 @@ def show(options: Options, node: int) -> None:
 
     They include its replica of the placement group, if it has one.
     """
-    overview = ask_placement(options, fetch_overview)
+    overview = read_overview(options)
     found = next((entry for entry in overview.nodes if entry.id == node), None)
     if found is None:
         raise CommandError(f"no node {node}; the nodes are {', '.join(str(n.id) for n in overview.nodes)}")
@@ -146,7 +145,7 @@ def show(options: Options, node: int) -> None:
         note(f"node {node} {overview.unanswered[node]}; its replicas are listed as in the shard map")
 
 
-def _replicas_on(overview: Overview, node: int) -> list[tuple[Shard, dict[str, Any]]]:
+def _replicas_on(overview: Overview, node: int) -> list[tuple[Shard, Fields]]:
     """The replicas on a node. If it does not answer, those of the map, without their state."""
     if node not in overview.unanswered:
         return [

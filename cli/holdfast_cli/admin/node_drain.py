@@ -6,27 +6,32 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 from holdfast._shared.status.overview import is_placed
+from holdfast.errors import Reason
 
 from holdfast_cli.admin.node_settings import NEXT_STEP
+from holdfast_cli.admin.overview import node_fields
+from holdfast_cli.admin.waiting import Step, wait_option, wait_until_done
+from holdfast_cli.calls import ask
 from holdfast_cli.commands import (
     EXIT_REFUSED,
     CommandError,
     Options,
     cluster_options,
     dry_run_option,
-    note,
     verb,
 )
-from holdfast_cli.output import count_text
+from holdfast_cli.lazy import admin_failures, survey
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    count_text,
+    print_change,
+    remark,
+)
 from holdfast_cli.parameters import ID
-from holdfast_cli.placement.calls import ask_placement, print_change, request
-from holdfast_cli.placement.overview import node_fields
-from holdfast_cli.placement.progress import Step, wait_option, wait_until_done
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.v1.placement_pb2 import Node
-
-    from holdfast_cli.placement.client import PlacementClient
 
 EXAMPLES = """
 # Move all replicas off node 3 and wait until it has none
@@ -53,22 +58,22 @@ class DrainState(NamedTuple):
     node: Node | None
 
 
-async def read_state(placement: PlacementClient, node: int) -> DrainState:
+async def read_state(admin: Connection, node: int) -> DrainState:
     """Counts replicas in the map and in the placement group's own count, and takes the larger number.
 
     Either of the two may be out of date. The placement group's replica is in neither, so it is added.
-    Raises CommandError when the placement group does not answer: only it knows whether the node is draining.
+    Raises HoldfastError when the placement group does not answer: only it knows whether the node is draining.
     """
-    _, shards, group = await placement.map()
-    known = await placement.nodes()
+    groups = await admin.get_map(pb.GetMapRequest())
+    known, _ = await survey.nodes(admin)
     # The list has the placement group's data of all nodes, or of none if its leader does not answer. A single
     # node may lack it: `is_placed` is false for an initial node that has never started.
     if not any(is_placed(entry) for entry in known):
-        raise CommandError("the placement group does not answer")
+        raise admin_failures.UnansweredError(Reason.NO_QUORUM, "the placement group does not answer")
     found = next((entry for entry in known if entry.id == node), None)
-    mapped = sum(any(replica.node == node for replica in shard.replicas) for shard in shards.shards)
+    mapped = sum(any(replica.node == node for replica in shard.replicas) for shard in groups.map.shards)
     counted = found.replicas if found is not None and is_placed(found) else 0
-    own = group is not None and any(replica.node == node for replica in group.replicas)
+    own = any(replica.node == node for replica in groups.placement.replicas)
     return DrainState(max(mapped, counted) + own, found is not None and found.draining, found)
 
 
@@ -82,11 +87,9 @@ def wait_until_drained(options: Options, node: int) -> DrainState:
         text = f"{state.replicas} of {most} replicas left" if most else "no replicas left"
         return Step(most - state.replicas, most, text, not state.replicas or not state.is_draining)
 
-    state = ask_placement(
+    state = ask(
         options,
-        lambda placement: wait_until_done(
-            lambda: read_state(placement, node), step_of, f"draining node {node}"
-        ),
+        lambda admin: wait_until_done(lambda: read_state(admin, node), step_of, f"draining node {node}"),
         continues=f"node {node} continues to drain; `holdfast node drain {node} --wait` follows it,"
         f" `holdfast node uncordon {node}` cancels it",
     )
@@ -108,15 +111,16 @@ def drain(options: Options, node: int, wait: bool, dry_run: bool) -> None:
 
     The node gets no new replicas either. `holdfast node uncordon` cancels the drain.
     """
-    changed = request(options, "SetNode", node=node, draining=True, dry_run=dry_run, next_step=NEXT_STEP)
+    changed = ask(
+        options, lambda admin: admin.set_node(pb.SetNodeRequest(node=node, draining=True, dry_run=dry_run)),
+        writes=not dry_run, next_step=NEXT_STEP,
+    )  # fmt: skip
     if dry_run or not wait:
         text = f"node {node} is draining; `holdfast node drain {node} --wait` waits until it has no replicas"
         print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=dry_run)
         return
-    if not options.is_json:
-        note(changed.explanation or f"node {node} is draining")
+    remark(options, changed.explanation or f"node {node} is draining")
     state = wait_until_drained(options, node)
     text = f"node {node} has no replicas"
     print_change(options, node_fields(state.node or changed.node), text, text, dry_run=False)
-    if not options.is_json:
-        note(f"to remove it from the cluster: holdfast node remove {node}")
+    remark(options, f"to remove it from the cluster: holdfast node remove {node}")

@@ -7,15 +7,22 @@ how.
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
+from holdfast_cli.admin.overview import node_fields
+from holdfast_cli.calls import Work, ask
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
-from holdfast_cli.output import age_text
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    age_text,
+    print_change,
+)
 from holdfast_cli.parameters import ID, LABEL, MILLISECONDS
-from holdfast_cli.placement.calls import print_change, request
-from holdfast_cli.placement.overview import node_fields
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import AddNodeResponse, RemoveNodeResponse, SetNodeResponse
 
 _ADD = """
 # Register a node before it joins, with its zone
@@ -75,10 +82,13 @@ def register(group: click.Group) -> None:
     verb(group, "remove", _REMOVE)(remove)
 
 
-def _change(options: Options, method: str, text: str, *, next_step: str = NEXT_STEP, **fields: Any) -> None:
-    """Sends a request that changes a node. text: what to say if the server explains nothing."""
-    changed = request(options, method, next_step=next_step, **fields)
-    print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=fields["dry_run"])
+def _change(
+    options: Options, work: Work[AddNodeResponse | SetNodeResponse | RemoveNodeResponse], text: str, *,
+    dry_run: bool, next_step: str = NEXT_STEP,
+) -> None:  # fmt: skip
+    """Changes a node. text: what to say if the server explains nothing."""
+    changed = ask(options, work, writes=not dry_run, next_step=next_step)
+    print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=dry_run)
 
 
 @click.argument("address", metavar="HOST:PORT")
@@ -108,14 +118,11 @@ def add(
     text = f"{address} is registered; start it there: holdfast serve --join {options.endpoints.split(',')[0]}"
     _change(
         options,
-        "AddNode",
-        text,
-        address=address,
-        zone=zone,
-        labels=dict(labels),
-        weight=weight,
-        dry_run=dry_run,
-    )
+        lambda admin: admin.add_node(pb.AddNodeRequest(
+            address=address, zone=zone, labels=dict(labels), weight=weight or 0, dry_run=dry_run
+        )),
+        text, dry_run=dry_run,
+    )  # fmt: skip
 
 
 @click.argument("node", type=ID)
@@ -140,15 +147,12 @@ def set_node(
         raise click.UsageError("nothing to change: give --weight, --zone, --label or --drop-label")
     _change(
         options,
-        "SetNode",
-        f"node {node} is changed",
-        node=node,
-        weight=weight,
-        zone=zone,
-        set_labels=dict(labels),
-        drop_labels=drop_labels,
-        dry_run=dry_run,
-    )
+        lambda admin: admin.set_node(pb.SetNodeRequest(
+            node=node, weight=weight, zone=zone, set_labels=dict(labels), drop_labels=drop_labels,
+            dry_run=dry_run,
+        )),
+        f"node {node} is changed", dry_run=dry_run,
+    )  # fmt: skip
 
 
 @click.argument("node", type=ID)
@@ -168,7 +172,11 @@ def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
         raise click.UsageError("--for must be more than 0; `holdfast node uncordon` ends a cordon")
     until = time.strftime("%H:%M:%S", time.localtime(time.time() + for_ms / 1000))
     text = f"node {node} is cordoned for {age_text(for_ms / 1000)}, until {until}"
-    _change(options, "SetNode", text, node=node, cordon_ms=for_ms, dry_run=dry_run)
+    _change(
+        options,
+        lambda admin: admin.set_node(pb.SetNodeRequest(node=node, cordon_ms=for_ms, dry_run=dry_run)),
+        text, dry_run=dry_run,
+    )  # fmt: skip
 
 
 @click.argument("node", type=ID)
@@ -176,8 +184,14 @@ def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
 @cluster_options
 def uncordon(options: Options, node: int, dry_run: bool) -> None:
     """Ends a cordon or a drain: the node gets replicas again."""
-    text = f"node {node} gets replicas again"
-    _change(options, "SetNode", text, node=node, cordon_ms=0, draining=False, dry_run=dry_run)
+    _change(
+        options,
+        lambda admin: admin.set_node(
+            pb.SetNodeRequest(node=node, cordon_ms=0, draining=False, dry_run=dry_run)
+        ),
+        f"node {node} gets replicas again",
+        dry_run=dry_run,
+    )
 
 
 @click.argument("node", type=ID)
@@ -193,5 +207,7 @@ def remove(options: Options, node: int, dry_run: bool) -> None:
         f"`holdfast node show {node}` lists its replicas, `holdfast node drain {node} --wait` moves them to"
         " other nodes"
     )
-    text = f"node {node} is removed; stop its process"
-    _change(options, "RemoveNode", text, node=node, dry_run=dry_run, next_step=next_step)
+    _change(
+        options, lambda admin: admin.remove_node(pb.RemoveNodeRequest(node=node, dry_run=dry_run)),
+        f"node {node} is removed; stop its process", dry_run=dry_run, next_step=next_step,
+    )  # fmt: skip

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import time
+from typing import TYPE_CHECKING
+
 import click
 from holdfast._shared.status.overview import has_ended, word
 
 from holdfast_cli.admin import planner
-from holdfast_cli.admin.plan_output import print_plan, print_plans, report_plan
+from holdfast_cli.admin.plan_output import follow_plan, plan_fields, print_plan, report_plan, require_phase
+from holdfast_cli.admin.waiting import wait_option
+from holdfast_cli.calls import ask
 from holdfast_cli.commands import (
     EXIT_REFUSED,
     CommandError,
@@ -17,9 +22,16 @@ from holdfast_cli.commands import (
     noun,
     verb,
 )
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    Columns,
+    age_text,
+    print_rows,
+)
 from holdfast_cli.parameters import ID
-from holdfast_cli.placement.calls import request
-from holdfast_cli.placement.progress import follow_plan, require_phase, wait_option
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import Plan
 
 EXAMPLES = """
 # List the running plans
@@ -82,12 +94,30 @@ def register(root: click.Group) -> None:
     planner.register(plan)
 
 
+def _since(began_ms: int, ended_ms: int = 0) -> str:
+    return age_text(((ended_ms or time.time() * 1000) - began_ms) / 1000)
+
+
+_COLUMNS: Columns[Plan] = {
+    "PLAN": "id", "KIND": "kind", "PHASE": "phase",
+    "SOURCES": lambda plan: [shard.group for shard in plan.sources],
+    "TARGETS": lambda plan: [shard.group or "?" for shard in plan.targets],
+    "STARTED": ("created_ms", lambda ms: f"{_since(ms)} ago"),
+    "DURATION": lambda plan: _since(plan.created_ms, plan.ended_ms) if plan.created_ms else None,
+    "PROGRESS": "progress",
+}  # fmt: skip
+
+
+def _get(options: Options, plan: int) -> Plan:
+    return ask(options, lambda admin: admin.get_plan(pb.GetPlanRequest(id=plan)), next_step=NEXT_STEP).plan
+
+
 @cluster_options
 def list_plans(options: Options) -> None:
     """Lists the running plans."""
-    answer = request(options, "ListPlans").plans
+    answer = ask(options, lambda admin: admin.list_plans(pb.ListPlansRequest())).plans
     running = [plan for plan in answer if not has_ended(plan)]
-    print_plans(options, running)
+    print_rows(options, running, _COLUMNS, plan_fields)
     if not running:
         note("no plan is running; `holdfast plan explain` shows what the planner would do next")
 
@@ -99,8 +129,10 @@ def list_plans(options: Options) -> None:
 def history(options: Options, limit: int) -> None:
     """Lists plans that ended, the newest first."""
     # The answer starts with the running plans: ask for some more.
-    answer = request(options, "ListPlans", ended=True, limit=limit + 100).plans
-    print_plans(options, [plan for plan in answer if has_ended(plan)][:limit])
+    answer = ask(
+        options, lambda admin: admin.list_plans(pb.ListPlansRequest(ended=True, limit=limit + 100))
+    ).plans
+    print_rows(options, [plan for plan in answer if has_ended(plan)][:limit], _COLUMNS, plan_fields)
 
 
 @click.argument("plan", type=ID)
@@ -108,7 +140,7 @@ def history(options: Options, limit: int) -> None:
 @cluster_options
 def show(options: Options, plan: int, wait: bool) -> None:
     """Shows a plan: its shards, its reason, its progress."""
-    found = request(options, "GetPlan", id=plan, next_step=NEXT_STEP).plan
+    found = _get(options, plan)
     if wait and not has_ended(found):
         found = follow_plan(options, plan)
     print_plan(options, found)
@@ -126,13 +158,15 @@ def cancel(options: Options, plan: int, wait: bool, dry_run: bool) -> None:
     The shards stay as they were. Refused once the source shards are sealed.
     """
     if dry_run:
-        found = request(options, "GetPlan", id=plan, next_step=NEXT_STEP).plan
+        found = _get(options, plan)
         phase = word(found, "phase")
         if phase not in ("unspecified", "prepare"):
             raise CommandError(f"plan {plan} is {phase}: it can no longer be cancelled", EXIT_REFUSED)
         print_plan(options, found, dry_run=True)
         note("it can be cancelled")
         return
-    next_step = f"`holdfast plan show {plan}` shows its progress"
-    found = request(options, "CancelPlan", id=plan, next_step=next_step).plan
-    report_plan(options, found, wait=wait, wanted="cancelled")
+    answer = ask(
+        options, lambda admin: admin.cancel_plan(pb.CancelPlanRequest(id=plan)), writes=True,
+        next_step=f"`holdfast plan show {plan}` shows its progress",
+    )  # fmt: skip
+    report_plan(options, answer.plan, wait=wait, wanted="cancelled")

@@ -1,25 +1,39 @@
-"""How plans are printed, by every command that starts, follows or lists one."""
+"""How plans are followed and printed, by every command that starts, shows or cancels one."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 
 from holdfast._shared.status.overview import has_ended, progress_text, word
+from holdfast.errors import HoldfastError
 
-from holdfast_cli.commands import Options, note
-from holdfast_cli.output import age_text, namespace_text, print_json, print_table, range_text, shard_fields
-from holdfast_cli.placement import shard_messages
-from holdfast_cli.placement.messages import json_fields
-from holdfast_cli.placement.progress import follow_plan, require_phase
+from holdfast_cli.admin.waiting import Step, wait_until_done
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.lazy import admin_failures, shard_messages
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    DRY_RUN,
+    Fields,
+    json_fields,
+    namespace_text,
+    print_json,
+    print_table,
+    range_text,
+    remark,
+    shard_fields,
+)
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.shardmap import Shard
-    from holdfast.v1.placement_pb2 import Plan
+    from holdfast.v1.placement_pb2 import GetPlanResponse, Plan
+
+_PHASE_NUMBERS = {"prepare": 0, "seal": 1, "retire": 2, "done": 3, "cancelling": 2, "cancelled": 3}
 
 
-def plan_fields(plan: Plan) -> dict[str, Any]:
+def plan_fields(plan: Plan) -> Fields:
     """The JSON fields of a plan. The id is null in a dry run."""
     return {
         **json_fields(plan, "id? kind phase"),
@@ -27,35 +41,6 @@ def plan_fields(plan: Plan) -> dict[str, Any]:
         "targets": [shard_fields(shard_messages.shard_of(shard)) for shard in plan.targets],
         **json_fields(plan, "reason progress created_ms? ended_ms?"),
     }
-
-
-def print_plans(options: Options, plans: Iterable[Plan]) -> None:
-    """Prints plans as a table or as one JSON list."""
-    if options.is_json:
-        print_json([plan_fields(plan) for plan in plans])
-    else:
-        columns = ("PLAN", "KIND", "PHASE", "SOURCES", "TARGETS", "STARTED", "DURATION", "PROGRESS")
-        print_table(columns, map(_plan_row, plans))
-
-
-def _plan_row(plan: Plan) -> tuple[object, ...]:
-    started = duration = None
-    if plan.created_ms:
-        now_ms = time.time() * 1000
-        started = f"{age_text((now_ms - plan.created_ms) / 1000)} ago"
-        duration = age_text(((plan.ended_ms or now_ms) - plan.created_ms) / 1000)
-    sources = [shard.group for shard in plan.sources]
-    targets = [shard.group or "?" for shard in plan.targets]
-    return (
-        plan.id,
-        word(plan, "kind"),
-        word(plan, "phase"),
-        sources,
-        targets,
-        started,
-        duration,
-        plan.progress,
-    )
 
 
 def print_plan(options: Options, plan: Plan, *, dry_run: bool = False) -> None:
@@ -70,8 +55,7 @@ def print_plan(options: Options, plan: Plan, *, dry_run: bool = False) -> None:
     rows = [("source", *_shard_row(shard_messages.shard_of(shard))) for shard in plan.sources]
     rows += [("target", *_shard_row(shard_messages.shard_of(shard))) for shard in plan.targets]
     print_table(("ROLE", "SHARD", "NAMESPACE", "RANGE", "NODES"), rows)
-    if dry_run:
-        note("dry run: nothing was changed")
+    remark(options, DRY_RUN * dry_run)
 
 
 def report_plan(options: Options, plan: Plan, *, wait: bool, wanted: str) -> None:
@@ -82,6 +66,43 @@ def report_plan(options: Options, plan: Plan, *, wait: bool, wanted: str) -> Non
     if not has_ended(plan):
         note(f"plan {plan.id} is running; follow it with: holdfast plan show {plan.id} --wait")
     require_phase(plan, wanted)
+
+
+def follow_plan(options: Options, number: int) -> Plan:
+    """Waits until the plan has ended. Raises CommandError when its end is not known."""
+    follow = f"`holdfast plan show {number} --wait` follows it"
+
+    def step_of(answer: GetPlanResponse) -> Step:
+        plan = answer.plan
+        return Step(_PHASE_NUMBERS.get(word(plan, "phase"), 0), 3, progress_text(plan), has_ended(plan))
+
+    async def wait(admin: Connection) -> GetPlanResponse:
+        read = partial(admin.get_plan, pb.GetPlanRequest(id=number))
+        try:
+            return await wait_until_done(read, step_of, f"plan {number}")
+        except admin_failures.UnsupportedError:
+            raise
+        except HoldfastError as problem:
+            text = f"{problem.message}\nPlan {number} continues without this command; {follow}"
+            raise CommandError(text, EXIT_UNKNOWN) from None
+
+    cancel = f"`holdfast plan cancel {number}` cancels it"
+    return ask(options, wait, continues=f"plan {number} continues in the cluster; {follow}, {cancel}").plan
+
+
+def require_phase(plan: Plan, wanted: str) -> None:
+    """Raises CommandError when the plan has ended in another phase than `wanted` (done | cancelled)."""
+    phase = word(plan, "phase")
+    if not has_ended(plan) or phase == wanted:
+        return
+    if phase == "cancelled":
+        reason = plan.progress or "no reason given"
+        text = (
+            f"plan {plan.id} was cancelled: {reason}; the shards are unchanged. Fix the cause and try again"
+        )
+    else:
+        text = f"plan {plan.id} is {phase}: it was too late to cancel it"
+    raise CommandError(text, EXIT_REFUSED)
 
 
 def _shard_row(shard: Shard) -> tuple[object, ...]:

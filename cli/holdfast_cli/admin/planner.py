@@ -8,14 +8,24 @@ import click
 from holdfast._shared.status.overview import word
 
 from holdfast_cli.admin.plan_output import plan_fields
-from holdfast_cli.commands import Options, cluster_options, dry_run_option, note, verb
-from holdfast_cli.output import print_json, print_table, size_text
+from holdfast_cli.calls import ask, sendable
+from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    DRY_RUN,
+    Columns,
+    Fields,
+    json_fields,
+    print_json,
+    print_rows,
+    print_table,
+    remark,
+    size_text,
+)
 from holdfast_cli.parameters import BYTES, MILLISECONDS, POLICIES
-from holdfast_cli.placement.calls import request
-from holdfast_cli.placement.messages import json_fields
 
 if TYPE_CHECKING:
-    from holdfast.v1.placement_pb2 import Planning, Proposal
+    from holdfast.v1.placement_pb2 import Planning, Proposal, SetPlanningRequest
 
 _PAUSE = """
 # Stop automatic merges
@@ -70,16 +80,18 @@ def policies_arguments(function: Any) -> Any:
     return click.argument("policies", metavar="POLICY...", nargs=-1, type=click.Choice(POLICIES))(function)
 
 
-def _chosen(policies: tuple[str, ...], every: bool) -> list[str]:
-    """The policies as the enum names them."""
+def _chosen(policies: tuple[str, ...], every: bool) -> list[Planning.Policy.ValueType]:
+    """The policies as values of the enum."""
     if every == bool(policies):
         raise click.UsageError(f"give one or more policies ({', '.join(POLICIES)}) or --all")
-    return ["POLICY_" + name.upper().replace("-", "_") for name in dict.fromkeys(policies or POLICIES)]
+    names = ("POLICY_" + name.upper().replace("-", "_") for name in dict.fromkeys(policies or POLICIES))
+    return [pb.Planning.Policy.Value(name) for name in names]
 
 
-def _set(options: Options, *, dry_run: bool, **changes: Any) -> None:
+def _set(options: Options, request: SetPlanningRequest) -> None:
     """Changes the planner's settings and prints the new ones."""
-    _print(options, request(options, "SetPlanning", dry_run=dry_run, **changes).planning, dry_run=dry_run)
+    answer = ask(options, lambda admin: admin.set_planning(request), writes=not request.dry_run)
+    _print(options, answer.planning, dry_run=request.dry_run)
 
 
 def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> None:
@@ -94,8 +106,7 @@ def _print(options: Options, settings: Planning, *, dry_run: bool = False) -> No
         else:
             rows.append((name.replace("_", "-"), size_text(number) if name in _SIZES else number))
     print_table(("LIMIT", "VALUE"), rows)
-    if dry_run:
-        note("dry run: nothing was changed")
+    remark(options, DRY_RUN * dry_run)
 
 
 @policies_arguments
@@ -107,7 +118,7 @@ def pause(options: Options, policies: tuple[str, ...], every: bool, dry_run: boo
     POLICY is split-by-size, split-by-load, merge, balance, replace or drain. Running plans continue, and
     plans that you start yourself are carried out.
     """
-    _set(options, pause=_chosen(policies, every), dry_run=dry_run)
+    _set(options, pb.SetPlanningRequest(pause=_chosen(policies, every), dry_run=dry_run))
 
 
 @policies_arguments
@@ -118,7 +129,7 @@ def resume(options: Options, policies: tuple[str, ...], every: bool, dry_run: bo
 
     POLICY is split-by-size, split-by-load, merge, balance, replace or drain.
     """
-    _set(options, resume=_chosen(policies, every), dry_run=dry_run)
+    _set(options, pb.SetPlanningRequest(resume=_chosen(policies, every), dry_run=dry_run))
 
 
 PERCENT = click.IntRange(1, 100)
@@ -146,18 +157,20 @@ def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
 
     Without an option it shows the limits and the paused policies.
     """
-    wanted = {name: number for name, number in values.items() if number is not None}
+    wanted: Fields = {name: number for name, number in values.items() if number is not None}
     if not wanted:
-        _print(options, request(options, "GetPlanning").planning)
+        _print(options, ask(options, lambda admin: admin.get_planning(pb.GetPlanningRequest())).planning)
         return
     if 0 in wanted.values():
         raise click.UsageError(
             "--replace-after must be more than 0; `holdfast plan pause replace` turns replacing off"
         )
-    _set(options, limits=wanted, dry_run=dry_run)
+    with sendable():
+        request = pb.SetPlanningRequest(limits=pb.Planning(**wanted), dry_run=dry_run)
+    _set(options, request)
 
 
-def proposal_fields(proposal: Proposal) -> dict[str, Any]:
+def proposal_fields(proposal: Proposal) -> Fields:
     """The JSON fields of a proposal: either a plan or a leadership transfer."""
     transfer = {"shard": proposal.transfer_group, "to": proposal.transfer_to}
     return {
@@ -187,15 +200,13 @@ def explain(options: Options) -> None:
     Actions are in the planner's order. For each policy that does nothing it shows the reason. Nothing is
     changed.
     """
-    found = request(options, "ExplainPlanning")
+    found = ask(options, lambda admin: admin.explain_planning(pb.ExplainPlanningRequest()))
     if options.is_json:
         print_json({"proposals": [proposal_fields(p) for p in found.proposals], "idle": list(found.idle)})
         return
     if found.proposals:
-        print_table(
-            ("POLICY", "ACTION", "REASON"),
-            [(word(p, "policy"), _action_text(p), p.why) for p in found.proposals],
-        )
+        columns: Columns[Proposal] = {"POLICY": "policy", "ACTION": _action_text, "REASON": "why"}
+        print_rows(options, found.proposals, columns, proposal_fields)
     else:
         click.echo("nothing to do")
     for reason in found.idle:

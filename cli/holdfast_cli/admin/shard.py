@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import click
-from holdfast._shared.status.overview import best_replica
-from holdfast.shardmap import ShardMap
+from holdfast.shardmap import Shard, ShardMap
 
 from holdfast_cli.admin import shard_reshape, shard_top
-from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, note, noun, verb
-from holdfast_cli.output import bytes_text, parse_bytes, print_json, print_table, range_text, size_text
-from holdfast_cli.placement.calls import ask_placement
-from holdfast_cli.placement.messages import json_fields
-from holdfast_cli.placement.overview import (
-    fetch_overview,
+from holdfast_cli.admin.overview import (
+    find_group,
     note_unanswered,
     placement_text,
+    read_overview,
     replica_fields,
     shard_row_fields,
-    with_leader,
+)
+from holdfast_cli.commands import CommandError, Options, cluster_options, namespace_option, noun, verb
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    bytes_text,
+    parse_bytes,
+    print_rows,
+    range_text,
+    remark,
+    size_text,
 )
 
 EXAMPLES = """
@@ -58,6 +66,16 @@ $ holdfast shard locate device/17/brightness
 $ holdfast shard locate -n fleet SN-00042/brightness
 """
 
+_COLUMNS: Columns[Shard] = {
+    "SHARD": "shard", "NAMESPACE": "namespace", "RANGE": range_text, "LEADER": "leader",
+    "REPLICAS": "replicas", "KEYS": "keys", "SIZE": ("bytes", size_text),
+}  # fmt: skip
+_REPLICA_COLUMNS = {
+    "NODE": "node", "ROLE": "role", "TERM": "term", "APPLIED": "applied_index", "COMMIT": "commit_index",
+    "DURABLE": "durable_index", "LAST": "last_index", "SNAPSHOT": "snapshot_index", "QUORUM": "has_quorum",
+    "KEYS": "keys",
+}  # fmt: skip
+
 
 def register(root: click.Group) -> None:
     """Registers the commands."""
@@ -76,23 +94,10 @@ def list_shards(options: Options, namespace: str | None) -> None:
 
     In a hashed namespace RANGE is a range of hashes, in hex.
     """
-    overview = ask_placement(options, fetch_overview)
+    overview = read_overview(options)
     shards = [shard for shard in overview.shards if namespace in (None, shard.namespace)]
-    rows = [shard_row_fields(overview, shard) for shard in shards]
-    if options.is_json:
-        print_json(rows)
-        return
-    print_table(
-        ("SHARD", "NAMESPACE", "RANGE", "LEADER", "REPLICAS", "KEYS", "SIZE"),
-        [
-            (
-                row["shard"], row["namespace"], range_text(shard), row["leader"], row["replicas"],
-                row["keys"], None if row["bytes"] is None else size_text(row["bytes"]),
-            )
-            for shard, row in zip(shards, rows, strict=True)
-        ],
-    )  # fmt: skip
-    note_unanswered(overview)
+    print_rows(options, shards, _COLUMNS, partial(shard_row_fields, overview))
+    note_unanswered(options, overview)
 
 
 @click.argument("shard", type=int)
@@ -102,32 +107,27 @@ def show(options: Options, shard: int) -> None:
 
     SHARD may also be the id of the placement group.
     """
-    overview = ask_placement(options, fetch_overview)
-    found = overview.group(shard)
-    if found is None:
-        ids = ", ".join(str(entry.group) for entry in overview.shards)
-        raise CommandError(f"no shard {shard}; the shards are {ids}")
+    overview = read_overview(options)
+    found = find_group(overview, shard)
     own = overview.replicas_of(found)
-    if options.is_json:
-        row = shard_row_fields(overview, found)
-        print_json({**row, "replica_status": [replica_fields(entry) for entry in own]})
-        return
+    rows = list(map(replica_fields, own))
     if found.namespace:
-        note(f"shard {shard}, namespace {found.namespace}, {range_text(found)}")
+        remark(options, f"shard {shard}, namespace {found.namespace}, {range_text(found)}")
     else:
-        note(placement_text(found, own))
-    names = "role term applied_index commit_index durable_index last_index snapshot_index has_quorum keys"
-    print_table(
-        ("NODE", "ROLE", "TERM", "APPLIED", "COMMIT", "DURABLE", "LAST", "SNAPSHOT", "QUORUM", "KEYS"),
-        [(entry.node, *json_fields(entry.status, names).values()) for entry in own],
+        remark(options, placement_text(found, own))
+    print_rows(
+        options,
+        rows,
+        _REPLICA_COLUMNS,
+        document={**shard_row_fields(overview, found), "replica_status": rows},
     )
-    for entry in own:
-        if entry.status.stopped_because:
-            note(f"the replica on node {entry.node} has stopped: {entry.status.stopped_because}")
+    for row in rows:
+        if row["stopped_because"]:
+            remark(options, f"the replica on node {row['node']} has stopped: {row['stopped_because']}")
     known = {node.id for node in overview.nodes}
     for missing in sorted({r.node for r in found.replicas} - {entry.node for entry in own}):
         why = "has no replica of it yet" if missing in known else "does not answer"
-        note(f"node {missing} {overview.unanswered.get(missing, why)}")
+        remark(options, f"node {missing} {overview.unanswered.get(missing, why)}")
 
 
 @click.argument("key")
@@ -136,23 +136,14 @@ def show(options: Options, shard: int) -> None:
 def locate(options: Options, key: str, namespace: str) -> None:
     """Finds the shard of a key."""
     raw = parse_bytes(key)
-    overview = ask_placement(options, fetch_overview)
+    overview = read_overview(options)
     found = ShardMap(overview.epoch, overview.shards).locate(namespace, raw)
     if found is None:
         names = ", ".join(sorted({entry.namespace for entry in overview.shards}))
         raise CommandError(f"no namespace {namespace!r}; the namespaces are {names}")
-    best = best_replica(found, overview.replicas)
-    if options.is_json:
-        print_json(shard_row_fields(overview, found))
-        return
-    shard = with_leader(found, best)
-    leader = shard.address_of(shard.leader) if shard.leader else None
-    print_table(
-        ("KEY", "SHARD", "RANGE", "LEADER", "ADDRESS", "REPLICAS"),
-        [
-            (
-                bytes_text(raw), shard.group, range_text(shard), shard.leader or None, leader,
-                [replica.node for replica in shard.replicas],
-            )
-        ],
-    )  # fmt: skip
+    row = shard_row_fields(overview, found)
+    columns: Columns[Fields] = {
+        "KEY": lambda _: bytes_text(raw), "SHARD": "shard", "RANGE": lambda _: range_text(found),
+        "LEADER": "leader", "ADDRESS": ("leader", found.address_of), "REPLICAS": "replicas",
+    }  # fmt: skip
+    print_rows(options, [row], columns, document=row)

@@ -5,17 +5,25 @@ The first three start a plan. The cluster carries it out whether or not the comm
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
+from holdfast_cli.admin.overview import find_group, read_overview
 from holdfast_cli.admin.plan_output import print_plan, report_plan
-from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, note, verb
-from holdfast_cli.output import parse_bytes, print_json
+from holdfast_cli.admin.waiting import wait_option
+from holdfast_cli.calls import Work, ask, sendable
+from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, verb
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    Fields,
+    parse_bytes,
+    print_result,
+)
 from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
-from holdfast_cli.placement.calls import ask_placement, request
-from holdfast_cli.placement.overview import fetch_overview
-from holdfast_cli.placement.progress import wait_option
+
+if TYPE_CHECKING:
+    from holdfast.v1.placement_pb2 import MergeShardsResponse, MoveShardResponse, SplitShardResponse
 
 _SPLIT = """
 # Split shard 2: keys from device/5 on go to a new shard
@@ -68,9 +76,13 @@ def register(group: click.Group) -> None:
     verb(group, "transfer-leader", _TRANSFER)(transfer_leader)
 
 
-def _start(options: Options, method: str, *, wait: bool, dry_run: bool, **fields: Any) -> None:
-    """Starts a plan, waits for its end if `wait`, and prints it. fields: see `request`."""
-    plan = request(options, method, dry_run=dry_run, **fields).plan
+def _start(
+    options: Options, start: Work[SplitShardResponse | MergeShardsResponse | MoveShardResponse],
+    next_step: str, *, wait: bool, dry_run: bool,
+) -> None:  # fmt: skip
+    """Starts a plan, waits for its end if `wait`, and prints it. next_step: after a refusal."""
+    if_unknown = "`holdfast plan list` and `holdfast plan history` show whether it has started"
+    plan = ask(options, start, writes=not dry_run, next_step=next_step, if_unknown=if_unknown).plan
     if dry_run:
         print_plan(options, plan, dry_run=True)
     else:
@@ -102,9 +114,12 @@ def split(
     if key == b"":
         raise click.UsageError("--at: cannot split at the empty key, the first of all keys")
     # The four are a oneof, in which False would count as set.
-    where = {"key": key, "place": at_hash, "middle": middle or None, "by_load": by_load or None}
+    where: Fields = {"key": key, "place": at_hash, "middle": middle or None, "by_load": by_load or None}
     next_step = f"`holdfast shard show {shard}` shows its key range, `holdfast plan list` the running plans"
-    _start(options, "SplitShard", group=shard, **where, dry_run=dry_run, wait=wait, next_step=next_step)
+    _start(
+        options, lambda admin: admin.split_shard(pb.SplitShardRequest(group=shard, dry_run=dry_run, **where)),
+        next_step, wait=wait, dry_run=dry_run,
+    )  # fmt: skip
 
 
 @click.argument("shard", type=ID)
@@ -123,7 +138,11 @@ def merge(options: Options, shard: int, other: int, wait: bool, dry_run: bool) -
         "`holdfast shard list` shows neighbours and their nodes. If the nodes differ, use"
         f" `holdfast shard move {other} --to ...` first"
     )
-    _start(options, "MergeShards", group=shard, other=other, dry_run=dry_run, wait=wait, next_step=next_step)
+    _start(
+        options,
+        lambda admin: admin.merge_shards(pb.MergeShardsRequest(group=shard, other=other, dry_run=dry_run)),
+        next_step, wait=wait, dry_run=dry_run,
+    )  # fmt: skip
 
 
 @click.argument("shard", type=ID)
@@ -148,9 +167,14 @@ def move(
         raise click.UsageError("--from needs one node in --to, such as --from 3 --to 4")
     if from_node is not None and from_node == to_nodes[0]:
         raise click.UsageError("--from and --to are the same node")
-    where = {"nodes": to_nodes} if from_node is None else {"from_node": from_node, "to_node": to_nodes[0]}
+    where: Fields = (
+        {"nodes": to_nodes} if from_node is None else {"from_node": from_node, "to_node": to_nodes[0]}
+    )
     next_step = f"`holdfast node list` shows the nodes, `holdfast shard show {shard}` the current replicas"
-    _start(options, "MoveShard", group=shard, **where, dry_run=dry_run, wait=wait, next_step=next_step)
+    _start(
+        options, lambda admin: admin.move_shard(pb.MoveShardRequest(group=shard, dry_run=dry_run, **where)),
+        next_step, wait=wait, dry_run=dry_run,
+    )  # fmt: skip
 
 
 @click.argument("shard", type=ID)
@@ -165,23 +189,22 @@ def transfer_leader(options: Options, shard: int, to_node: int | None, dry_run: 
     if dry_run:
         _print_transfer(options, shard, to_node)
         return
-    leader = ask_placement(
-        options, lambda placement: placement.transfer_leader(shard, to_node or 0),
-        writes=True, next_step=f"`holdfast shard show {shard}` shows its replicas",
-    )  # fmt: skip
-    if options.is_json:
-        print_json({"shard": shard, "leader": leader})
-    else:
-        note(f"node {leader} leads shard {shard}")
+    timeout_s = options.timeout_s
+    with sendable():
+        request = pb.TransferLeaderRequest(
+            group=shard, to_node=to_node or 0, timeout_ms=int(timeout_s * 1000)
+        )
+    leader = ask(
+        options, lambda admin: admin.transfer_leader(request, timeout_s=timeout_s + 1), writes=True,
+        next_step=f"`holdfast shard show {shard}` shows its replicas",
+    ).leader  # fmt: skip
+    print_result(options, {"shard": shard, "leader": leader}, f"node {leader} leads shard {shard}")
 
 
 def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
     """What a transfer would do, by the current state of the replicas."""
-    overview = ask_placement(options, fetch_overview)
-    found = overview.group(shard)
-    if found is None:
-        ids = ", ".join(str(entry.group) for entry in overview.groups)
-        raise CommandError(f"no shard {shard}; the shards are {ids}")
+    overview = read_overview(options)
+    found = find_group(overview, shard)
     own = overview.replicas_of(found)
     leader = next((entry.node for entry in own if entry.role == "leader"), None)
     followers = [entry for entry in own if entry.role == "follower"]
@@ -194,10 +217,6 @@ def _print_transfer(options: Options, shard: int, to_node: int | None) -> None:
         raise CommandError(
             f"node {chosen} has no replica of shard {shard}; the replicas are on nodes {nodes}"
         )
-    if options.is_json:
-        print_json({"shard": shard, "leader": leader, "to": chosen, "dry_run": True})
-    else:
-        note(
-            f"would transfer the leadership of shard {shard} from node {leader or 'unknown'} to node"
-            f" {chosen}; nothing was changed"
-        )
+    text = f"would transfer the leadership of shard {shard} from node {leader or 'unknown'} to node {chosen}"
+    document = {"shard": shard, "leader": leader, "to": chosen, "dry_run": True}
+    print_result(options, document, f"{text}; nothing was changed")

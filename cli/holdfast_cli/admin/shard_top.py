@@ -8,23 +8,36 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.status.overview import Overview
+from holdfast.errors import HoldfastError
+from holdfast.shardmap import Shard
 
+from holdfast_cli.admin.overview import note_unanswered, shard_row_fields
+from holdfast_cli.calls import ask
 from holdfast_cli.commands import Options, cluster_options, note, verb
-from holdfast_cli.lazy import asyncio
-from holdfast_cli.output import bytes_field, bytes_text, print_json, print_table, range_text, size_text
+from holdfast_cli.lazy import asyncio, survey
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    bytes_field,
+    bytes_text,
+    json_fields,
+    print_rows,
+    range_text,
+    remark,
+    size_text,
+    warn,
+)
 from holdfast_cli.parameters import SECONDS
-from holdfast_cli.placement.calls import ask_placement
-from holdfast_cli.placement.messages import json_fields
-from holdfast_cli.placement.overview import fetch_overview, note_unanswered, shard_row_fields
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast._shared.status.overview import NodeReplica
-
-    from holdfast_cli.placement.client import PlacementClient
+    from holdfast.v1.placement_pb2 import HotKey, Node
 
 EXAMPLES = """
 # The ten shards with the most writes in the last second
@@ -41,6 +54,14 @@ $ holdfast shard top --keys
 """
 
 ORDERS = {"writes": "writes_per_s", "bytes": "bytes", "keys": "keys"}
+_COLUMNS: Columns[Shard] = {
+    "SHARD": "shard", "WRITES/S": ("writes_per_s", round), "KEYS": "keys", "SIZE": ("bytes", size_text),
+    "LEADER": "leader", "NAMESPACE": "namespace", "RANGE": range_text,
+}  # fmt: skip
+_KEY_COLUMNS: Columns[HotKey] = {
+    "READS/S": "reads_per_s", "WRITES/S": "writes_per_s", "SHARD": "shard", "NAMESPACE": "namespace",
+    "KEY": lambda hot: bytes_text(hot.key) or "(keys you may not read)",
+}  # fmt: skip
 
 
 def register(group: click.Group) -> None:
@@ -56,12 +77,12 @@ def revisions(replicas: Iterable[NodeReplica]) -> dict[int, int]:
     return highest
 
 
-async def _measure(placement: PlacementClient, over_s: float) -> tuple[Overview, dict[int, float]]:
+async def _measure(admin: Connection, over_s: float) -> tuple[Overview, dict[int, float]]:
     """The overview after `over_s`, and writes per second for each group that existed the whole time."""
-    before = revisions((await fetch_overview(placement)).replicas)
+    before = revisions((await survey.overview(admin)).replicas)
     began = time.monotonic()
     await asyncio.sleep(over_s)
-    overview = await fetch_overview(placement)
+    overview = await survey.overview(admin)
     took_s = max(time.monotonic() - began, 1e-3)
     after = revisions(overview.replicas)
     return overview, {
@@ -71,14 +92,20 @@ async def _measure(placement: PlacementClient, over_s: float) -> tuple[Overview,
     }
 
 
-async def _hot_keys(placement: PlacementClient) -> list[Any]:
+async def _hot_keys(admin: Connection) -> list[HotKey]:
     """The sums over all nodes, the busiest first."""
-    nodes = [node for node in await placement.nodes() if node.address]
-    sums: dict[tuple[int, bytes], Any] = {}
-    for node, keys in zip(nodes, await asyncio.gather(*map(placement.hot_keys, nodes)), strict=True):
-        if keys is None:
+
+    async def keys_of(node: Node) -> Iterable[HotKey]:
+        try:
+            return (await admin.at(node.address).list_hot_keys(pb.ListHotKeysRequest())).keys
+        except HoldfastError:
             note(f"node {node.id} did not answer: its share is missing")
-        for found in keys or ():
+            return ()
+
+    nodes = [node for node in (await survey.nodes(admin))[0] if node.address]
+    sums: dict[tuple[int, bytes], HotKey] = {}
+    for keys in await asyncio.gather(*map(keys_of, nodes)):
+        for found in keys:
             known = sums.setdefault((found.group, found.key), found)
             if known is not found:
                 known.reads_per_s += found.reads_per_s
@@ -86,19 +113,9 @@ async def _hot_keys(placement: PlacementClient) -> list[Any]:
     return sorted(sums.values(), key=lambda each: -each.reads_per_s - each.writes_per_s)
 
 
-def _print_keys(options: Options, keys: list[Any]) -> None:
-    rows = [
-        {**json_fields(k, "reads_per_s writes_per_s"), "shard": k.group, "namespace": k.namespace}
-        for k in keys
-    ]
-    pairs = zip(rows, (each.key for each in keys), strict=True)
-    if options.is_json:
-        print_json([{**row, **bytes_field("key", key or None)} for row, key in pairs])
-    elif keys:
-        lines = [(*row.values(), bytes_text(key) or "(keys you may not read)") for row, key in pairs]
-        print_table(("READS/S", "WRITES/S", "SHARD", "NAMESPACE", "KEY"), lines)
-    else:
-        note("no key stands out: one is listed from about 100 operations a second and 1 % of its shard's")
+def _key_fields(hot: HotKey) -> Fields:
+    rates = json_fields(hot, "reads_per_s writes_per_s")
+    return {**rates, "shard": hot.group, "namespace": hot.namespace, **bytes_field("key", hot.key or None)}
 
 
 @click.option("--keys", "of_keys", is_flag=True, help="List the busiest keys of the last second instead.")
@@ -121,28 +138,19 @@ def top(
     A shard that was created during the measurement has no write rate.
     """
     if of_keys:
-        keys = [each for each in ask_placement(options, _hot_keys) if namespace in (None, each.namespace)]
-        _print_keys(options, keys[:limit])
+        keys = [each for each in ask(options, _hot_keys) if namespace in (None, each.namespace)]
+        none = "no key stands out: one is listed from about 100 operations a second and 1 % of its shard's"
+        print_rows(options, keys[:limit], _KEY_COLUMNS, _key_fields, empty=none)
         return
-    overview, rates = ask_placement(options, lambda placement: _measure(placement, over_s))
-    chosen = [shard for shard in overview.shards if namespace in (None, shard.namespace)]
-    rows = [{**shard_row_fields(overview, shard), "writes_per_s": rates.get(shard.group)} for shard in chosen]
-    rows.sort(key=lambda row: (-(row[ORDERS[order]] or 0), row["shard"]))
-    if options.is_json:
-        print_json(rows[:limit])
-        return
-    ranges = {shard.group: range_text(shard) for shard in chosen}
-    print_table(
-        ("SHARD", "WRITES/S", "KEYS", "SIZE", "LEADER", "NAMESPACE", "RANGE"),
-        [
-            (
-                row["shard"], None if row["writes_per_s"] is None else f"{row['writes_per_s']:.0f}",
-                row["keys"], None if row["bytes"] is None else size_text(row["bytes"]), row["leader"],
-                row["namespace"], ranges[row["shard"]],
-            )
-            for row in rows[:limit]
-        ],
-    )  # fmt: skip
-    if len(rows) > limit:
-        note(f"{limit} of {len(rows)} shards; --limit shows more")
-    note_unanswered(overview)
+    overview, rates = ask(options, lambda admin: _measure(admin, over_s))
+    warn(options, *overview.warnings)
+
+    def fields(shard: Shard) -> Fields:
+        return {**shard_row_fields(overview, shard), "writes_per_s": rates.get(shard.group)}
+
+    shards = [shard for shard in overview.shards if namespace in (None, shard.namespace)]
+    shards.sort(key=lambda shard: (-(fields(shard)[ORDERS[order]] or 0), shard.group))
+    print_rows(options, shards[:limit], _COLUMNS, fields)
+    if len(shards) > limit:
+        remark(options, f"{limit} of {len(shards)} shards; --limit shows more")
+    note_unanswered(options, overview)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING
 
 import click
 
-from holdfast_cli.access.calls import time_text
+from holdfast_cli import progress_display
 from holdfast_cli.backup import create, encryption, inventory, restore, store
+from holdfast_cli.calls import ask
 from holdfast_cli.commands import (
     CommandError,
     Options,
@@ -16,10 +18,22 @@ from holdfast_cli.commands import (
     note,
     noun,
     output_option,
-    run,
     verb,
 )
-from holdfast_cli.output import count_text, print_json, print_table, size_text
+from holdfast_cli.data.client import open_client
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    count_text,
+    print_json,
+    print_result,
+    print_rows,
+    size_text,
+    time_text,
+)
+
+if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
 
 _CREATE = """
 # Back up the cluster, and keep the newest 14 backups
@@ -70,7 +84,7 @@ def _folder(url: str, key_file: str | None) -> store.Folder:
     return store.Folder(url, None if key_file is None else encryption.Key.from_file(key_file))
 
 
-def _fields(backup: inventory.Backup | inventory.Unusable) -> dict[str, Any]:
+def _fields(backup: inventory.Backup | inventory.Unusable) -> Fields:
     if isinstance(backup, inventory.Unusable):
         return {"backup": backup.folder.shown, "state": backup.state, **dict.fromkeys(_FIELDS)}
     s = backup.summary
@@ -81,7 +95,7 @@ def _fields(backup: inventory.Backup | inventory.Unusable) -> dict[str, Any]:
     return {"backup": backup.folder.shown, "state": "complete", **dict(zip(_FIELDS, facts, strict=True))}
 
 
-def _summary(found: dict[str, Any]) -> str:
+def _summary(found: Fields) -> str:
     namespaces = count_text(len(found["namespaces"]), "namespace")
     text = f"{count_text(found['keys'], 'key')} of {namespaces} in {size_text(found['bytes'])}"
     return f"{text}, encrypted with key {found['key_id']}" if found["key_id"] else text
@@ -123,7 +137,12 @@ def create_backup(
     if salvage and keep:
         raise click.UsageError("--salvage excludes --keep: a salvaged backup must not replace whole ones")
     where = _folder(place, key_file)
-    folder = run(create.create(options, where, only, load_percent, salvage=salvage))
+
+    async def work(admin: Connection) -> store.Folder:
+        with progress_display.ProgressDisplay("backup", is_quiet=True) as display:
+            return await create.create(admin, where, only, load_percent, display.show, salvage=salvage)
+
+    folder = ask(options, work)
     backup = inventory.Backup(folder, folder.summary())
     found = _fields(backup) | {"warnings": folder.manifest().warnings}
     _warn(*found["warnings"])
@@ -132,10 +151,9 @@ def create_backup(
         click.echo(folder.shown)
     deleted, warnings, failures = inventory.prune(where, backup, keep) if keep else ([], [], [])
     _warn(*warnings)
-    if options.is_json:
-        print_json({**found, "deleted": deleted})
-    elif deleted:
-        note(f"deleted: {', '.join(deleted)}")
+    print_result(
+        options, {**found, "deleted": deleted}, f"deleted: {', '.join(deleted)}" if deleted else None
+    )
     if failures:
         raise CommandError(
             f"the backup is complete, but --keep could not delete {count_text(len(failures), 'old one')}:"
@@ -148,21 +166,15 @@ def create_backup(
 def list_backups(options: Options, place: str) -> None:
     """Lists the backups in a place, oldest first. Reads only their manifests, and needs no key."""
     found = inventory.survey(store.Folder(place))
-    rows = [_fields(each) for each in found]
     _warn(
         *(each.why for each in found if isinstance(each, inventory.Unusable) and each.state != "unfinished")
     )
-    if options.is_json:
-        print_json(rows)
-        return
-    columns = {
-        "BACKUP": "backup", "CREATED": "created_ms", "STATE": "state", "KEYS": "keys", "SIZE": "bytes",
-        "INCARNATION": "incarnation", "USERS": "user_count", "RIGHTS": "rights_enabled", "KEY": "key_id",
-        "NAMESPACES": "namespaces",
+    columns: Columns[inventory.Backup | inventory.Unusable] = {
+        "BACKUP": "backup", "CREATED": ("created_ms", time_text), "STATE": "state", "KEYS": "keys",
+        "SIZE": ("bytes", size_text), "INCARNATION": "incarnation", "USERS": "user_count",
+        "RIGHTS": "rights_enabled", "KEY": "key_id", "NAMESPACES": "namespaces",
     }  # fmt: skip
-    for row in rows:
-        row.update(created_ms=time_text(row["created_ms"]), bytes=row["bytes"] and size_text(row["bytes"]))
-    print_table(list(columns), [[row[field] for field in columns.values()] for row in rows])
+    print_rows(options, found, columns, _fields)
 
 
 @click.argument("backup")
@@ -219,29 +231,29 @@ def restore_backup(
         raise click.UsageError("give --no-users or --replace-users, not both")
     options.note_cluster()
     if backup is None:
-        opened = run(restore.abort(options), continues=restore.UNFINISHED)
-        found: dict[str, Any] = {"namespaces": opened}
-        text = f"the restore of {', '.join(opened)} is undone"
-    else:
-        names = {name: name if new_name is None else new_name for name in only}
-        folder, doubt, warnings = inventory.newest(_folder(backup, key_file), names)
-        _warn(*warnings)
-        if doubt:
-            raise CommandError(doubt)
-        _warn(*folder.manifest().warnings)
-        users = replace_users if replace_users or no_users else None
-        work = restore.restore(
-            options, folder, names, other_cluster=other_cluster, users=users, dry_run=dry_run
-        )
-        found = run(work, continues="" if dry_run else restore.UNFINISHED)
-        text = "\n".join([*found["notes"], _restored(found)])
-    if options.is_json:
-        print_json(found)
-    else:
-        note(text)
+        opened = ask(options, restore.abort, continues=restore.UNFINISHED)
+        print_result(options, {"namespaces": opened}, f"the restore of {', '.join(opened)} is undone")
+        return
+    names = {name: name if new_name is None else new_name for name in only}
+    folder, doubt, warnings = inventory.newest(_folder(backup, key_file), names)
+    _warn(*warnings)
+    if doubt:
+        raise CommandError(doubt)
+    _warn(*folder.manifest().warnings)
+    users = replace_users if replace_users or no_users else None
+
+    async def work(admin: Connection) -> Fields:
+        with progress_display.ProgressDisplay("restore", is_quiet=True) as display:
+            return await restore.restore(
+                admin, folder, names, display.show, partial(open_client, options),
+                other_cluster=other_cluster, users=users, dry_run=dry_run,
+            )  # fmt: skip
+
+    found = ask(options, work, continues="" if dry_run else restore.UNFINISHED)
+    print_result(options, found, *found["notes"], _restored(found))
 
 
-def _restored(found: dict[str, Any]) -> str:
+def _restored(found: Fields) -> str:
     is_dry, settings = found["dry_run"], ", ".join(found["access_settings"])
     return (
         f"{'would restore' if is_dry else 'restored'} {count_text(found['keys'], 'key')} into"

@@ -10,49 +10,64 @@ import contextlib
 import time
 from collections.abc import Sequence
 
-import grpc
 import holdfast
+from holdfast._admin import survey
+from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
 from holdfast._shared import retry
-from holdfast._shared.network.direct import EOF
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.types_pb2 import Mirror
 
-from holdfast_cli.backup.client import BackupClient, as_temporary
 from holdfast_cli.backup.manifest import Image, Manifest, pieces
+from holdfast_cli.backup.patience import patiently
 from holdfast_cli.backup.sources import Sources
 from holdfast_cli.backup.store import Folder, ImageWriter
-from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.commands import CommandError, note
 from holdfast_cli.output import count_text, range_text
-from holdfast_cli.placement.progress_display import ProgressDisplay
+from holdfast_cli.progress_display import Show
 
 
 async def create(
-    options: Options, place: Folder, only: Sequence[str], load_percent: int, *, salvage: bool = False
-) -> Folder:
+    admin: Connection, place: Folder, only: Sequence[str], load_percent: int, show: Show, *,
+    salvage: bool = False,
+) -> Folder:  # fmt: skip
     """Returns the folder of the new backup. only: these namespaces; empty: all. salvage: see `Sources`."""
-    async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
-        sources = Sources(client, salvage=salvage)
-        first, created_ms = await client.patiently(lambda _: sources.catalog()), time.time_ns() // 1_000_000
-        folder = place.new_backup(first.catalog.cluster_id, created_ms)
-        try:
-            with ProgressDisplay("backup", is_quiet=True) as display:
-                imaging = _Imaging(client, sources, folder, first, only, load_percent, display)
-                catalog, images = await imaging.run()
-            flaws = [imaging.flaws[image] for image in images if image in imaging.flaws]
-            partial = bool(only or flaws)
-            warnings = (*sources.warnings, *flaws, *_unstored(catalog), *_not_primary(catalog))
-            manifest = Manifest(created_ms, holdfast.__version__, partial, catalog, images, warnings)
-            verify(folder, manifest)
-            folder.finish(manifest)
-        except BaseException:
-            with contextlib.suppress(CommandError):
-                folder.delete()
-            raise
-        await client.record(pb.RecordBackupRequest(partial=manifest.partial))
+    sources = Sources(admin, salvage=salvage)
+    first = await patiently(admin, lambda _: sources.catalog(), is_first=True)
+    created_ms = time.time_ns() // 1_000_000
+    folder = place.new_backup(first.catalog.cluster_id, created_ms)
+    try:
+        imaging = _Imaging(admin, sources, folder, first, only, load_percent, show)
+        catalog, images = await imaging.run()
+        flaws = [imaging.flaws[image] for image in images if image in imaging.flaws]
+        partial = bool(only or flaws)
+        warnings = (*sources.warnings, *flaws, *_unstored(catalog), *_not_primary(catalog))
+        manifest = Manifest(created_ms, holdfast.__version__, partial, catalog, images, warnings)
+        verify(folder, manifest)
+        folder.finish(manifest)
+    except BaseException:
+        with contextlib.suppress(CommandError):
+            folder.delete()
+        raise
+    await _record(admin, pb.RecordBackupRequest(partial=manifest.partial))
     return folder
+
+
+async def _record(admin: Connection, request: pb.RecordBackupRequest) -> None:
+    """Tells every node of a finished backup, for its metrics. A failure is only a warning."""
+    answers: list[pb.RecordBackupResponse | BaseException] = []
+    with contextlib.suppress(HoldfastError):
+        nodes, timeout_s = (await survey.nodes(admin))[0], min(admin.timeout_s, ENDPOINT_TIMEOUT_S)
+        calls = (
+            admin.at(node.address).record_backup(request, timeout_s=timeout_s)
+            for node in nodes
+            if node.address
+        )
+        answers = await asyncio.gather(*calls, return_exceptions=True)
+    if all(isinstance(answer, BaseException) for answer in answers):
+        note("warning: no node has recorded this backup in its metrics: they are down, or too old for it")
 
 
 def _unstored(catalog: pb.Catalog) -> list[str]:
@@ -85,16 +100,16 @@ def verify(folder: Folder, manifest: Manifest) -> None:
 
 class _Imaging:
     def __init__(
-        self, client: BackupClient, sources: Sources, folder: Folder, first: pb.GetCatalogResponse,
-        only: Sequence[str], load_percent: int, display: ProgressDisplay,
+        self, admin: Connection, sources: Sources, folder: Folder, first: pb.GetCatalogResponse,
+        only: Sequence[str], load_percent: int, show: Show,
     ) -> None:  # fmt: skip
         self.flaws: dict[Image, str] = {}  # of salvaged images
-        self._client = client
+        self._admin = admin
         self._sources = sources
         self._folder = folder
         self._only = only
         self._load_percent = load_percent
-        self._display = display
+        self._show = show
         self._images: list[Image] = []
         self._missing: list[Shard] = []
         self._unread: Shard | None = None  # in the latest step
@@ -102,7 +117,7 @@ class _Imaging:
 
     async def run(self) -> tuple[pb.Catalog, tuple[Image, ...]]:
         try:
-            while await self._client.patiently(self._step):
+            while await patiently(self._admin, self._step):
                 pass
         except HoldfastError as problem:
             if self._unread is None or not retry.may_pass(problem.reason):
@@ -120,14 +135,14 @@ class _Imaging:
         """Takes one image. False: by a fresh catalog, none is missing."""
         self._unread = None
         if attempt or not self._missing:
-            self._adopt(await as_temporary(self._sources.catalog()))
+            self._adopt(await self._sources.catalog())
         if not self._missing:
             return False
         shard = self._unread = self._missing.pop()
         replica = self._sources.replica_of(shard)
         try:
             self._images.append(await self._image(shard, replica) if replica else self._no_image(shard))
-        except (grpc.aio.AioRpcError, TimeoutError, HoldfastError):
+        except HoldfastError:
             if replica:
                 self._sources.note_failure(replica.address)
             raise
@@ -167,19 +182,16 @@ class _Imaging:
     async def _image(self, shard: Shard, replica: Replica) -> Image:
         address, or_stale = replica.address, self._sources.salvage
         request = pb.ReadShardRequest(group=shard.group, load_percent=self._load_percent, or_stale=or_stale)
-        call, timeout_s = self._client.stub(address).ReadShard(request), self._client.timeout_s
         before, keys = sum(image.keys for image in self._images), 0
         total = sum(space.keys for space in self._known.catalog.namespaces)
-        try:
-            head = await asyncio.wait_for(call.read(), timeout_s)
+        async with contextlib.aclosing(self._admin.at(address).read_shard(request)) as pages:
+            head = await anext(pages, None)
             with self._folder.writer(shard.group) as writer:
-                while (response := await asyncio.wait_for(call.read(), timeout_s)) is not EOF:
-                    writer.add(response.records)
-                    keys += len(response.records.places)
-                    self._display.show(before + keys, total, f"{before + keys} keys")
-        finally:
-            call.cancel()
-        if head is EOF or keys != head.keys:
+                async for page in pages:
+                    writer.add(page.records)
+                    keys += len(page.records.places)
+                    self._show(before + keys, total, f"{before + keys} keys")
+        if head is None or keys != head.keys:
             raise error(Reason.STOPPED, f"the node at {address} has not sent all of shard {shard.group}")
         image = _described(shard, head, writer)
         if head.stale:

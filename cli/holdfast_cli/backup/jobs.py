@@ -6,24 +6,27 @@ A running job would write the old values of a backup over newer rows, perhaps fr
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import TypeAlias
 
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, STATUSES, WORKERS
 from holdfast._shared.jobs.entries import decoded, entry_of
+from holdfast.client import Client
 from holdfast.errors import Reason, error
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_worker.store import Jobs
 
-from holdfast_cli.commands import Options
-from holdfast_cli.data.client import open_client
+Connect: TypeAlias = Callable[[str], AbstractAsyncContextManager[Client]]
+"""Opens a client of a namespace."""
 
 PAUSED = "jobs are restored paused, and without the changes that were queued: see `holdfast job list`"
 KEPT = "this cluster has jobs, so those of the backup are not restored"
 
 
 async def choose(
-    options: Options, names: Mapping[str, str], known: pb.GetCatalogResponse
+    connect: Connect, names: Mapping[str, str], known: pb.GetCatalogResponse
 ) -> tuple[Mapping[str, str], list[str]]:
     """The names to restore, and what to tell the operator. Raises HoldfastError."""
     if JOBS_NAMESPACE not in names.values():
@@ -32,7 +35,7 @@ async def choose(
         raise error(Reason.INVALID, f"{JOBS_NAMESPACE} is reserved for jobs: choose another name with --as")
     is_present = any(namespace.name == JOBS_NAMESPACE for namespace in known.catalog.namespaces)
     if is_present and JOBS_NAMESPACE not in known.restore.namespaces and not known.restore.whole_cluster:
-        async with open_client(options, JOBS_NAMESPACE) as client:
+        async with connect(JOBS_NAMESPACE) as client:
             if await Jobs(client).entries_of(None):
                 if len(names) == 1:
                     raise error(Reason.CONDITION_FAILED, f"{KEPT}: delete them first")

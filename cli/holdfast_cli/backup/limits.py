@@ -12,9 +12,8 @@ from holdfast.v1 import backup_pb2 as pb
 from holdfast.v1.placement_pb2 import Namespace
 from holdfast_node.cache.keyspace.bucket import counted_bytes
 
+from holdfast_cli.namespace.settings import eviction_name, limit_texts, with_defaults
 from holdfast_cli.output import size_text
-from holdfast_cli.placement.messages import eviction_name, with_defaults
-from holdfast_cli.placement.namespace_limits import limit_texts
 
 
 def keep_own(saved: Namespace, target: Namespace, records: Iterable[pb.Records]) -> list[str]:

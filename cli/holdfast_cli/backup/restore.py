@@ -16,6 +16,9 @@ from collections.abc import Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+from holdfast._admin import survey
+from holdfast._admin.connection import Connection
+from holdfast._admin.methods import Admin
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
@@ -24,11 +27,11 @@ from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
 
 from holdfast_cli.backup import jobs, limits, rights
-from holdfast_cli.backup.client import BackupClient, as_temporary
 from holdfast_cli.backup.manifest import Manifest, pieces
+from holdfast_cli.backup.patience import patiently, repeatable
 from holdfast_cli.backup.store import Folder
-from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options
-from holdfast_cli.placement.progress_display import ProgressDisplay
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError
+from holdfast_cli.progress_display import Show
 
 WRITES_IN_FLIGHT = 4
 REVISIONS_AFTER_BACKUP = 1 << 32
@@ -61,14 +64,9 @@ class _Work(NamedTuple):
 
 
 async def restore(
-    options: Options,
-    folder: Folder,
-    names: Mapping[str, str],
-    *,
-    other_cluster: bool,
-    users: bool | None,
-    dry_run: bool,
-) -> dict[str, Any]:
+    admin: Connection, folder: Folder, names: Mapping[str, str], show: Show, connect: jobs.Connect, *,
+    other_cluster: bool, users: bool | None, dry_run: bool,
+) -> dict[str, Any]:  # fmt: skip
     """Returns JSON fields.
 
     names: of namespaces in the backup, with their new names; empty: all. users: None if no option says.
@@ -79,33 +77,30 @@ async def restore(
             Reason.UNKNOWN_NAMESPACE, f"the backup has no namespace {name!r}, only {manifest.namespaces}"
         )
     names = names or {name: name for name in manifest.namespaces}
-    async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
-        known = await client.patiently(lambda _: client.catalog())
-        saved = manifest.catalog
-        _check_cluster(saved, known.catalog, other_cluster=other_cluster)
-        names, notes = await jobs.choose(options, names, known)
-        manifest = manifest._replace(
-            images=tuple(each for each in manifest.images if each.namespace in names)
-        )
-        users = rights.brings_users(saved, known, asked=users, is_all=is_all)
-        work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)
-        if users:
-            rights.add_settings(saved, work.settings)
-        else:
-            saved.ClearField("access")
-            saved.access_enabled = False
-        if saved.access_enabled and any(node.tls not in ("", "require") for node in await client.nodes()):
-            raise _refused(
-                "the backup has rights on, which need TLS on all nodes: set it up, or add --no-users"
-            )
-        _check_no_consumers(names.values(), known)
-        steps = _Steps(client, known)
-        await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
-        notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
-        notes += _keep_consumers(work)
-        keys = sum(len(records.places) for name in names for records, _ in work.records(name))
-        if not dry_run:
-            await steps.run(work)
+    known = await _catalog(admin, is_first=True)
+    saved = manifest.catalog
+    _check_cluster(saved, known.catalog, other_cluster=other_cluster)
+    names, notes = await jobs.choose(connect, names, known)
+    manifest = manifest._replace(images=tuple(each for each in manifest.images if each.namespace in names))
+    users = rights.brings_users(saved, known, asked=users, is_all=is_all)
+    work = _Work(folder, manifest, names, rights.namespace_settings(saved, known.catalog, names), users)
+    if users:
+        rights.add_settings(saved, work.settings)
+    else:
+        saved.ClearField("access")
+        saved.access_enabled = False
+    if saved.access_enabled and any(
+        node.tls not in ("", "require") for node in (await survey.nodes(admin))[0]
+    ):
+        raise _refused("the backup has rights on, which need TLS on all nodes: set it up, or add --no-users")
+    _check_no_consumers(names.values(), known)
+    steps = _Steps(admin, known)
+    await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
+    notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
+    notes += _keep_consumers(work)
+    keys = sum(len(records.places) for name in names for records, _ in work.records(name))
+    if not dry_run:
+        await steps.run(work, show)
     summary = manifest.summary(folder.key)
     return {
         "backup": folder.shown, "namespaces": sorted(names.values()), "keys": keys,
@@ -140,22 +135,25 @@ def _keep_consumers(work: _Work) -> list[str]:
     return notes
 
 
-async def abort(options: Options) -> list[str]:
+async def abort(admin: Connection) -> list[str]:
     """Ends an unfinished restore. Returns its namespaces, which are empty and open again."""
-    async with BackupClient(options.endpoints, options.timeout_s, **options.credentials) as client:
-        known = await client.patiently(lambda _: client.catalog())
-        if not known.restore.id:
-            raise _refused("no restore is unfinished")
-        if not known.restore.staged:  # possible while a node is down
-            await client.repeatable("EndRestore", pb.EndRestoreRequest(id=known.restore.id, abort=True))
-            return list(known.restore.namespaces)
-        steps = _Steps(client, known)
-        staged = (await steps.begin(known.restore.namespaces, access_enabled=False)).staged
-        for namespace in (await client.catalog()).catalog.namespaces:
-            if namespace.name in staged:
-                await steps.stage(namespace, [])
-        await steps.end(abort=True, emptied=staged)
+    known = await _catalog(admin, is_first=True)
+    if not known.restore.id:
+        raise _refused("no restore is unfinished")
+    if not known.restore.staged:  # possible while a node is down
+        await repeatable(admin, Admin.end_restore, pb.EndRestoreRequest(id=known.restore.id, abort=True))
+        return list(known.restore.namespaces)
+    steps = _Steps(admin, known)
+    staged = (await steps.begin(known.restore.namespaces, access_enabled=False)).staged
+    for namespace in (await _catalog(admin)).catalog.namespaces:
+        if namespace.name in staged:
+            await steps.stage(namespace, [])
+    await steps.end(pb.EndRestoreRequest(abort=True, emptied=staged))
     return list(known.restore.namespaces)
+
+
+async def _catalog(admin: Connection, *, is_first: bool = False) -> pb.GetCatalogResponse:
+    return await patiently(admin, lambda _: admin.get_catalog(pb.GetCatalogRequest()), is_first=is_first)
 
 
 def _check_cluster(saved: pb.Catalog, present: pb.Catalog, *, other_cluster: bool) -> None:
@@ -184,9 +182,9 @@ def _check_no_consumers(names: Collection[str], known: pb.GetCatalogResponse) ->
 class _Steps:
     """One restore."""
 
-    def __init__(self, client: BackupClient, known: pb.GetCatalogResponse) -> None:
+    def __init__(self, admin: Connection, known: pb.GetCatalogResponse) -> None:
         self._keys = 0
-        self._client = client
+        self._admin = admin
         self._id = secrets.randbits(52) + 1
         self._staged: Collection[str] = known.restore.staged
         self._map = wire.shard_map(known.map)
@@ -194,16 +192,13 @@ class _Steps:
 
     async def check_empty(self, names: Collection[str]) -> None:
         """A first look, which disturbs no client. `run` looks again when nobody can write any more."""
-        replicas, _ = await self._client.replicas(
-            node for node in await self._client.nodes() if not node.expected
-        )
-        for replica in replicas:
+        for replica in (await survey.replicas(self._admin)).found:
             name = replica.status.shard.namespace
             is_current = replica.role == "leader" and self._map.group(replica.group)
             if replica.status.keys and is_current and name in names and name not in self._staged:
                 raise _not_empty(name)
 
-    async def run(self, work: _Work) -> None:
+    async def run(self, work: _Work, show: Show) -> None:
         manifest, names = work.manifest, work.names
         has_begun, advice = False, UNFINISHED
         try:
@@ -214,43 +209,41 @@ class _Steps:
                 # Running workers have keys in the namespace of jobs. `jobs.choose` has found no job there.
                 if name != JOBS_NAMESPACE and await self._count(name, revision=0):
                     if not begun.staged:
-                        await self.end(abort=True)
+                        await self.end(pb.EndRestoreRequest(abort=True))
                         has_begun = False
                     raise _not_empty(name)
-            with ProgressDisplay("restore", is_quiet=True) as display:
-                for namespace in manifest.catalog.namespaces:
-                    if namespace.name in names:
-                        await self._fill(work, namespace, display)
+            for namespace in manifest.catalog.namespaces:
+                if namespace.name in names:
+                    await self._fill(work, namespace, show)
             for each in work.settings:
                 request = access_pb2.SetNamespaceAccessRequest(namespace=each)
-                await self._client.repeatable("SetNamespaceAccess", request)
+                await repeatable(self._admin, Admin.set_namespace_access, request)
             advice = f"it may have finished: see `holdfast cluster health`. If not, {UNFINISHED}"
-            await self.end(catalog=manifest.catalog, replace_users=work.users)
+            await self.end(pb.EndRestoreRequest(catalog=manifest.catalog, replace_users=work.users))
         except (HoldfastError, CommandError) as problem:
             is_refusal = isinstance(problem, HoldfastError) and problem.reason in _BEFORE_ANY_CHANGE
             # An earlier attempt to begin may have taken effect.
-            if is_refusal and not has_begun and (await self._client.catalog()).restore.id != self._id:
+            if is_refusal and not has_begun and (await _catalog(self._admin)).restore.id != self._id:
                 raise
             raise CommandError(f"{problem.message}; {advice}", EXIT_UNKNOWN) from None
 
     async def begin(self, names: Collection[str], *, access_enabled: bool) -> pb.Restore:
         request = pb.BeginRestoreRequest(id=self._id, namespaces=names, access_enabled=access_enabled)
-        begun: pb.Restore = (await self._client.repeatable("BeginRestore", request)).restore
-        return begun
+        return (await repeatable(self._admin, Admin.begin_restore, request)).restore
 
     async def stage(self, namespace: placement_pb2.Namespace, cuts: list[bytes]) -> None:
         request = pb.StageNamespaceRequest(id=self._id, namespace=namespace, cuts=cuts)
-        self._epoch = (await self._client.repeatable("StageNamespace", request)).epoch
+        self._epoch = (await repeatable(self._admin, Admin.stage_namespace, request)).epoch
         await self._refresh_map()
 
-    async def end(self, **fields: Any) -> None:
-        await self._client.repeatable("EndRestore", pb.EndRestoreRequest(id=self._id, **fields))
+    async def end(self, request: pb.EndRestoreRequest) -> None:
+        request.id = self._id
+        await repeatable(self._admin, Admin.end_restore, request)
 
     async def _refresh_map(self) -> None:
-        known = await self._client.patiently(lambda _: as_temporary(self._client.catalog()))
-        self._map = wire.shard_map(known.map)
+        self._map = wire.shard_map((await _catalog(self._admin)).map)
 
-    async def _fill(self, work: _Work, saved: placement_pb2.Namespace, display: ProgressDisplay) -> None:
+    async def _fill(self, work: _Work, saved: placement_pb2.Namespace, show: Show) -> None:
         """Replaces a namespace by that of the backup. Its shards have the same ranges, so the keys fit."""
         manifest, name = work.manifest, work.names[saved.name]
         found = pieces(manifest.images, saved.name)
@@ -270,7 +263,7 @@ class _Steps:
             for records, stamp_ms in work.records(saved.name):
                 writing.append(asyncio.create_task(self._write(name, records, stamp_ms, revision)))
                 self._keys += len(records.places)
-                display.show(self._keys, total, f"{self._keys} keys")
+                show(self._keys, total, f"{self._keys} keys")
                 if len(writing) >= WRITES_IN_FLIGHT:
                     await writing.pop(0)
             await asyncio.gather(*writing)
@@ -283,8 +276,8 @@ class _Steps:
         """Sends an entry without keys through the log of each shard. Returns 0 if all are empty."""
         place, keys = b"", 0
         while True:
-            place, held = await self._client.patiently(
-                partial(self._send, name, place, pb.Records(), 0, revision)
+            place, held = await patiently(
+                self._admin, partial(self._send, name, place, pb.Records(), 0, revision)
             )
             keys += held
             if not place:
@@ -292,8 +285,8 @@ class _Steps:
 
     async def _write(self, name: str, records: pb.Records, stamp_ms: int, revision: int) -> None:
         while records.places:
-            end, _ = await self._client.patiently(
-                partial(self._send, name, records.places[0], records, stamp_ms, revision)
+            end, _ = await patiently(
+                self._admin, partial(self._send, name, records.places[0], records, stamp_ms, revision)
             )
             records = _within(records, KeyRange(end, b"")) if end else pb.Records()
 
@@ -310,8 +303,8 @@ class _Steps:
             id=self._id, group=shard.group, epoch=self._epoch, records=_within(records, shard.range),
             stamp_ms=stamp_ms, revision=revision,
         )  # fmt: skip
-        stub = self._client.stub(shard.address_of(shard.leader) or shard.replicas[0].address)
-        return shard.range.end, (await stub.WriteRecords(request, timeout=self._client.timeout_s)).keys
+        leader = self._admin.at(shard.address_of(shard.leader) or shard.replicas[0].address)
+        return shard.range.end, (await leader.write_records(request)).keys
 
 
 _BEFORE_ANY_CHANGE = (

@@ -5,16 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-import grpc
+from holdfast._admin import survey
+from holdfast._admin.connection import Connection
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.shard_messages import map_message
 from holdfast._shared.status.overview import is_placed
-from holdfast.errors import NoQuorumError
+from holdfast.errors import HoldfastError, NoQuorumError
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import backup_pb2 as pb
-from holdfast.v1.placement_pb2 import Node
-
-from holdfast_cli.backup.client import BackupClient
+from holdfast.v1.placement_pb2 import ListReplicasRequest, Node
 
 
 class Sources:
@@ -24,24 +23,25 @@ class Sources:
         warnings: about the latest catalog.
     """
 
-    def __init__(self, client: BackupClient, *, salvage: bool) -> None:
+    def __init__(self, admin: Connection, *, salvage: bool) -> None:
         self.salvage = salvage
         self.warnings: list[str] = []
-        self._client = client
+        self._admin = admin
         self._no_leader: NoQuorumError | None = None
         self._failed: dict[str, int] = {}  # by address: the number of its latest failure
         self._applied: dict[tuple[int, int], int] = {}  # by group and node
 
     async def catalog(self) -> pb.GetCatalogResponse:
         """That of the placement leader, or else the newest copies that the nodes have."""
-        await self._client.find_socket()
+        await self._find_socket()
         if self.salvage:
-            replicas, _ = await self._client.replicas(await self._nodes())
+            replicas = (await survey.replicas(self._admin, await self._nodes())).found
             self._applied = {(each.group, each.node): each.status.applied_index for each in replicas}
         # Asking for the catalog would wait for an election each time; the list of nodes does not.
         if self._no_leader is None or any(map(is_placed, await self._nodes())):
             try:
-                known, self._no_leader, self.warnings = await self._client.catalog(), None, []
+                known = await self._admin.get_catalog(pb.GetCatalogRequest())
+                self._no_leader, self.warnings = None, []
             except NoQuorumError as problem:
                 self._no_leader = problem
             else:
@@ -56,9 +56,17 @@ class Sources:
             self.warnings.append("the copies are of an older release, and lack --replicas and --unit")
         return known
 
+    async def _find_socket(self) -> None:
+        """Calls to a node take its admin.sock, if that is the endpoint: its owner has no certificate."""
+        admin, (endpoint, *others) = self._admin, self._admin.endpoints
+        if endpoint.startswith("unix:") and not others and not admin.routes:
+            own = await admin.list_replicas(ListReplicasRequest(digests=ListReplicasRequest.DIGESTS_OMITTED))
+            nodes, _ = await survey.nodes(admin)
+            admin.routes |= {node.address: endpoint for node in nodes if node.id == own.node and node.address}
+
     async def _nodes(self) -> list[Node]:
         """Only connected ones: a new cluster may answer at the address of a lost node."""
-        nodes = await self._client.nodes()
+        nodes, _ = await survey.nodes(self._admin)
         for node in nodes:
             if node.state != node.STATE_UP:
                 self.note_failure(node.address)
@@ -66,11 +74,11 @@ class Sources:
 
     async def _copies(self) -> list[pb.GetCatalogResponse]:
         """One node is not enough: it may have been down when a namespace was created."""
-        client, request, found = self._client, pb.GetCatalogRequest(own_copy=True), []
+        request, found = pb.GetCatalogRequest(own_copy=True), []
 
         async def ask(address: str) -> None:
-            with contextlib.suppress(grpc.aio.AioRpcError):
-                found.append(await client.stub(address).GetCatalog(request, timeout=client.query_timeout_s))
+            with contextlib.suppress(HoldfastError):
+                found.append(await self._admin.at(address).get_catalog(request))
 
         await asyncio.gather(*(ask(node.address) for node in await self._nodes()))
         return found

@@ -7,17 +7,26 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
 
 import click
 from holdfast._shared.device_names import USER_NAME, USER_PATTERN, name_problem
 
-from holdfast_cli.access.calls import ask, change, print_rows, time_text
-from holdfast_cli.access.device_options import device_options, names_of
-from holdfast_cli.access.revoking import key_of, revocation_name, revoke_device
+from holdfast_cli.access.calls import change
+from holdfast_cli.access.devices import device_options, key_of, names_of, revocation_name, revoke_device
+from holdfast_cli.calls import ask
 from holdfast_cli.certs import authority, subjects
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
-from holdfast_cli.output import count_text, print_json, print_json_line, print_table
+from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    count_text,
+    json_fields,
+    print_json_line,
+    print_rows,
+    remark,
+    time_text,
+)
 from holdfast_cli.safe_files import locked
 
 NODE_NAME = "holdfast-node"
@@ -130,9 +139,9 @@ def ca(options: Options, rotate: bool, retire: bool, days: int, folder: Path) ->
         else:
             signer.create(timedelta(days))
     _print(options, [signer.bundle])
-    if (rotate or retire) and not options.is_json:
+    if rotate or retire:
         then = ", then run `holdfast certs renew`" if rotate else ""
-        note(f"Next: install {signer.bundle} on all nodes and clients{then}")
+        remark(options, f"Next: install {signer.bundle} on all nodes and clients{then}")
 
 
 @click.argument("hosts", nargs=-1, required=True)
@@ -193,16 +202,16 @@ def client(
     elif not (USER_NAME.fullmatch(name) or "/" in name or name_problem(name)):
         subject = subjects.subject_of("", name, for_broker=False)
         _print(options, [_issue_for_device(folder, subject, days, replace)])
-        if not options.is_json:
-            note(
-                f"no user can have the name {name!r}, so the certificate reaches only this device's document"
-            )
+        remark(
+            options,
+            f"no user can have the name {name!r}, so the certificate reaches only this device's document",
+        )
     elif name.lower().startswith(NODE_NAME):
         raise click.UsageError(f"names that start with {NODE_NAME} are for nodes: choose another one")
     else:
         _print(options, [_issue(folder, name, name, (), days, replace)])
-    if not options.is_json and not all(subject.suits_broker for subject in named):
-        note("this is for the nodes. For an MQTT broker too, add --mqtt")
+    if not all(subject.suits_broker for subject in named):
+        remark(options, "this is for the nodes. For an MQTT broker too, add --mqtt")
 
 
 @click.argument("names", nargs=-1)
@@ -246,15 +255,17 @@ def revoke(options: Options, certificate: str | None, device: str | None) -> Non
     if device is not None:
         revoke_device(options, device)
     else:
-        change(options, "RevokeCertificate", f"the key {found['key']} is revoked", **found)
+        request = pb.RevokeCertificateRequest(**found)
+        change(options, lambda admin: admin.revoke_certificate(request), f"the key {request.key} is revoked")
 
 
 @cluster_options
 def revoked(options: Options) -> None:
     """Lists the revoked keys."""
-    found = ask(options, "ListRevocations")["revocations"]
-    columns = ("KEY", "NAME", "REVOKED")
-    print_rows(options, found, columns, lambda row: [(row["key"], row["name"], time_text(row["revoked_ms"]))])
+    found = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
+    print_rows(
+        options, found, {"KEY": "key", "NAME": "name", "REVOKED": ("revoked_ms", time_text)}, json_fields
+    )
 
 
 @click.argument("certificate", metavar="[FILE|KEY]", required=False)
@@ -262,12 +273,12 @@ def revoked(options: Options) -> None:
 @cluster_options
 def unrevoke(options: Options, certificate: str | None, device: str | None) -> None:
     """Undoes a revocation."""
-    key = _named(certificate, device)["key"]
-    what = f"the key {key}" if device is None else f"device {device!r}"
-    change(options, "UnrevokeCertificate", f"{what} is no longer revoked", key=key)
+    request = pb.UnrevokeCertificateRequest(key=_named(certificate, device)["key"])
+    what = f"the key {request.key}" if device is None else f"device {device!r}"
+    change(options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked")
 
 
-def _named(text: str | None, device: str | None) -> dict[str, Any]:
+def _named(text: str | None, device: str | None) -> Fields:
     """The key that is meant. For a file, also the name and the hosts of its first certificate."""
     if (text is None) == (device is None):
         raise click.UsageError("give one of FILE, KEY and --device NAME")
@@ -333,26 +344,12 @@ def _issue_many(
             made += is_new
             files = {"file": str(file), "key_file": str(file.with_suffix(".key"))}
             print_json_line({"device": subject.device, **files, "created": is_new})
-    if not options.is_json:
-        note(f"made {count_text(made, 'certificate')}, and kept {len(named) - made}")
+    remark(options, f"made {count_text(made, 'certificate')}, and kept {len(named) - made}")
 
 
 def _print(options: Options, files: Iterable[Path]) -> None:
-    rows = [fields for file in files for fields in authority.describe(file)]
-    if options.is_json:
-        print_json(rows)
-        return
-    print_table(
-        ("FILE", "NAME", "HOSTS", "ISSUER", "UNTIL", "STATE"),
-        [
-            (
-                r["file"],
-                r["device"] or r["name"],
-                ",".join(r["hosts"]),
-                r["issuer"],
-                r["valid_until"][:10],
-                r["state"],
-            )
-            for r in rows
-        ],
-    )
+    columns: Columns[Fields] = {
+        "FILE": "file", "NAME": lambda row: row["device"] or row["name"], "HOSTS": "hosts",
+        "ISSUER": "issuer", "UNTIL": ("valid_until", lambda text: text[:10]), "STATE": "state",
+    }  # fmt: skip
+    print_rows(options, [fields for file in files for fields in authority.describe(file)], columns)

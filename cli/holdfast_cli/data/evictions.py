@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final
 
-from holdfast._session.session import Session
+from holdfast._admin import survey
+from holdfast._admin.clients import is_fake
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
 
+from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.output import count_text
-from holdfast_cli.placement.client import PlacementClient
-
-_TIMEOUT_S: Final = 2.0
 
 # (group, node) -> keys evicted since the node started.
 Counters = dict[tuple[int, int], int]
@@ -21,13 +19,11 @@ Counters = dict[tuple[int, int], int]
 
 async def eviction_counters(options: Options, client: Client) -> Counters | None:
     """The counters of the replicas of a client's namespace. None: the cluster did not tell."""
-    if not isinstance(client._backend, Session):
+    if is_fake(client):
         return None  # the in-memory fake of tests evicts nothing, and has no nodes that could be asked
     with suppress(HoldfastError, CommandError):
-        async with PlacementClient(
-            options.endpoints, min(options.timeout_s, _TIMEOUT_S), **options.credentials
-        ) as placement:
-            replicas, _ = await placement.replicas(await placement.nodes())
+        async with open_admin(options) as admin:
+            replicas = (await survey.replicas(admin)).found
         return {
             (replica.group, replica.node): replica.status.evicted
             for replica in replicas

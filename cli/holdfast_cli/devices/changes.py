@@ -9,7 +9,7 @@ from holdfast._shared.documents import history, patches
 from holdfast._shared.documents.document import SECTIONS
 from holdfast.devices import Device
 
-from holdfast_cli.access.calls import Fields
+from holdfast_cli.output import Fields
 
 
 def rows(device: str, kept: Fields, current: Device | None) -> list[Fields]:

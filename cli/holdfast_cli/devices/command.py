@@ -11,7 +11,7 @@ import click
 from holdfast._shared.documents import patches
 from holdfast.errors import ConditionFailedError, PermissionDeniedError
 
-from holdfast_cli.access.calls import Fields, ask, print_rows, time_text
+from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import (
     CommandError,
     Function,
@@ -26,7 +26,8 @@ from holdfast_cli.commands import (
 from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes, finding, habits, showing
 from holdfast_cli.devices import transfer_commands as transfer
-from holdfast_cli.output import print_json, print_table
+from holdfast_cli.lazy import cache_pb2
+from holdfast_cli.output import Columns, Fields, json_fields, print_json, print_rows, print_table, time_text
 from holdfast_cli.parameters import LABEL
 
 if TYPE_CHECKING:
@@ -356,16 +357,20 @@ def history(options: Options, device: str, section: str | None, limit: int, name
     deleted, are kept after `holdfast auth namespace NAME --authors`.
     """
     current = _ask(options, namespace, lambda devices: devices.get(device))
-    kept = ask(options, "History", key={"namespace": namespace, "key_text": device}, limit=1000)
+    with sendable():
+        request = cache_pb2.HistoryRequest(
+            key=cache_pb2.Key(namespace=namespace, key_text=device), limit=1000
+        )
+    kept = json_fields(ask(options, lambda admin: admin.history(request)))
     _existing(current or kept["changes"], device, namespace)
     found = [row for row in changes.rows(device, kept, current) if section in (None, row["section"])]
-
-    def cells(row: Fields) -> list[Any]:
-        field, before = row["section"] + patches.printable(row["path"]), showing.cell(row.get("previous"))
-        when = row["revision"], time_text(row["time_ms"] or 0), changes.made_by(row)
-        return [(*when, field, before if "previous" in row else "?", showing.cell(row["value"]))]
-
-    print_rows(options, found[:limit], ("REVISION", "TIME", "USER", "FIELD", "FROM", "TO"), cells)
+    columns: Columns[Fields] = {
+        "REVISION": "revision", "TIME": ("time_ms", time_text), "USER": changes.made_by,
+        "FIELD": lambda row: row["section"] + patches.printable(row["path"]),
+        "FROM": lambda row: showing.cell(row["previous"]) if "previous" in row else "?",
+        "TO": lambda row: showing.cell(row["value"]),
+    }  # fmt: skip
+    print_rows(options, found[:limit], columns)
     if len(found) > limit:
         note("there are older changes: raise --limit")
 

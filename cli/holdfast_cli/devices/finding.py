@@ -11,7 +11,6 @@ import click
 from holdfast._shared.documents import patches
 from holdfast.errors import HoldfastError, Reason
 
-from holdfast_cli.access.calls import Fields, time_text
 from holdfast_cli.commands import (
     CommandError,
     InterruptedCommandError,
@@ -26,7 +25,7 @@ from holdfast_cli.data.options import note_pattern
 from holdfast_cli.data.state_files import StateFile, read_state, saving, write_state
 from holdfast_cli.devices import showing
 from holdfast_cli.devices.selecting import selection_options
-from holdfast_cli.output import count_text, print_json, print_json_line, print_table
+from holdfast_cli.output import Fields, count_text, print_json, print_json_line, print_table, time_text
 
 if TYPE_CHECKING:
     from holdfast import Client

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from holdfast._shared.documents import patches
 
-from holdfast_cli.access.calls import Fields
+from holdfast_cli.output import Fields
 
 if TYPE_CHECKING:
     from holdfast.devices import Device

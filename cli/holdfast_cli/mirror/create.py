@@ -26,7 +26,7 @@ from holdfast_cli.jobs import tracking
 from holdfast_cli.mirror import replaced
 from holdfast_cli.mirror.sides import Clusters, Stored, check_level, connected, for_all, refusal
 from holdfast_cli.output import count_text
-from holdfast_cli.placement.progress_display import ProgressDisplay
+from holdfast_cli.progress_display import ProgressDisplay
 
 POLL_S: Final = 0.25
 STEP_S: Final = 30.0

@@ -1,5 +1,5 @@
-"""`holdfast recover`. The nodes do the work; the client loads at its first use, and gRPC with it."""
+"""`holdfast recover`. The nodes do the work."""
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "client")
+load_on_use(__name__, "command")

@@ -3,19 +3,31 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from holdfast_cli.commands import Options, cluster_options, note, noun, run, verb
-from holdfast_cli.output import age_text, count_text, print_json, print_table, range_text, shard_fields
+from holdfast_cli.calls import ask, sendable
+from holdfast_cli.commands import Options, cluster_options, note, noun, verb
+from holdfast_cli.lazy import recovery_pb2, shard_messages
+from holdfast_cli.output import (
+    Fields,
+    age_text,
+    count_text,
+    json_fields,
+    print_json,
+    print_table,
+    range_text,
+    shard_fields,
+)
 from holdfast_cli.parameters import NODE_IDS
-from holdfast_cli.placement import shard_messages
-from holdfast_cli.placement.messages import json_fields
-from holdfast_cli.recovery import client
 
 if TYPE_CHECKING:
     from holdfast.v1.recovery_pb2 import RecoveredRange, RecoveryPlan
+
+PLAN_S = 30.0
+"""The node waits for the nodes that do not answer."""
+APPLY_S = 3600.0
 
 PLAN_EXAMPLE = """
 # Show what is lost, and how each range would serve again
@@ -42,7 +54,8 @@ def plan(options: Options) -> None:
     It names the nodes that do not answer. For each range without a majority it names the surviving replica,
     and the time up to which that one has every acknowledged write.
     """
-    found = run(client.plan(options.endpoints, options.timeout_s, options.credentials))
+    request, timeout_s = recovery_pb2.GetRecoveryPlanRequest(), max(options.timeout_s, PLAN_S)
+    found = ask(options, lambda admin: admin.get_recovery_plan(request, timeout_s=timeout_s)).plan
     if options.is_json:
         print_json(_plan_fields(found))
         return
@@ -86,9 +99,14 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
     The missing nodes can never return with their data. Writes that only they had are lost. If the command is
     interrupted, run it again.
     """
-    options.note_cluster()
-    work = client.apply(options.endpoints, options.timeout_s, options.credentials, plan_id, off)
-    done = run(work, writes=True, continues="the recovery continues. Run this command again to see its end")
+    with sendable():
+        request = recovery_pb2.ApplyRecoveryRequest(id=plan_id.encode(errors="replace").decode(), off=off)
+    answer = ask(
+        options, lambda admin: admin.apply_recovery(request, timeout_s=max(options.timeout_s, APPLY_S)),
+        writes=True, continues="the recovery continues. Run this command again to see its end",
+        if_unknown="run this command again once the node is back, or `holdfast recover plan` on another one",
+    )  # fmt: skip
+    done = answer.plan if answer.HasField("plan") else None  # None: the plan had been applied before
     if options.is_json:
         print_json({"changed": done is not None, **(_plan_fields(done) if done else {"plan": plan_id})})
     elif done is None:
@@ -102,7 +120,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
         )
 
 
-def _plan_fields(found: RecoveryPlan) -> dict[str, Any]:
+def _plan_fields(found: RecoveryPlan) -> Fields:
     names = (
         "lost survivors shards_kept placement_lost access_enabled access_version finalizes_upgrade unfinished"
     )
@@ -113,7 +131,7 @@ def _plan_fields(found: RecoveryPlan) -> dict[str, Any]:
     }
 
 
-def _range_fields(recovered: RecoveredRange) -> dict[str, Any]:
+def _range_fields(recovered: RecoveredRange) -> Fields:
     source = shard_messages.shard_of(recovered.source)
     others = ("shard", "epoch", "group", "leader", "replicas")
     return {

@@ -12,9 +12,8 @@ from holdfast._shared.documents import patches
 from holdfast._shared.rollouts import ENDS
 from holdfast._shared.text import span_text
 
-from holdfast_cli.access.calls import time_text
 from holdfast_cli.commands import Options
-from holdfast_cli.output import count_text, one_line, print_json, print_table
+from holdfast_cli.output import count_text, one_line, print_json, print_table, time_text
 
 if TYPE_CHECKING:
     from holdfast.rollouts import Rollout, RolloutDevice

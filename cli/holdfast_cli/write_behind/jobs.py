@@ -23,7 +23,7 @@ from holdfast_cli.confirmation import is_interactive
 from holdfast_cli.data.client import open_client
 from holdfast_cli.jobs import tracking
 from holdfast_cli.output import bytes_text, count_text, parse_bytes
-from holdfast_cli.placement.progress_display import ProgressDisplay
+from holdfast_cli.progress_display import ProgressDisplay
 
 CONSUMER_NAME_MAX: Final = 64
 LINE_EVERY_S: Final = 10.0

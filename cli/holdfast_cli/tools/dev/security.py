@@ -7,14 +7,15 @@ import os
 from datetime import timedelta
 from pathlib import Path
 
+from holdfast._admin.connection import Connection
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import ConditionFailedError, UnauthenticatedError
+from holdfast.v1.access_pb2 import CreateTokenRequest, EnableAccessRequest
+from holdfast.v1.placement_pb2 import ListNamespacesRequest
 
 from holdfast_cli.certs.authority import Authority
 from holdfast_cli.certs.command import NODE_NAME
-from holdfast_cli.placement.access import AccessClient
-from holdfast_cli.placement.client import PlacementClient
 from holdfast_cli.tools.dev.layout import HOST, Shape, certs_home, node_home
 
 VALID_FOR = timedelta(days=3650)
@@ -33,10 +34,10 @@ def make_certificates(folder: Path) -> None:
 async def enable_rights(folder: Path, shape: Shape) -> str | None:
     """Returns the administrator's token; None if rights were on. Raises HoldfastError."""
     attempts = ATTEMPTS
-    async with AccessClient(shape.address(1), TIMEOUT_S, Tls(certs_home(folder) / "ca.crt")) as client:
+    async with Connection.to(shape.address(1), TIMEOUT_S, Tls(certs_home(folder) / "ca.crt")) as admin:
         while True:
             try:
-                return str((await client.ask("EnableAccess", {}, writes=True))["secret"])
+                return (await admin.enable_access(EnableAccessRequest())).secret
             except UnauthenticatedError:
                 return None
             except ConditionFailedError:  # nodes are ready before all of them are connected
@@ -50,13 +51,11 @@ async def token_for_worker(folder: Path) -> str | None:
     data = os.open(node_home(folder, 1) / "data", os.O_PATH)
     socket = f"unix:/proc/self/fd/{data}/admin.sock"  # its real path may be too long for a socket
     try:
-        async with PlacementClient(socket, TIMEOUT_S) as placement:
-            if all(
-                each.name != JOBS_NAMESPACE for each in (await placement.ask("ListNamespaces")).namespaces
-            ):
+        async with Connection.to(socket, TIMEOUT_S) as admin:
+            namespaces = (await admin.list_namespaces(ListNamespacesRequest())).namespaces
+            if all(each.name != JOBS_NAMESPACE for each in namespaces):
                 return None
-        async with AccessClient(socket, TIMEOUT_S) as client:
-            fields = {"user": "admin", "description": "the worker of holdfast dev"}
-            return str((await client.ask("CreateToken", fields, writes=True))["secret"])
+            request = CreateTokenRequest(user="admin", description="the worker of holdfast dev")
+            return (await admin.create_token(request)).secret
     finally:
         os.close(data)

@@ -21,12 +21,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import grpc.aio
+from holdfast._admin.connection import Connection
 from holdfast._shared.network.settings import VARIABLES
 from holdfast.errors import HoldfastError
+from holdfast.v1.placement_pb2 import GetMapRequest
 
 from holdfast_cli.commands import CommandError
-from holdfast_cli.placement.client import PlacementClient
 from holdfast_cli.tools.dev import layout as dev_layout
 
 if TYPE_CHECKING:
@@ -200,9 +200,9 @@ class Supervisor:
         if self._not_ready or self._shape.secure:  # the map would need a token
             return not self._not_ready
         try:
-            async with PlacementClient(self._shape.address(1), PROBE_TIMEOUT_S) as placement:
-                _, shards, _ = await placement.map()
-        except (CommandError, HoldfastError, grpc.aio.AioRpcError):
+            async with Connection.to(self._shape.address(1), PROBE_TIMEOUT_S) as admin:
+                shards = (await admin.get_map(GetMapRequest())).map
+        except HoldfastError:
             return False
         return all(shard.leader for shard in shards.shards)
 

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from holdfast_cli.calls import open_admin
 from holdfast_cli.commands import (
     CommandError,
     Function,
@@ -24,9 +25,9 @@ from holdfast_cli.commands import (
 from holdfast_cli.data.client import open_client
 from holdfast_cli.devices import assignments
 from holdfast_cli.lazy import asyncio
+from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import print_json
 from holdfast_cli.parameters import SECONDS
-from holdfast_cli.placement import client as placement
 from holdfast_cli.tools.fleet import fleet, mqtt_fleet
 
 if TYPE_CHECKING:
@@ -164,17 +165,12 @@ def _line(figures: dict[str, int]) -> str:
 
 async def create_namespace(options: Options, namespace: str) -> None:
     """Unless it exists."""
-    async with placement.PlacementClient(
-        options.endpoints, options.timeout_s, **options.credentials
-    ) as admin:
-        if namespace not in [each.name for each in (await admin.ask("ListNamespaces")).namespaces]:
-            wanted = {
-                "name": namespace,
-                "eviction": "EVICTION_NOEVICT",
-                "unit_separator": b"/",
-                "hashed": True,
-            }
-            await admin.ask("CreateNamespace", namespace=wanted, shards=SHARDS)
+    async with open_admin(options) as admin:
+        known = (await admin.list_namespaces(pb.ListNamespacesRequest())).namespaces
+        if all(each.name != namespace for each in known):
+            noevict = pb.Namespace.EVICTION_NOEVICT
+            wanted = pb.Namespace(name=namespace, eviction=noevict, unit_separator=b"/", hashed=True)
+            await admin.create_namespace(pb.CreateNamespaceRequest(namespace=wanted, shards=SHARDS))
             note(f"namespace {namespace} is created")
 
 

@@ -46,6 +46,7 @@ class Overview:
         placement: the placement group in the form of a shard. None: the server is too old to report it.
         unanswered: the nodes that did not answer, and why: the end of a sentence about the node.
         reported: the problems that nodes have found themselves, each with its node.
+        warnings: what commands print besides their result, such as nodes that are open to anyone.
     """
 
     cluster_id: str
@@ -56,6 +57,7 @@ class Overview:
     placement: Shard | None
     unanswered: dict[int, str]
     reported: tuple[tuple[int, str], ...] = ()
+    warnings: tuple[str, ...] = ()
 
     @property
     def groups(self) -> list[Shard]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from holdfast._admin import polling
 from holdfast.v1 import cache_pb2, types_pb2
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.placement import progress
 
 from tests.unit.holdfast_cli.console import Console, serving, shard
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
@@ -14,7 +14,7 @@ from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     """Polls without a pause."""
-    monkeypatch.setattr(progress, "POLL_INTERVAL_S", 0.001)
+    monkeypatch.setattr(polling, "POLL_S", 0.001)
 
 
 def without_node_3():

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_cli.admin.planner import _chosen
+from holdfast_cli.output import json_fields
 from holdfast_cli.parameters import POLICIES
-from holdfast_cli.placement.messages import json_fields
 
 from tests.unit.holdfast_cli.console import Console, serving, shard
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan

@@ -6,6 +6,7 @@ import asyncio
 import socket
 
 import pytest
+from holdfast._admin.connection import Connection
 from holdfast._shared.protocol.shard_messages import map_message
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
@@ -14,7 +15,6 @@ from holdfast.v1 import backup_pb2 as pb
 from holdfast_cli.backup.create import create
 from holdfast_cli.backup.sources import Sources
 from holdfast_cli.backup.store import Folder
-from holdfast_cli.commands import Options
 
 
 def test_a_shard_without_any_replica_is_named_and_the_wait_is_explained(tmp_path, monkeypatch, capsys):
@@ -35,10 +35,12 @@ def test_a_shard_without_any_replica_is_named_and_the_wait_is_explained(tmp_path
             map=map_message(ShardMap(1, [shard])),
         )
         monkeypatch.setattr(Sources, "catalog", lambda _: asyncio.sleep(0, known))
-        options = Options()
-        options.given |= {"endpoints": address, "timeout_s": 0.2}
+
+        async def back_up():
+            async with Connection.to(address, 0.2) as admin:
+                await create(admin, Folder(str(tmp_path)), (), 20, lambda *_: None)
 
         with pytest.raises(HoldfastError, match=r"shard 4 \(pay, all keys\) on nodes 2 .* --salvage"):
-            asyncio.run(create(options, Folder(str(tmp_path)), (), 20))
+            asyncio.run(back_up())
 
     assert capsys.readouterr().err.count("still trying") == 1

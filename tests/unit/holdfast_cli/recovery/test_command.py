@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from holdfast.v1.recovery_pb2 import RecoveryPlan
+from holdfast.v1.recovery_pb2 import GetRecoveryPlanResponse, RecoveryPlan
 
 from tests.unit.holdfast_cli.console import Console, shard
 
@@ -13,10 +13,10 @@ def test_ranges_that_start_empty_are_counted_below_the_table(monkeypatch):
     plan.ranges.add(source=shard(2, b"", b"m"), complete_until_ms=1000)
     plan.ranges.add(source=shard(0, b"m"))
 
-    async def found(*_):
-        return plan
+    async def found(*_, **__):
+        return GetRecoveryPlanResponse(plan=plan)
 
-    monkeypatch.setattr("holdfast_cli.recovery.client.plan", found)
+    monkeypatch.setattr("holdfast._admin.connection.Connection.call", found)
     remarks = Console().run("recover", "plan").stderr
 
     assert "ALL KEYS of 1 range will be lost, in: default" in remarks

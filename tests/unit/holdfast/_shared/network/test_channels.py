@@ -10,9 +10,9 @@ import grpc
 import holdfast
 import pytest
 from grpc._cython import cygrpc
+from holdfast._admin.connection import CHANNEL_OPTIONS, Connection
 from holdfast._shared.network.channel_pool import ChannelPool
 from holdfast._shared.network.channels import OPTIONS
-from holdfast_cli.placement.connection import CHANNEL_OPTIONS, PlacementConnection
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 
@@ -39,8 +39,8 @@ def test_proxy_variables_do_not_divert_the_traffic(proxy):
         async with ScriptedCluster() as cluster:
             async with holdfast.connect(cluster.endpoints, timeout_s=5) as client:
                 await client.put("k", "v")
-            async with PlacementConnection(f"http://{cluster.endpoints[0]}", 5.0) as calls:
-                assert await calls._connects(cluster.endpoints[0])
+            async with Connection.to(f"http://{cluster.endpoints[0]}", 5.0) as calls:
+                assert await calls._may_connect(cluster.endpoints[0])
 
     asyncio.run(run())
     with pytest.raises(BlockingIOError):

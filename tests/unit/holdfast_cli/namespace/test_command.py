@@ -1,4 +1,4 @@
-"""holdfast_cli.admin.namespace: requests match the options, and a deletion needs a confirmation."""
+"""holdfast_cli.namespace.command: requests match the options, and a deletion needs a confirmation."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""holdfast_cli.usage.advise: the sentence that follows from a prediction."""
+"""holdfast_cli.namespace.advise: the sentence that follows from a prediction."""
 
 from __future__ import annotations
 
 import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.usage.advise import advice_of
-from holdfast_cli.usage.simulation import FACTORS, Prediction
+from holdfast_cli.namespace.advise import advice_of
+from holdfast_cli.namespace.simulation import FACTORS, Prediction
 
 from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, refusal

@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 from holdfast.errors import HoldfastError
 
+from holdfast_cli.calls import ask
 from holdfast_cli.commands import CommandError, Options, cluster_options, note
-from holdfast_cli.output import age_text, print_json, print_table, size_text
-from holdfast_cli.placement.calls import ask_placement
-from holdfast_cli.placement.messages import eviction_name
-from holdfast_cli.usage import figures, simulation
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.namespace import figures, simulation
+from holdfast_cli.namespace.settings import eviction_name, find
+from holdfast_cli.output import (
+    Fields,
+    age_text,
+    print_json,
+    print_table,
+    size_text,
+)
 
 if TYPE_CHECKING:
-    from holdfast.v1.placement_pb2 import Namespace
+    from holdfast._admin.connection import Connection
+    from holdfast.v1.placement_pb2 import GetReadSampleResponse, Namespace
 
-    from holdfast_cli.placement.client import PlacementClient
-    from holdfast_cli.usage.simulation import Prediction
+    from holdfast_cli.namespace.simulation import Prediction
 
 EXAMPLES = """
 # The hit ratio with half, twice and four times the budget
@@ -42,7 +49,7 @@ def advise(options: Options, name: str) -> None:
     The nodes keep a sample of the latest reads and writes, without keys or values. This command replays it
     with the namespace's eviction policy. It changes nothing, and takes a few seconds.
     """
-    namespace, samples, unanswered = ask_placement(options, lambda placement: _fetch(placement, name))
+    namespace, samples, unanswered = ask(options, lambda admin: _fetch(admin, name))
     room_bytes, setting, size = _bound(namespace)
     evicts = namespace.eviction != namespace.EVICTION_NOEVICT
     used = None if namespace.uncounted_shards or not room_bytes else min(1.0, namespace.bytes / room_bytes)
@@ -72,15 +79,20 @@ def advise(options: Options, name: str) -> None:
     figures.note_unanswered(unanswered)
 
 
-async def _fetch(placement: PlacementClient, name: str) -> tuple[Namespace, list[Any], list[dict[str, Any]]]:
+async def _fetch(admin: Connection, name: str) -> tuple[Namespace, list[GetReadSampleResponse], list[Fields]]:
     """The namespace, the samples of the nodes, and the nodes that gave none."""
-    namespace = await placement.namespace(name)
+    namespace, warning = await find(admin, name)
+    if warning:
+        note(f"warning: {warning}")
     samples, unanswered, last_failure = [], [], None
-    for node in (await placement.ask("GetNamespaceFigures", name=name)).nodes:
+    for node in (await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))).nodes:
         problem = node.problem
         if not problem:
-            try:
-                samples.append(await placement.read_sample(name, node.node))
+            request = pb.GetReadSampleRequest(name=name, node=node.node)
+            try:  # it is too large for the short time of a query, and for asking several endpoints at once
+                samples.append(
+                    await admin.at(admin.endpoints[0]).get_read_sample(request, timeout_s=admin.timeout_s)
+                )
             except HoldfastError as failure:
                 problem, last_failure = failure.message, failure
         if problem:

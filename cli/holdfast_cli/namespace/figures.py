@@ -3,35 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 from holdfast._shared.status.rates import COUNTS, Sums, percentile_ms, sums_of
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.commands import CommandError, note
-from holdfast_cli.output import print_table, size_text
+from holdfast_cli.commands import note
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import (
+    Fields,
+    print_table,
+    size_text,
+)
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.v1.placement_pb2 import GetNamespaceFiguresResponse
-
-    from holdfast_cli.placement.client import PlacementClient
 
 _PERCENTILES: Final = (50, 99)
 UNKNOWN: Final = "unknown"
 
 
-async def fetch(placement: PlacementClient, name: str) -> dict[str, Any]:
+async def fetch(admin: Connection, name: str) -> Fields:
     """The JSON fields. The settings of a namespace are worth showing without them, so this does not fail."""
     try:
-        answer = await placement.ask("GetNamespaceFigures", name=name)
-    except (HoldfastError, CommandError) as problem:
+        answer = await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))
+    except HoldfastError as problem:
         unanswered = [{"node": None, "problem": problem.message}]
         return {"watches": None, "total": None, "recent": None, "unanswered": unanswered}
     return fields_of(answer)
 
 
-def fields_of(answer: GetNamespaceFiguresResponse) -> dict[str, Any]:
+def fields_of(answer: GetNamespaceFiguresResponse) -> Fields:
     """The totals, the rates of the last seconds, and the nodes that these lack."""
     total, rates = Sums(), Sums()
     for node in answer.nodes:
@@ -46,7 +50,7 @@ def fields_of(answer: GetNamespaceFiguresResponse) -> dict[str, Any]:
     }
 
 
-def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> dict[str, Any]:
+def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> Fields:
     gets = sums["hits"] + sums["misses"]
     causes = sorted(key[1] for key in sums if key[0] == "refusals")
     return {
@@ -64,7 +68,7 @@ def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> dict[s
 # ---- text ----
 
 
-def print_figures(fields: dict[str, Any]) -> None:
+def print_figures(fields: Fields) -> None:
     """Prints two tables. fields: all JSON fields of the command."""
     total, recent = fields["total"], fields["recent"]
     click.echo()
@@ -75,7 +79,7 @@ def print_figures(fields: dict[str, Any]) -> None:
     note_unanswered(fields["unanswered"])
 
 
-def _limit_rows(fields: dict[str, Any]) -> Iterable[tuple[str, str, str, str | None]]:
+def _limit_rows(fields: Fields) -> Iterable[tuple[str, str, str, str | None]]:
     recent = fields["recent"]
     rate = recent and recent["reads_per_s"] + recent["writes_per_s"]
     bandwidth = recent and recent["read_bytes_per_s"] + recent["write_bytes_per_s"]
@@ -95,7 +99,7 @@ def _limit_rows(fields: dict[str, Any]) -> Iterable[tuple[str, str, str, str | N
             yield name, UNKNOWN if used is None else text(round(used)), text(limit), share
 
 
-def _figure_rows(recent: dict[str, Any], total: dict[str, Any]) -> Iterable[tuple[str, object, object]]:
+def _figure_rows(recent: Fields, total: Fields) -> Iterable[tuple[str, object, object]]:
     yield "hit ratio", percent_text(recent["hit_ratio"]), percent_text(total["hit_ratio"])
     for name in (*COUNTS, "refusals"):
         rate, count = recent[f"{name}_per_s"], total[name]
@@ -120,7 +124,7 @@ def percent_text(ratio: float | None) -> str | None:
     return None if ratio is None else f"{100 * ratio:.1f} %"
 
 
-def note_unanswered(unanswered: Iterable[dict[str, Any]]) -> None:
+def note_unanswered(unanswered: Iterable[Fields]) -> None:
     """Tells which nodes the figures lack."""
     for each in unanswered:
         if each["node"] is None:

@@ -1,4 +1,4 @@
-"""holdfast_cli.placement.overview: the placement group is shown like a shard."""
+"""holdfast_cli.admin.overview: the placement group is shown like a shard."""
 
 from __future__ import annotations
 

@@ -1,16 +1,16 @@
-"""holdfast_cli.usage.simulation: predictions from samples agree with replays at the other sizes."""
+"""holdfast_cli.namespace.simulation: predictions from samples agree with replays at the other sizes."""
 
 from __future__ import annotations
 
 from zlib import crc32
 
 import pytest
-from holdfast_cli.usage.simulation import FACTORS, predict
+from holdfast_cli.namespace.simulation import FACTORS, predict
 from holdfast_node.monitoring import read_sample
 from holdfast_node.monitoring.read_sample import MODULUS
 from holdfast_node.rpc.placement.usage import sample_message
 
-from tests.unit.holdfast_cli.usage.sampled_cache import KEY_BYTES, SampledCache, zipf
+from tests.unit.holdfast_cli.namespace.sampled_cache import KEY_BYTES, SampledCache, zipf
 
 TRACE = zipf(1500, 5000)
 CAPACITY = 150 * KEY_BYTES

@@ -9,18 +9,23 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import sys
 import time
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Self
 
+from holdfast._admin import survey
+from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
 from holdfast._shared.status.overview import NodeReplica, Overview, best_replica
+from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard
+from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_cli.output import count_text
-from holdfast_cli.placement.client import PlacementClient
-from holdfast_cli.placement.overview import fetch_overview
-from holdfast_cli.placement.progress_display import ProgressDisplay
+from holdfast_cli.output import (
+    count_text,
+)
+from holdfast_cli.progress_display import ProgressDisplay
 
 POLL_INTERVAL_S = 0.2
 # The two readings of a batch are this far apart, and the index is the one expected after LEAD_S.
@@ -61,7 +66,7 @@ def compare_replicas(shard: Shard, seen: Iterable[NodeReplica]) -> Comparison:
     return Comparison(shard.group, "unknown", most, at.get(most, {}))
 
 
-async def compare_all(placement: PlacementClient, wait_s: float) -> tuple[Overview, list[Comparison]]:
+async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[Comparison]]:
     """Compares all groups. Waits up to `wait_s` for nodes that do not answer or are at another index.
 
     The time that nodes need for their digests does not count, because it depends on their data.
@@ -70,7 +75,7 @@ async def compare_all(placement: PlacementClient, wait_s: float) -> tuple[Overvi
     until = time.monotonic() + wait_s
     with _Display() as display:
         for attempt in itertools.count(1):
-            overview = await fetch_overview(placement)
+            overview = await survey.overview(admin)
             _add(seen, overview.replicas)  # release 0.1 always includes digests
             pending = [shard for shard in overview.groups if _compare(shard, seen).state == "unknown"]
             complete = [shard for shard in pending if _is_complete(shard, overview)]
@@ -79,7 +84,7 @@ async def compare_all(placement: PlacementClient, wait_s: float) -> tuple[Overvi
                 display.show(len(overview.groups) - len(pending), len(overview.groups))
                 if any(_compare(shard, seen).state == "unknown" for shard in batch):
                     began = time.monotonic()
-                    _add(seen, await _digests(placement, overview, batch))
+                    _add(seen, await _digests(admin, overview, batch))
                     until += time.monotonic() - began
                 pending = [shard for shard in pending if _compare(shard, seen).state == "unknown"]
             if not pending or (is_late and (attempt >= ATTEMPTS_MIN or not complete)):
@@ -121,19 +126,39 @@ def _batches(shards: list[Shard], overview: Overview) -> Iterator[list[Shard]]:
         yield batch
 
 
-async def _digests(placement: PlacementClient, overview: Overview, batch: list[Shard]) -> list[NodeReplica]:
+async def _digests(admin: Connection, overview: Overview, batch: list[Shard]) -> list[NodeReplica]:
     """The replicas of these groups with digests, if possible all at the same index."""
     groups = [shard.group for shard in batch]
     hosts = {replica.node for shard in batch for replica in shard.replicas} - set(overview.unanswered)
     nodes = [node for node in overview.nodes if node.id in hosts]
     began = time.monotonic()
-    before = _last_indexes((await placement.replicas(nodes, groups))[0])
+    before = _last_indexes((await survey.replicas(admin, nodes, groups)).found)
     await asyncio.sleep(READINGS_APART_S)
-    after = _last_indexes((await placement.replicas(nodes, groups))[0])
+    after = _last_indexes((await survey.replicas(admin, nodes, groups)).found)
     ahead = LEAD_S / (time.monotonic() - began)
     at = {group: index + round((index - before.get(group, index)) * ahead) for group, index in after.items()}
-    answers = await asyncio.gather(*(placement.digests(node, at) for node in nodes))
+    answers = await asyncio.gather(*(_digests_of(admin.at(node.address), node.id, at) for node in nodes))
     return [replica for answer in answers for replica in answer]
+
+
+async def _digests_of(node: Connection, number: int, at: dict[int, int]) -> list[NodeReplica]:
+    """The replicas of these groups on a node, with digests. Empty if the node stops answering.
+
+    at: for each group the log index of its digest. The node uses another one if it cannot use this one.
+
+    Takes as long as the node needs, which depends on its data. Only a node that answers nothing else either
+    is given up.
+    """
+    request = pb.ListReplicasRequest(digests=pb.ListReplicasRequest.DIGESTS_INCLUDED, groups=at, digest_at=at)
+    answer = asyncio.create_task(node.list_replicas(request, timeout_s=math.inf))
+    try:
+        while not (await asyncio.wait({answer}, timeout=ENDPOINT_TIMEOUT_S))[0]:
+            await node.get_map(pb.GetMapRequest(), timeout_s=ENDPOINT_TIMEOUT_S)
+        return survey.replicas_in(answer.result(), number)
+    except HoldfastError:
+        return []
+    finally:
+        answer.cancel()
 
 
 def _last_indexes(replicas: list[NodeReplica]) -> dict[int, int]:

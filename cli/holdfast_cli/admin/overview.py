@@ -1,13 +1,8 @@
-"""A snapshot of the whole cluster: the shard map joined with the state of all nodes and replicas.
-
-Also the JSON fields of nodes, shards and replicas. holdfast/_shared/status finds what is wrong.
-
-A node that does not answer leaves a gap: what only it knows is None, and the node is named.
-"""
+"""The JSON fields and texts of nodes, shards and replicas. What only a silent node knows is None."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from holdfast._shared.status.overview import (
     NodeReplica,
@@ -18,19 +13,20 @@ from holdfast._shared.status.overview import (
     scheduling_state,
 )
 
-from holdfast_cli.commands import note
-from holdfast_cli.lazy import asyncio
-from holdfast_cli.output import shard_fields
-from holdfast_cli.placement.messages import json_fields
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.lazy import survey
+from holdfast_cli.output import (
+    Fields,
+    json_fields,
+    remark,
+    shard_fields,
+    warn,
+)
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
     from holdfast.v1.placement_pb2 import Node
-
-    from holdfast_cli.placement.client import PlacementClient
-
-# A split, merge or move may end between the answers that make an overview. Then they are read again.
-MAP_READS_MAX = 3
 
 REPLICA_FIELDS = (
     "role term commit_index applied_index last_index durable_index snapshot_index has_quorum revision keys"
@@ -38,34 +34,27 @@ REPLICA_FIELDS = (
 )
 
 
-async def fetch_overview(placement: PlacementClient) -> Overview:
-    """Asks one node for the map and the nodes, then every node for its replicas.
-
-    It also asks nodes that another one reports as down: only the connection between the two may be broken.
-    """
-    for _ in range(MAP_READS_MAX):
-        (cluster_id, shards, group), nodes = await asyncio.gather(placement.map(), placement.nodes())
-        replicas, unanswered = await placement.replicas(node for node in nodes if not node.expected)
-        overview = Overview(
-            cluster_id,
-            shards.epoch,
-            list(shards.shards),
-            nodes,
-            replicas,
-            group,
-            unanswered,
-            placement.problems,
-        )
-        if not overview.lacks_replicas():
-            break
+def read_overview(options: Options) -> Overview:
+    """Asks all nodes, and prints their warnings."""
+    overview = ask(options, survey.overview)
+    warn(options, *overview.warnings)
     return overview
 
 
-def note_unanswered(overview: Overview) -> None:
+def find_group(overview: Overview, number: int) -> Shard:
+    """The shard or the placement group with this id. Raises CommandError."""
+    found = overview.group(number)
+    if found is None:
+        ids = ", ".join(str(entry.group) for entry in overview.shards)
+        raise CommandError(f"no shard {number}; the shards are {ids}")
+    return found
+
+
+def note_unanswered(options: Options, overview: Overview) -> None:
     """Prints a line for each node that did not answer, after a table with what the others know."""
     addresses = {node.id: node.address for node in overview.nodes}
     for node, why in overview.unanswered.items():
-        note(f"node {node} ({addresses[node]}) {why}")
+        remark(options, f"node {node} ({addresses[node]}) {why}")
 
 
 def with_leader(shard: Shard, best: NodeReplica | None) -> Shard:
@@ -75,7 +64,7 @@ def with_leader(shard: Shard, best: NodeReplica | None) -> Shard:
     return shard._replace(leader=best.node if best.role == "leader" else best.status.shard.leader)
 
 
-def shard_row_fields(overview: Overview, shard: Shard) -> dict[str, Any]:
+def shard_row_fields(overview: Overview, shard: Shard) -> Fields:
     """The JSON fields of a shard in `shard list`. Null: only nodes that did not answer know it."""
     best = overview.best.get(shard.group)
     unanswered = overview.unanswered_of(shard)
@@ -89,7 +78,7 @@ def shard_row_fields(overview: Overview, shard: Shard) -> dict[str, Any]:
     }
 
 
-def placement_fields(overview: Overview) -> dict[str, Any] | None:
+def placement_fields(overview: Overview) -> Fields | None:
     """The JSON fields of the placement group. None: the server is too old to report it."""
     if overview.placement is None:
         return None
@@ -107,17 +96,17 @@ def placement_text(group: Shard, replicas: list[NodeReplica]) -> str:
     )
 
 
-def unknown_replica_fields(node: int) -> dict[str, Any]:
+def unknown_replica_fields(node: int) -> Fields:
     """The JSON fields of a replica whose node did not answer."""
     return {"node": node, **dict.fromkeys(REPLICA_FIELDS.replace("?", "").split())}
 
 
-def replica_fields(replica: NodeReplica) -> dict[str, Any]:
+def replica_fields(replica: NodeReplica) -> Fields:
     """The JSON fields of a replica."""
     return {"node": replica.node, **json_fields(replica.status, REPLICA_FIELDS)}
 
 
-def node_fields(node: Node) -> dict[str, Any]:
+def node_fields(node: Node) -> Fields:
     """The JSON fields of a node. Null: the node that answered does not know it."""
     known = is_placed(node)
     reports = known and node.heard_ms_ago > 0

@@ -1,13 +1,13 @@
-"""holdfast_cli.placement.comparison: replicas are compared at one index, also during writes."""
+"""holdfast_cli.admin.comparison: replicas are compared at one index, also during writes."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any
 
+from holdfast._admin.connection import Connection
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.placement.client import PlacementClient
-from holdfast_cli.placement.comparison import Comparison, compare_all
+from holdfast_cli.admin.comparison import Comparison, compare_all
 
 from tests.unit.holdfast_cli.console import ScriptedPlacement, serving, shard
 
@@ -35,8 +35,8 @@ class BusyNode(ScriptedPlacement):
 
 def compare(*nodes: BusyNode) -> Comparison:
     async def main(endpoint: str) -> Comparison:
-        async with PlacementClient(endpoint, 5.0) as placement:
-            _, (comparison,) = await compare_all(placement, 0.0)
+        async with Connection.to(endpoint, 5.0) as admin:
+            _, (comparison,) = await compare_all(admin, 0.0)
             return comparison
 
     with serving(nodes[0]) as one, serving(nodes[1]) as two, serving(nodes[2]) as three:

@@ -8,12 +8,12 @@ import click
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.keys import NAMESPACE
 
+from holdfast_cli.calls import Work, ask, sendable
 from holdfast_cli.commands import (
     CommandError,
     Options,
     cluster_options,
     dry_run_option,
-    note,
     noun,
     run,
     verb,
@@ -22,17 +22,40 @@ from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.consumers.command import consumers_fields, print_consumers
 from holdfast_cli.data.client import ask_cluster
 from holdfast_cli.jobs import managing
-from holdfast_cli.output import parse_bytes, print_json, print_table, size_text
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.namespace import advise, figures
+from holdfast_cli.namespace.settings import (
+    eviction_name,
+    find,
+    limit_fields,
+    limit_options,
+    limit_texts,
+    list_all,
+    take_limits,
+    with_defaults,
+)
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    json_fields,
+    parse_bytes,
+    print_change,
+    print_json,
+    print_rows,
+    print_table,
+    size_text,
+    warn,
+)
 from holdfast_cli.parameters import BYTES
-from holdfast_cli.placement.calls import ask_placement, print_change, request
-from holdfast_cli.placement.messages import eviction_name, json_fields, with_defaults
-from holdfast_cli.placement.namespace_limits import limit_fields, limit_options, limit_texts, take_limits
-from holdfast_cli.usage import advise, figures
 
 if TYPE_CHECKING:
-    from holdfast.v1.placement_pb2 import Namespace
-
-    from holdfast_cli.placement.client import PlacementClient
+    from holdfast._admin.connection import Connection
+    from holdfast.v1.placement_pb2 import (
+        CreateNamespaceResponse,
+        DeleteNamespaceResponse,
+        Namespace,
+        SetNamespaceResponse,
+    )
 
 EXAMPLES = """
 # List all namespaces with their policies and sizes
@@ -103,14 +126,7 @@ def register(root: click.Group) -> None:
     verb(group, "delete", _DELETE)(delete)
 
 
-def _namespaces(options: Options) -> list[Namespace]:
-    answer = request(options, "ListNamespaces")
-    if answer.warning and not options.is_json:
-        note(f"warning: this is one node's copy, because {answer.warning}")
-    return sorted(map(with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
-
-
-def namespace_fields(namespace: Namespace) -> dict[str, Any]:
+def namespace_fields(namespace: Namespace) -> Fields:
     """The JSON fields of a namespace. A null budget is the default budget."""
     return {
         **json_fields(namespace, "name budget_bytes?"),
@@ -159,22 +175,20 @@ def _policy_text(namespace: Namespace) -> str:
 @cluster_options
 def list_namespaces(options: Options) -> None:
     """Lists all namespaces with their policies and sizes."""
-    found = _namespaces(options)
-    if options.is_json:
-        print_json([namespace_fields(entry) for entry in found])
-        return
-    print_table(
-        ("NAMESPACE", "SHARDS", "KEYS", "SIZE", "POLICY"),
-        [(n.name, n.shards, *_content_texts(n), _policy_text(n)) for n in found],
-    )
+    found, warning = ask(options, list_all)
+    warn(options, warning)
+    columns: Columns[Namespace] = {
+        "NAMESPACE": "name", "SHARDS": "shards", "KEYS": lambda each: _at_least(each, str(each.keys)),
+        "SIZE": lambda each: _at_least(each, size_text(each.bytes)), "POLICY": _policy_text,
+    }  # fmt: skip
+    print_rows(options, found, columns, namespace_fields)
 
 
-def _content_texts(namespace: Namespace) -> tuple[str | None, str | None]:
-    """The number of keys and their size. `>=`: some shards have no leader that reports them."""
+def _at_least(namespace: Namespace, figure: str) -> str | None:
+    """A figure of its content. `>=`: some shards have no leader that reports theirs."""
     if namespace.uncounted_shards >= namespace.shards > 0:
-        return None, None
-    least = ">= " if namespace.uncounted_shards else ""
-    return f"{least}{namespace.keys}", f"{least}{size_text(namespace.bytes)}"
+        return None
+    return f">= {figure}" if namespace.uncounted_shards else figure
 
 
 @click.argument("name")
@@ -186,10 +200,11 @@ def show(options: Options, name: str) -> None:
     start of each node.
     """
 
-    async def ask(placement: PlacementClient) -> tuple[Namespace, dict[str, Any]]:
-        return await placement.namespace(name), await figures.fetch(placement, name)
+    async def read(admin: Connection) -> tuple[Namespace, str, Fields]:
+        return *await find(admin, name), await figures.fetch(admin, name)
 
-    namespace, found = ask_placement(options, ask)
+    namespace, warning, found = ask(options, read)
+    warn(options, warning)
     settings, consumers = namespace_fields(namespace), []
     if namespace.consumers:
         consumers = ask_cluster(options, name, None, lambda client: client.changes.list())
@@ -203,22 +218,27 @@ def show(options: Options, name: str) -> None:
         print_consumers(consumers)
 
 
-def _change(options: Options, method: str, text: str, **fields: Any) -> None:
-    """Sends a request that changes a namespace. text: what to say if the server explains nothing."""
-    changed = request(options, method, next_step="`holdfast namespace list` shows the namespaces", **fields)
-    if fields.get("namespace", fields).get("limits") and not changed.namespace.HasField("limits"):
+def _change(
+    options: Options, work: Work[CreateNamespaceResponse | SetNamespaceResponse | DeleteNamespaceResponse],
+    text: str, policy: Fields, *, dry_run: bool,
+) -> None:  # fmt: skip
+    """Changes a namespace. text: what to say if the server explains nothing. policy: what was asked for."""
+    changed = ask(
+        options, work, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
+    )
+    if policy.get("limits") and not changed.namespace.HasField("limits"):
         raise CommandError(
             "the cluster has ignored the limits, because it runs an older release; the other settings apply."
             " See `holdfast cluster upgrade`"
         )
-    asked = fields.get("namespace", fields).get("eviction_policy")
+    asked = policy.get("eviction_policy")
     if asked not in (None, "", "default", "clock", changed.namespace.eviction_policy):
         raise CommandError(
             f"the cluster evicts by clock and not by {asked}, because it runs an older release; the other"
             " settings apply. See `holdfast cluster upgrade`"
         )
     found = namespace_fields(with_defaults(changed.namespace))
-    print_change(options, found, changed.explanation, text, dry_run=fields["dry_run"])
+    print_change(options, found, changed.explanation, text, dry_run=dry_run)
 
 
 def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | None) -> bytes:
@@ -304,15 +324,13 @@ def create(
     policy.update(
         _eviction_fields("default" if eviction is None and not noevict else eviction, noevict or None)
     )
-    _change(
-        options,
-        "CreateNamespace",
-        f"namespace {name} is created",
-        namespace={"name": name, "hashed": hashed, **policy},
-        shards=shards or len(at) + 1,
-        cuts=at,
-        dry_run=dry_run,
+    with sendable():
+        wanted = pb.Namespace(name=name, hashed=hashed, **policy)
+    request = pb.CreateNamespaceRequest(
+        namespace=wanted, shards=shards or len(at) + 1, cuts=at, dry_run=dry_run
     )
+    text = f"namespace {name} is created"
+    _change(options, lambda admin: admin.create_namespace(request), text, policy, dry_run=dry_run)
 
 
 @click.argument("name")
@@ -338,7 +356,9 @@ def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bo
     policy["limits"], policy["drop_limits"] = take_limits(policy)
     policy.update(_eviction_fields(policy.pop("eviction"), noevict))
     text = f"namespace {name} is changed"
-    _change(options, "SetNamespace", text, name=name, dry_run=dry_run, **policy)
+    with sendable():
+        request = pb.SetNamespaceRequest(name=name, dry_run=dry_run, **policy)
+    _change(options, lambda admin: admin.set_namespace(request), text, policy, dry_run=dry_run)
 
 
 @click.argument("name")
@@ -354,6 +374,7 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
     if not dry_run:
         options.note_cluster()
         confirm_deletion(name, confirm)
-    _change(
-        options, "DeleteNamespace", f"namespace {name} is deleted", name=name, confirm=name, dry_run=dry_run
-    )
+    with sendable():
+        request = pb.DeleteNamespaceRequest(name=name, confirm=name, dry_run=dry_run)
+    text = f"namespace {name} is deleted"
+    _change(options, lambda admin: admin.delete_namespace(request), text, {}, dry_run=dry_run)

@@ -1,4 +1,4 @@
-"""holdfast_cli.placement.progress: a wait survives lost answers, and Ctrl-C never stops the work."""
+"""holdfast_cli.admin.waiting: a wait survives lost answers, and Ctrl-C never stops the work."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ import signal
 
 import grpc
 import pytest
+from holdfast._admin import polling
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.placement import progress
-from holdfast_cli.placement.progress_display import ProgressDisplay
+from holdfast_cli.admin import waiting
+from holdfast_cli.progress_display import ProgressDisplay
 
 from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
@@ -22,7 +23,7 @@ DONE = pb.GetPlanResponse(plan=plan(pb.Plan.PHASE_DONE))
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     """Polls without a pause."""
-    monkeypatch.setattr(progress, "POLL_INTERVAL_S", 0.001)
+    monkeypatch.setattr(polling, "POLL_S", 0.001)
 
 
 def follow(*answers):
@@ -50,7 +51,7 @@ def test_a_wait_ends_at_a_permanent_error():
 
 def test_a_wait_ends_when_no_node_answers_for_long(monkeypatch):
     """Exit code 4, with the command that follows the plan again."""
-    monkeypatch.setattr(progress, "UNANSWERED_S_MAX", 0.01)
+    monkeypatch.setattr(polling, "UNANSWERED_S_MAX", 0.01)
 
     result = follow(grpc.StatusCode.UNAVAILABLE)
 
@@ -59,7 +60,7 @@ def test_a_wait_ends_when_no_node_answers_for_long(monkeypatch):
 
 def test_the_hint_for_a_stuck_plan_is_printed_once(monkeypatch):
     """It is not repeated at every poll."""
-    monkeypatch.setattr(progress, "STUCK_S", 0.0)
+    monkeypatch.setattr(waiting, "STUCK_S", 0.0)
 
     result = follow(*[UNDER_WAY] * 5, DONE)
 

@@ -1,4 +1,4 @@
-"""The limits of a namespace on the command line: their options, and how they are shown."""
+"""The settings of namespaces: reading them, their defaults, and the options and texts of limits."""
 
 from __future__ import annotations
 
@@ -6,11 +6,15 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import click
+from holdfast._shared.status.overview import word
 
+from holdfast_cli.commands import CommandError
+from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import size_text
 from holdfast_cli.parameters import BANDWIDTH_LIMIT, COUNT_LIMIT, RATE_LIMIT, SIZE_LIMIT
 
 if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
     from holdfast.v1.placement_pb2 import Namespace
 
 # The field of NamespaceLimits -> its option, the type of that, and its help.
@@ -21,6 +25,37 @@ _OPTIONS = {
     "bytes_per_s": ("--max-bandwidth", BANDWIDTH_LIMIT, "Bytes a second in the cluster, such as 10MiB"),
     "watches": ("--max-watches", COUNT_LIMIT, "Open watches in the cluster, such as 100"),
 }
+
+
+async def list_all(admin: Connection) -> tuple[list[Namespace], str]:
+    """All namespaces with their settings and sizes, ordered by name, and a warning or nothing."""
+    answer = await admin.list_namespaces(pb.ListNamespacesRequest())
+    found = sorted(map(with_defaults, answer.namespaces), key=lambda namespace: namespace.name)
+    return found, answer.warning and f"this is one node's copy, because {answer.warning}"
+
+
+async def find(admin: Connection, name: str) -> tuple[Namespace, str]:
+    """As `list_all`, for one. Raises CommandError if there is none."""
+    found, warning = await list_all(admin)
+    for namespace in found:
+        if namespace.name == name:
+            return namespace, warning
+    names = ", ".join(namespace.name for namespace in found) or "none"
+    raise CommandError(f"no namespace {name!r}; the namespaces are {names}")
+
+
+def with_defaults(namespace: Namespace) -> Namespace:
+    """Fills in the settings for which a server sends 0 to mean the default."""
+    namespace.eviction = namespace.eviction or namespace.EVICTION_CLOCK
+    namespace.replicas = namespace.replicas or 3
+    namespace.unit_separator = namespace.unit_separator or b"/"
+    return namespace
+
+
+def eviction_name(namespace: Namespace) -> str:
+    """The name of its eviction policy, or noevict."""
+    evicts = namespace.eviction == namespace.EVICTION_CLOCK
+    return namespace.eviction_policy if evicts and namespace.eviction_policy else word(namespace, "eviction")
 
 
 def limit_options(command: Callable[..., None]) -> Callable[..., None]:

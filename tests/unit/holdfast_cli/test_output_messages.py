@@ -1,10 +1,10 @@
-"""holdfast_cli.placement.messages: any message becomes JSON by the same rules."""
+"""holdfast_cli.output: any message becomes JSON by the same rules."""
 
 from __future__ import annotations
 
 from holdfast._shared.status.overview import word
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.placement.messages import json_fields
+from holdfast_cli.output import json_fields
 
 from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin

@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Sequence
 from itertools import accumulate
 
-from holdfast_cli.usage.simulation import MiniatureCache, Prediction, predict
+from holdfast_cli.namespace.simulation import MiniatureCache, Prediction, predict
 from holdfast_node.cache.op import DELETE, GET_MANY, PUT_MANY, Columns, Op
 from holdfast_node.cache.results import ManyResults, OpResult
 from holdfast_node.eviction.policies import POLICIES

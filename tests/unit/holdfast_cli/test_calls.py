@@ -1,4 +1,4 @@
-"""holdfast_cli.placement.connection: queries try every endpoint, changes are sent once."""
+"""holdfast_cli.calls: queries try every endpoint, changes are sent once."""
 
 from __future__ import annotations
 
@@ -6,12 +6,11 @@ import asyncio
 
 import grpc
 import pytest
+from holdfast._admin.connection import CHANNEL_OPTIONS, Connection
+from holdfast._admin.failures import UnreachableError
 from holdfast.errors import Reason
 from holdfast.types import Outcome
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.commands import CommandError
-from holdfast_cli.placement.client import PlacementClient
-from holdfast_cli.placement.connection import CHANNEL_OPTIONS
 
 from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
@@ -157,14 +156,14 @@ def test_a_query_skips_a_node_without_a_quorum():
 
 async def find_again(address: str) -> None:
     """Polls a stopped node with one connection until it has started."""
-    async with PlacementClient(address, 5.0) as placement:
-        with pytest.raises(CommandError):
-            await placement.nodes()
+    async with Connection.to(address, 5.0) as admin:
+        with pytest.raises(UnreachableError):
+            await admin.list_nodes(pb.ListNodesRequest())
         with serving(ScriptedAdmin(), address):
             while True:
                 try:
-                    await placement.nodes()
-                except CommandError:
+                    await admin.list_nodes(pb.ListNodesRequest())
+                except UnreachableError:
                     await asyncio.sleep(0.02)
                 else:
                     return

@@ -1,14 +1,18 @@
-"""Shows on stderr how far a plan or a drain is."""
+"""Shows on stderr how far long work is, such as a plan or a backup."""
 
 from __future__ import annotations
 
 import sys
-from typing import Self
+from collections.abc import Callable
+from typing import Self, TypeAlias
 
 from rich.console import Console
 from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
 from holdfast_cli.commands import note
+
+Show: TypeAlias = Callable[[int, int, str], None]
+"""How a procedure reports its progress: `ProgressDisplay.show`."""
 
 
 class ProgressDisplay:

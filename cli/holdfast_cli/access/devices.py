@@ -1,0 +1,58 @@
+"""What the commands of tokens and certificates share about devices: naming them, and shutting one out."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+from holdfast._shared.device_names import name_problem, revocation_key
+
+from holdfast_cli.access.calls import change
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import Function, Options, note
+from holdfast_cli.files import device_lists
+from holdfast_cli.lazy import access_pb2 as pb
+
+
+def device_options(function: Function) -> Function:
+    """Adds `device` and `devices`."""
+    file = click.Path(path_type=Path, exists=True, dir_okay=False, allow_dash=True)
+    many = click.option(
+        "--devices", type=file, help="Make one for each device in this list (CSV or JSON; -: stdin)."
+    )
+    one = click.option("--device", metavar="NAME", help="Restrict it to the document of this device.")
+    return one(many(function))
+
+
+def names_of(user: str, device: str | None, file: Path | None) -> list[str]:
+    """The devices that the options name, each once. All are checked before any gets a credential."""
+    if device is not None and file is not None:
+        raise click.UsageError("give --device or --devices, not both")
+    if not user and (device is not None or file is not None):
+        raise click.UsageError("the name of the user is empty")
+    if file is None:
+        if device is not None and (problem := name_problem(device, user)):
+            raise click.UsageError(problem)
+        return [] if device is None else [device]
+    return device_lists.names_in(file, lambda name: name_problem(name, user))
+
+
+def key_of(device: str) -> str:
+    """Returns the device's entry in the list of revoked keys."""
+    if problem := name_problem(device):
+        raise click.UsageError(problem)
+    return revocation_key(device)
+
+
+def revoke_device(options: Options, device: str) -> None:
+    """Shuts out all tokens and certificates of a device."""
+    done = f"all tokens and certificates of device {device!r} are refused, also those that are made later"
+    request = pb.RevokeCertificateRequest(key=key_of(device), name=revocation_name(f"device {device}"))
+    change(options, lambda admin: admin.revoke_certificate(request), done)
+    if not ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())).enabled:
+        note("warning: this has no effect while rights are off. `certs revoke FILE` has")
+
+
+def revocation_name(text: str) -> str:
+    """Cuts the text to the length that a revocation can store."""
+    return "".join(filter(str.isprintable, text)).encode()[:128].decode(errors="ignore")

@@ -1,0 +1,62 @@
+"""Waits until a plan or a drain is done, and shows its progress on stderr.
+
+Waiting only reads. Ctrl-C or a lost connection ends the wait, never the work: the message names the command
+that follows the work again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
+
+import click
+
+from holdfast_cli import progress_display
+from holdfast_cli.calls import Answer
+from holdfast_cli.lazy import polling
+
+# Without progress for this long, the user gets a hint where to look.
+STUCK_S = 30.0
+
+
+def wait_option(default: bool = True) -> Callable[[Any], Any]:
+    """--wait/--no-wait."""
+    return click.option(
+        "--wait/--no-wait", "wait", default=default,
+        help=f"Wait until it is done and show progress. Default: {'wait' if default else 'no-wait'}.",
+    )  # fmt: skip
+
+
+class Step(NamedTuple):
+    """Progress at one moment: `done` of `total` units, described by `text`."""
+
+    done: int
+    total: int
+    text: str
+    has_ended: bool
+
+
+async def wait_until_done(
+    read: Callable[[], Awaitable[Answer]], step_of: Callable[[Answer], Step], title: str
+) -> Answer:
+    """Polls `read` until its step has ended. Raises as `polling.poll`."""
+    last, changed_at, has_hinted = "", time.monotonic(), False
+
+    def show(found: Answer) -> bool:
+        nonlocal last, changed_at, has_hinted
+        step = step_of(found)
+        display.show(step.done, step.total, step.text)
+        if step.text != last:
+            last, changed_at = step.text, time.monotonic()
+        elif time.monotonic() - changed_at > STUCK_S and not (has_hinted or step.has_ended):
+            has_hinted = True
+            display.print(
+                f"{title}: no progress for {STUCK_S:.0f} s; `holdfast plan explain` shows the reason"
+            )
+        return step.has_ended
+
+    with progress_display.ProgressDisplay(title) as display:
+        return await polling.poll(
+            read, show, lambda problem: display.print(f"{title}: {problem.message}; still trying")
+        )

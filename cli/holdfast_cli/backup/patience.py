@@ -1,0 +1,62 @@
+"""Repeats the steps of a backup or a restore while elections and reshapes make them fail."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import TypeVar
+
+from holdfast._admin.connection import Connection
+from holdfast._admin.failures import UnansweredError
+from holdfast._admin.methods import Method, Request, Response
+from holdfast._shared import retry
+from holdfast.errors import HoldfastError, Reason, error
+
+from holdfast_cli.commands import note
+
+PATIENCE_TIMEOUTS = 6
+"""A step is repeated for this many times --timeout."""
+ELECTION_S = 3.0
+"""A failure that lasts longer is reported while the step is still repeated."""
+POLICY = replace(
+    retry.PERSISTENT, disk_full_patience_ms=retry.DEFAULT.disk_full_patience_ms, pause_ms_max=500.0
+)
+T = TypeVar("T")
+
+
+async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, is_first: bool = False) -> T:
+    """Repeats a step, which gets the number of its attempt, while its failure may pass.
+
+    is_first: silent endpoints end it at once. Later they have answered before, and may do so again.
+    """
+    attempts: retry.Attempts | None = None  # its time starts at the first failure
+    explain_at, patience_s = math.inf, PATIENCE_TIMEOUTS * admin.timeout_s
+    while True:
+        try:
+            return await step(attempts.count if attempts else 0)
+        except UnansweredError as silence:
+            if is_first:
+                raise
+            problem = error(Reason.STOPPED, silence.message)
+        except HoldfastError as refusal:
+            problem = refusal
+        now = time.monotonic()
+        if attempts is None:
+            attempts = retry.Attempts(POLICY, began=now, deadline=now + patience_s, is_write=True)
+            explain_at = now + min(admin.timeout_s, ELECTION_S)
+        decision = attempts.failed(problem, now, random.random())
+        if isinstance(decision, retry.GiveUp):
+            raise attempts.error()
+        if now >= explain_at:
+            explain_at = math.inf
+            note(f"still trying, for {patience_s:g} s in all: {attempts.error().message}")
+        await asyncio.sleep(decision.after_ms / 1000)
+
+
+async def repeatable(admin: Connection, method: Method[Request, Response], request: Request) -> Response:
+    """Sends a change that does no harm if it takes effect twice."""
+    return await patiently(admin, lambda _: admin.call(method, request, timeout_s=3 * admin.timeout_s))

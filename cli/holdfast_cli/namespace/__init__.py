@@ -1,0 +1,5 @@
+"""`holdfast namespace`: settings, figures of use, and advice on the size."""
+
+from holdfast_cli.lazy import load_on_use
+
+load_on_use(__name__, "command", "simulation")
