@@ -11,9 +11,13 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Seque
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-import grpc
+from holdfast._admin.connection import Connection
+from holdfast._admin.methods import Admin as Rpc
+from holdfast._admin.methods import Method, Request, Response
+from holdfast._shared.network.credentials import Credentials
+from holdfast.errors import HoldfastError, InvalidError
 from holdfast.v1 import placement_pb2 as pb
-from holdfast.v1 import placement_pb2_grpc
+from holdfast.v1 import types_pb2
 
 POLICIES: Final = tuple(
     value for value in pb.Planning.Policy.values() if value not in (0, pb.Planning.POLICY_DRAIN)
@@ -26,9 +30,8 @@ PREPARE, SEAL, RETIRE = pb.Plan.PHASE_PREPARE, pb.Plan.PHASE_SEAL, pb.Plan.PHASE
 CANCELLED: Final = pb.Plan.PHASE_CANCELLED
 ENDED: Final = (pb.Plan.PHASE_DONE, CANCELLED)
 TIMEOUT_S: Final = 2.0
-CALL_ERRORS = (grpc.aio.AioRpcError, TimeoutError)
+CALL_ERRORS = (HoldfastError, TimeoutError)
 """What a failed call raises. The request may have taken effect all the same."""
-CHANNEL_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 200))
 
 
 class LostPlanError(Exception):
@@ -68,56 +71,50 @@ class PlanResult(NamedTuple):
 class Admin:
     """Calls the placement API. addresses: returns the running nodes that may be called, by number.
 
-    channels: shared with another instance, which closes them.
+    connections: shared with another instance, which closes them. The last one is in use.
     """
 
     def __init__(
-        self,
-        addresses: Callable[[], dict[int, str]],
-        channels: dict[str, grpc.aio.Channel] | None = None,
+        self, addresses: Callable[[], dict[int, str]], connections: list[Connection] | None = None
     ) -> None:
         self._addresses = addresses
-        self._channels = {} if channels is None else channels
-        self._replaced: list[grpc.aio.Channel] = []
+        self._connections = connections or [Connection((), TIMEOUT_S)]
 
-    def secure(self, address: str, credentials: grpc.ChannelCredentials) -> None:
-        """Calls an address with these credentials from now on. Calls under way continue."""
-        if address in self._channels:
-            self._replaced.append(self._channels[address])
-        self._channels[address] = grpc.aio.secure_channel(address, credentials, options=CHANNEL_OPTIONS)
-
-    def _stub(self, address: str) -> Any:
-        channel = self._channels.get(address)
-        if channel is None:
-            channel = self._channels[address] = grpc.aio.insecure_channel(address, options=CHANNEL_OPTIONS)
-        return placement_pb2_grpc.PlacementStub(channel)
-
-    async def call(self, verb: str, request: Any, timeout_s: float = TIMEOUT_S) -> Any:
-        """The answer of the first node that gives one. If all fail, raises the last error."""
-        problem: grpc.aio.AioRpcError | None = None
-        for address in self._addresses().values():
-            try:
-                return await getattr(self._stub(address), verb)(request, timeout=timeout_s)
-            except grpc.aio.AioRpcError as failure:
-                problem = failure
-        if problem is None:
-            raise TimeoutError("no node is running")
-        raise problem
+    def secure(self, credentials: Credentials) -> None:
+        """Calls with these credentials from now on. Calls under way continue."""
+        self._connections.append(Connection((), TIMEOUT_S, lambda: credentials))
 
     def for_node(self, number: int) -> Admin:
         """An instance that calls only one node."""
         return Admin(
-            lambda: {n: address for n, address in self._addresses().items() if n == number}, self._channels
+            lambda: {n: address for n, address in self._addresses().items() if n == number}, self._connections
         )
 
-    async def call_until_answered(self, verb: str, request: Any, within_s: float = 30.0) -> Any:
+    async def call(
+        self, method: Method[Request, Response], request: Request, timeout_s: float = TIMEOUT_S
+    ) -> Response:
+        """The answer of the first node that gives one. If all fail, raises the last error.
+
+        Unlike an operator's change, one of the harness goes on to the next node: it is to happen in a fault.
+        """
+        problem: Exception = TimeoutError("no node is running")
+        for address in self._addresses().values():
+            try:
+                return await self._connections[-1].at(address).call(method, request, timeout_s=timeout_s)
+            except HoldfastError as failure:
+                problem = failure
+        raise problem
+
+    async def call_until_answered(
+        self, method: Method[Request, Response], request: Request, within_s: float = 30.0
+    ) -> Response:
         """Retries a call until a node answers, since a leader may be missing for a while."""
         loop = asyncio.get_running_loop()
         end = loop.time() + within_s
         while True:
             try:
-                return await self.call(verb, request)
-            except (grpc.aio.AioRpcError, TimeoutError):
+                return await self.call(method, request)
+            except CALL_ERRORS:
                 if loop.time() > end:
                     raise
                 await asyncio.sleep(0.1)
@@ -129,7 +126,7 @@ class Admin:
         kinds = pb.ListReplicasRequest
         request = kinds(digests=kinds.DIGESTS_INCLUDED if digests else kinds.DIGESTS_OMITTED)
         try:
-            answer = await self.for_node(number).call("ListReplicas", request, timeout_s)
+            answer = await self.for_node(number).call(Rpc.list_replicas, request, timeout_s)
         except CALL_ERRORS:
             return ()
         of_shards = (_replica(answer.node, status) for status in answer.replicas)
@@ -139,11 +136,11 @@ class Admin:
     async def label(self, number: int, node: int, name: str, value: str, within_s: float) -> None:
         """Sets a label of a node, with one attempt at one node. Raises CALL_ERRORS."""
         request = pb.SetNodeRequest(node=node, set_labels={name: value})
-        await self.for_node(number).call("SetNode", request, within_s)
+        await self.for_node(number).call(Rpc.set_node, request, within_s)
 
     async def labels(self, number: int, node: int, within_s: float) -> dict[str, str] | None:
         """A node's labels, with one attempt at one node; None: it could not reach the placement group."""
-        answer = await self.for_node(number).call("ListNodes", pb.ListNodesRequest(), within_s)
+        answer = await self.for_node(number).call(Rpc.list_nodes, pb.ListNodesRequest(), within_s)
         return next((dict(n.labels) for n in answer.nodes if n.id == node and n.incarnation), None)
 
     async def all_replicas(
@@ -169,9 +166,9 @@ class Admin:
                 found[replica.group] = replica
         return {group: replica.node for group, replica in found.items()}
 
-    async def shards(self) -> Sequence[Any]:
+    async def shards(self) -> Sequence[types_pb2.Shard]:
         """The shards in the map."""
-        return list((await self.call_until_answered("GetMap", pb.GetMapRequest())).map.shards)
+        return list((await self.call_until_answered(Rpc.get_map, pb.GetMapRequest())).map.shards)
 
     async def transfer(self, number: int, group: int, to_node: int = 0) -> int:
         """Asks a group's leader to transfer its leadership; returns the id of the new leader.
@@ -179,78 +176,78 @@ class Admin:
         to_node: an id; 0: the replica that has caught up most.
         """
         request = pb.TransferLeaderRequest(group=group, to_node=to_node, timeout_ms=1000)
-        return int((await self.for_node(number).call("TransferLeader", request)).leader)
+        return (await self.for_node(number).call(Rpc.transfer_leader, request)).leader
 
     async def pause_planner(self) -> None:
         """Stops the planner, so that only requested changes happen."""
-        await self.call_until_answered("SetPlanning", pb.SetPlanningRequest(pause=POLICIES))
+        await self.call_until_answered(Rpc.set_planning, pb.SetPlanningRequest(pause=POLICIES))
 
     async def limit_bytes(self, most: int) -> None:
         """Gives the default namespace a limit, and the default eviction policy."""
         request = pb.SetNamespaceRequest(name="default", eviction_policy="default")
         request.limits.bytes = most
-        await self.call_until_answered("SetNamespace", request)
+        await self.call_until_answered(Rpc.set_namespace, request)
 
     async def stop_eviction(self) -> None:
         """Of the default namespace, so that it may hold device documents."""
         request = pb.SetNamespaceRequest(name="default", eviction=pb.Namespace.EVICTION_NOEVICT)
-        await self.call_until_answered("SetNamespace", request)
+        await self.call_until_answered(Rpc.set_namespace, request)
 
-    async def placement_group(self) -> Any:
+    async def placement_group(self) -> types_pb2.Shard:
         """The placement group, in the form of a shard in the map."""
-        return (await self.call_until_answered("GetMap", pb.GetMapRequest())).placement
+        return (await self.call_until_answered(Rpc.get_map, pb.GetMapRequest())).placement
 
     async def remove(self, node: int, within_s: float) -> None:
         """Removes a node without replicas from the cluster."""
-        await self.call_until_answered("RemoveNode", pb.RemoveNodeRequest(node=node), within_s)
+        await self.call_until_answered(Rpc.remove_node, pb.RemoveNodeRequest(node=node), within_s)
 
     async def groups_on(self, node: int) -> list[int]:
         """The groups with a replica on a node according to the map, including the placement group."""
         groups = await self._groups()
         return [group.group for group in groups if node in {replica.node for replica in group.replicas}]
 
-    async def _groups(self) -> tuple[Any, ...]:
+    async def _groups(self) -> tuple[types_pb2.Shard, ...]:
         """All groups in the map, including the placement group."""
-        answer = await self.call_until_answered("GetMap", pb.GetMapRequest())
+        answer = await self.call_until_answered(Rpc.get_map, pb.GetMapRequest())
         return (answer.placement, *answer.map.shards)
 
     async def drain(self, node: int, *, is_draining: bool) -> None:
         """Starts or stops draining a node."""
-        await self.call_until_answered("SetNode", pb.SetNodeRequest(node=node, draining=is_draining))
+        await self.call_until_answered(Rpc.set_node, pb.SetNodeRequest(node=node, draining=is_draining))
 
     async def ids_at(self, public_address: str) -> list[int]:
         """The ids of the nodes with this address."""
-        nodes = (await self.call_until_answered("ListNodes", pb.ListNodesRequest())).nodes
+        nodes = (await self.call_until_answered(Rpc.list_nodes, pb.ListNodesRequest())).nodes
         return [node.id for node in nodes if node.address == public_address]
 
     async def split(self, group: int, key: bytes = b"", timeout_s: float = TIMEOUT_S) -> int:
         """Splits a shard at a key, or in the middle; returns the plan."""
         where: dict[str, Any] = {"key": key} if key else {"middle": True}
         request = pb.SplitShardRequest(group=group, **where)
-        return int((await self.call("SplitShard", request, timeout_s)).plan.id)
+        return (await self.call(Rpc.split_shard, request, timeout_s)).plan.id
 
     async def merge(self, group: int, other: int) -> int:
         """Merges two neighbouring shards; returns the plan."""
         request = pb.MergeShardsRequest(group=group, other=other)
-        return int((await self.call("MergeShards", request)).plan.id)
+        return (await self.call(Rpc.merge_shards, request)).plan.id
 
-    async def move(self, group: int, source: int, target: int, within_s: float = 0.0) -> Any:
+    async def move(self, group: int, source: int, target: int, within_s: float = 0.0) -> pb.Plan:
         """Moves a replica to another node; returns the plan. within_s: retries this long."""
         request = pb.MoveShardRequest(group=group, from_node=source, to_node=target)
         answer = await (
-            self.call_until_answered("MoveShard", request, within_s)
+            self.call_until_answered(Rpc.move_shard, request, within_s)
             if within_s
-            else self.call("MoveShard", request)
+            else self.call(Rpc.move_shard, request)
         )
         return answer.plan
 
-    async def move_to(self, group: int, nodes: Sequence[int]) -> Any:
+    async def move_to(self, group: int, nodes: Sequence[int]) -> pb.Plan:
         """Moves a group to exactly these nodes; returns the plan."""
-        return (await self.call("MoveShard", pb.MoveShardRequest(group=group, nodes=nodes))).plan
+        return (await self.call(Rpc.move_shard, pb.MoveShardRequest(group=group, nodes=nodes))).plan
 
     async def cancel(self, plan: int) -> None:
         """Cancels a plan, if that is still possible."""
-        await self.call("CancelPlan", pb.CancelPlanRequest(id=plan))
+        await self.call(Rpc.cancel_plan, pb.CancelPlanRequest(id=plan))
 
     async def wait_for_phase(self, plan: int, phases: Collection[int], within_s: float) -> bool:
         """Waits until a plan is in one of these phases. False: it ended otherwise, or the time is up."""
@@ -258,7 +255,7 @@ class Admin:
         end = loop.time() + within_s
         while loop.time() < end:
             with suppress(*CALL_ERRORS):
-                phase = (await self.call("GetPlan", pb.GetPlanRequest(id=plan))).plan.phase
+                phase = (await self.call(Rpc.get_plan, pb.GetPlanRequest(id=plan))).plan.phase
                 if phase in phases or phase in ENDED:
                     return phase in phases
             await asyncio.sleep(PHASE_POLL_S)
@@ -279,10 +276,12 @@ class Admin:
         end = loop.time() + within_s
         while True:
             try:
-                found = (await self.call_until_answered("GetPlan", pb.GetPlanRequest(id=plan), within_s)).plan
-            except grpc.aio.AioRpcError as failure:
-                if failure.code() is grpc.StatusCode.INVALID_ARGUMENT:
-                    raise LostPlanError(f"the plan was acknowledged, but now: {failure.details()}") from None
+                found = (
+                    await self.call_until_answered(Rpc.get_plan, pb.GetPlanRequest(id=plan), within_s)
+                ).plan
+            except HoldfastError as failure:
+                if is_invalid(failure):
+                    raise LostPlanError(f"the plan was acknowledged, but now: {failure.message}") from None
                 raise
             if found.phase in ENDED:
                 return PlanResult(
@@ -294,7 +293,7 @@ class Admin:
 
     async def open_plans(self) -> list[str]:
         """Plans that have not ended, with what each waits for."""
-        found = (await self.call_until_answered("ListPlans", pb.ListPlansRequest())).plans
+        found = (await self.call_until_answered(Rpc.list_plans, pb.ListPlansRequest())).plans
         return [f"plan {plan.id} ({plan.reason}): {plan.progress}" for plan in found]
 
     async def orphaned_replicas(self) -> list[str]:
@@ -305,11 +304,16 @@ class Admin:
 
     async def close(self) -> None:
         """Closes all channels."""
-        for channel in (*self._channels.values(), *self._replaced):
-            await channel.close(None)
+        for connection in self._connections:
+            await connection.close()
 
     def __repr__(self) -> str:
         return f"<Admin of {len(self._addresses())} nodes>"
+
+
+def is_invalid(failure: HoldfastError) -> bool:
+    """Whether a node has refused the request as wrong. The subclasses are about the way to the node."""
+    return type(failure) is InvalidError
 
 
 async def poll_replicas(admin: Admin, number: int) -> AsyncIterator[tuple[Replica, ...]]:
@@ -319,7 +323,7 @@ async def poll_replicas(admin: Admin, number: int) -> AsyncIterator[tuple[Replic
         await asyncio.sleep(POLL_EVERY_S)
 
 
-def _replica(node: int, status: Any) -> Replica:
+def _replica(node: int, status: pb.ReplicaStatus) -> Replica:
     is_leader = status.role == pb.ReplicaStatus.ROLE_LEADER
     return Replica(
         node,

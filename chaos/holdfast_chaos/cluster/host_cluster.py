@@ -13,7 +13,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final
 
-import grpc
+from holdfast._shared.network.credentials import CredentialFiles
+from holdfast._shared.network.settings import Tls
 from holdfast_cli.certs.authority import Authority
 
 from holdfast_chaos.cluster.cluster import Cluster
@@ -86,11 +87,10 @@ class HostCluster(Cluster):
     def issue_for_clients(self) -> None:
         """Replaces the certificate of the clients. The harness uses it, and the present CAs, from now on."""
         self.authority.issue("chaos", "chaos", (), VALID_FOR)
-        ca, cert, key = (file.read_bytes() for file in self.client_files)
-        credentials = grpc.ssl_channel_credentials(ca, key, cert)
+        ca, cert, key = self.client_files
+        self.admin.secure(CredentialFiles(Tls(ca, cert, key)).current)
         for node in self.nodes.values():
             node.tls = ssl.create_default_context(cafile=self.authority.bundle)
-            self.admin.secure(node.spec.address, credentials)
 
     def presents(self, number: int, file: Path) -> bool:
         """Whether a node presents this certificate for gRPC and for HTTP; blocks."""

@@ -100,7 +100,7 @@ async def staged(
         client = await stack.enter_async_context(connection)
         try:
             yield Stage(cluster, started, client)
-        except* (HoldfastError, CommandFailedError, NodeEndedError, *CALL_ERRORS) as problems:
+        except* (CommandFailedError, NodeEndedError, *CALL_ERRORS) as problems:
             failures += [f"{type(problem).__name__}: {problem}" for problem in _leaves(problems)]
 
 

@@ -26,7 +26,6 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
 from holdfast.v1.types_pb2 import LEVEL_SESSION
 
-from holdfast_chaos.cluster.admin import CHANNEL_OPTIONS
 from holdfast_chaos.recovery.judge import Miss, Observed, Token, Write, findings
 from holdfast_chaos.workloads.tasks import cancel, is_wanted, now_ms
 
@@ -37,6 +36,7 @@ HANDS: Final = 5
 CALL_S, PATIENT_S, SETTLE_S = 2.0, 30.0, 30.0
 BOUND_MS: Final = 1000
 _WRITTEN: Final = "/written/"
+CHANNEL_OPTIONS: Final = (("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 200))
 _FAILED: Final = (HoldfastError, PatternError, grpc.aio.AioRpcError)
 _IS_SESSION_READER: Final = ContextVar("is_session_reader", default=False)
 """All clients share one logger. The tasks of a client inherit this from the task that calls it."""

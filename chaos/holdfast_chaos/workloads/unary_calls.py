@@ -22,6 +22,7 @@ import holdfast
 from holdfast._shared.network.channels import Channels, describe, refusal_of
 from holdfast._shared.network.endpoints import find_credentials
 from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
 from holdfast.errors import Reason, error
 from holdfast.shardmap import ShardMap
@@ -65,18 +66,16 @@ class UnaryBackend:
         """See `Session.submit`."""
         operation = pb.Operation.FromString(wire.encoded(kind))
         operation.key = key
-        method, request = request_of(namespace, operation)
+        request = request_of(namespace, operation)
         if level == Level.SESSION:
             request.token.ParseFromString(wire.token_bytes(self.token))
         elif not level and (sequence := next(self._writes)) % 2:
             not_after_ms = int(1000 * (time.time() + timeout_s) + self._ahead_ms)
             name = pb.RequestId(session=self._session, sequence=sequence, not_after_ms=not_after_ms)
             request.request_id.CopyFrom(name)
-        return asyncio.ensure_future(self._call(method, request, timeout_s, is_write=not level))
+        return asyncio.ensure_future(self._call(request, timeout_s, is_write=not level))
 
-    async def _call(
-        self, method: str, request: Any, timeout_s: float, *, is_write: bool
-    ) -> tuple[pb.Result, Served]:
+    async def _call(self, request: Any, timeout_s: float, *, is_write: bool) -> tuple[pb.Result, Served]:
         attempts = 1 if is_write and not request.HasField("request_id") else ATTEMPTS
         outcome = Outcome.REFUSED
         for _ in range(attempts):
@@ -85,7 +84,9 @@ class UnaryBackend:
                 problem = error(Reason.STOPPED, "no node accepts a connection")
                 continue
             try:
-                response = await getattr(stub, method)(request, timeout=deadline - time.monotonic())
+                response = await getattr(stub, rpc_of(request).name)(
+                    request, timeout=deadline - time.monotonic()
+                )
             except grpc.aio.AioRpcError as failure:
                 lost = error(Reason.STOPPED, describe(failure), outcome=Outcome.UNKNOWN)
                 problem = refusal_of(failure) or lost
@@ -120,15 +121,15 @@ class UnaryBackend:
         await self._channels.close()
 
 
-def request_of(namespace: str, operation: pb.Operation) -> tuple[str, Any]:
-    """The name of the unary method that carries an operation, and its request."""
+def request_of(namespace: str, operation: pb.Operation) -> Any:
+    """The request of the unary method that carries an operation."""
     kind = operation.WhichOneof("kind") or ""
     method = kind.title().replace("_", "")
     key = pb.Key(namespace=namespace)
     if operation.key:
         key.key = operation.key
     where = {"namespace": namespace} if kind in {"scan", "txn"} else {"key": key}
-    return method, getattr(pb, f"{method}Request")(**where, **{kind: getattr(operation, kind)})
+    return getattr(pb, f"{method}Request")(**where, **{kind: getattr(operation, kind)})
 
 
 def result_of(request: Any, response: Any) -> pb.Result:

@@ -11,8 +11,9 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-import grpc
+from holdfast.errors import HoldfastError
 
+from holdfast_chaos.cluster.admin import is_invalid
 from holdfast_chaos.cluster.holdfast_cli import run_cli
 from holdfast_chaos.cluster.node_process import START_WITHIN_S, NodeProcess
 from holdfast_chaos.nemesis.compaction import compaction
@@ -51,8 +52,8 @@ async def _split(fault: FaultContext) -> None:
     oldest, start = min((shard.group, shard.start) for shard in await admin.shards())
     try:
         plan = await admin.split(oldest, timeout_s=START_WITHIN_S)
-    except grpc.aio.AioRpcError as refusal:
-        if refusal.code() is not grpc.StatusCode.INVALID_ARGUMENT:
+    except HoldfastError as refusal:
+        if not is_invalid(refusal):
             raise
         plan = await admin.split(oldest, start + b"!", START_WITHIN_S)  # too few keys to have a middle
     ended = await admin.wait_for_plan(plan)
