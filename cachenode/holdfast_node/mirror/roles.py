@@ -3,6 +3,7 @@
 Invariants:
 - A role is replaced only if it is still the one that the call has seen.
 - A call succeeds only after every shard has applied the role. A repeat continues where a call has stopped.
+- A namespace becomes a mirror only after the last check. So a repeat that finds that role can skip them.
 """
 
 from __future__ import annotations
@@ -126,20 +127,40 @@ class RoleCalls:
         if request.consumer_id and before.mirror.source == wanted.source:
             raise wrong_role(before.name, before.mirror, ": a new copy needs a new consumer")
         await self._set(leading, before, wanted, dry_run=True)
-        if not request.overwrite:
-            if before.mirror.role not in (Role.NONE, Role.SUPERSEDED):
-                raise wrong_role(before.name, before.mirror, ": ask to overwrite it")
-            await self._check_empty(leading, before)
-        if request.dry_run:
-            return
-        space = await self._set(leading, before, wanted, home=new_home())
-        if not request.overwrite:
-            try:
-                await self._check_empty(leading, space)  # a write may have been under way
-            except HoldfastError as problem:
-                if problem.field == "overwrite":
-                    await self._set(leading, space, before.mirror, home=before.home)
-                raise
+        space = (
+            before
+            if request.overwrite
+            else await self._proved_empty(leading, before, wanted, request.dry_run)
+        )
+        if not request.dry_run:
+            await self._set(leading, space, wanted, home=new_home())
+
+    async def _proved_empty(
+        self, leading: Leading, space: Namespace, wanted: Mirror, dry_run: bool
+    ) -> Namespace:
+        """Returns the namespace once it refuses writes and has no key. A dry run only looks at the keys.
+
+        A write may be under way at the first look. So the namespace gets its source as a successor, and is
+        looked at again. The incarnation, which no other successor has, marks that role as provisional.
+        """
+        if space.mirror.role not in (Role.NONE, Role.SUPERSEDED):
+            raise wrong_role(space.name, space.mirror, f": {_overwrite_advice(space.name)}")
+        keys = await self._count(leading, space)
+        if not (keys or dry_run or space.mirror.role):
+            space = await self._set(leading, space, Mirror(Role.SUPERSEDED, wanted.peer, wanted.incarnation))
+            keys = await self._count(leading, space)
+        if not keys:
+            return space
+        if space.mirror.incarnation and not dry_run:
+            await self._survey(leading, await self._set(leading, space, NO_MIRROR))
+        message = (
+            f"namespace {space.name} has {keys} key{'s' * (keys != 1)}, which a mirror would replace: use an"
+            f" empty one, or {_overwrite_advice(space.name)}"
+        )
+        raise error(Reason.CONDITION_FAILED, message, field="overwrite")
+
+    async def _count(self, leading: Leading, space: Namespace) -> int:
+        return sum(result.range.keys for result in await self._survey(leading, space))
 
     def _check_source(self, space: Namespace, request: pb.MirrorsFollowRequest) -> None:
         if not request.dry_run and not (request.incarnation and request.consumer_id):
@@ -156,14 +177,6 @@ class RoleCalls:
             )
             raise error(Reason.CONDITION_FAILED, message, field="hashed")
 
-    async def _check_empty(self, leading: Leading, space: Namespace) -> None:
-        if keys := sum(result.range.keys for result in await self._survey(leading, space)):
-            message = (
-                f"namespace {space.name} has {keys} key{'s' * (keys != 1)}, which a mirror would replace: use"
-                " an empty one, or ask to overwrite it"
-            )
-            raise error(Reason.CONDITION_FAILED, message, field="overwrite")
-
     async def _promote(
         self, leading: Leading, request: pb.MirrorsPromoteRequest
     ) -> pb.MirrorsPromoteResponse:
@@ -178,6 +191,7 @@ class RoleCalls:
                 message = (
                     f"the copy of namespace {space.name} is not known to be complete in {missing} of its"
                     f" {len(results)} shards: wait for it, or ask to promote it although keys may be missing"
+                    f" (`holdfast mirror promote {space.name} --force`)"
                 )
                 raise error(Reason.CONDITION_FAILED, message, field="incomplete")
             space = await self._set(leading, space, space.mirror._replace(role=Role.PROMOTING))
@@ -209,6 +223,13 @@ class RoleCalls:
             raise messages.invalid("silence_ms", f"must be 0 or {bounds}, not {silence_ms}")
         if space.mirror.is_copy or (silence_ms and space.mirror.role == Role.SUPERSEDED):
             raise wrong_role(space.name, space.mirror)
+        if (
+            silence_ms
+            and space.mirror.role == Role.LEASED
+            and _cluster(request.peer) != _cluster(space.mirror.peer)
+        ):
+            advice = f"Run `holdfast mirror promote {space.name} --force` here to end that"
+            raise wrong_role(space.name, space.mirror, f", whose promotion relies on this fence. {advice}")
         if request.peer or silence_ms:
             role = Role.LEASED if silence_ms else Role.SUPERSEDED
             await self._set(leading, space, Mirror(role, _checked_peer(request.peer), silence_ms=silence_ms))
@@ -229,6 +250,15 @@ def _checked_peer(peer: str) -> str:
     if not (0 < len(peer.encode()) <= PEER_BYTES_MAX and peer.isprintable()):
         raise messages.invalid("peer", f"must be 1..{PEER_BYTES_MAX} bytes of printable text")
     return peer
+
+
+def _cluster(peer: str) -> str:
+    """The name in `NAME at ADDRESSES`. The addresses of a cluster change with its nodes."""
+    return peer.partition(" at ")[0]
+
+
+def _overwrite_advice(namespace: str) -> str:
+    return f"ask to overwrite it (`holdfast mirror create {namespace} --from SOURCE --overwrite`)"
 
 
 def _layout(units: Units) -> str:
