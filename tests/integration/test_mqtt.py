@@ -329,3 +329,25 @@ def test_a_frozen_bridge_does_not_overwrite_its_successor(cluster, broker, devic
         eventually(lambda: "its lease has ended" in cluster.worker.log_tail(), "the first worker gives up")
         cluster.worker.stop()
         assert ((found := gate.ask("get"))["state"]["reported"], found["version"]) == ({"step": 3}, 3)
+
+
+def test_a_bridge_serves_no_other_namespace_of_its_name(cluster, broker, devices):
+    """One of 0.3.0 stores its home when it starts. With another home it waits for an operator."""
+
+    def shown():
+        return cluster.run("job show fleet/mqtt")
+
+    def store(**fields):
+        with cluster.connect(cluster.token, namespace="holdfast.jobs") as jobs:
+            jobs.put(
+                "v1/jobs/fleet/mqtt", json.dumps(json.loads(jobs.get("v1/jobs/fleet/mqtt").value) | fields)
+            )
+
+    home = shown()["home"]
+    store(home=None)
+    eventually(lambda: (shown()["home"], shown()["phase"]) == (home, "running"), "it has stored its home")
+
+    store(home=home + 1)
+
+    eventually(lambda: "earlier namespace" in (shown()["problem"] or ""), "it refuses to serve")
+    assert cluster.run(f"{CREATE} --replace")["phase"] == "running"

@@ -123,7 +123,9 @@ class World:
 
         keys = Keys(self._written, self.keys.store, self.delay)
         request = getattr(rollouts_pb2, f"Rollouts{method}Request")(namespace="fleet", name=name, **fields)
-        return await getattr(Methods(keys, Records(self.jobs, "fleet"), prepare), method.lower())(request)
+        return await getattr(Methods(keys, Records(self.jobs, "fleet"), prepare, lambda: 7), method.lower())(
+            request
+        )
 
     async def start(self, name, desired, dry_run=False, **plan):
         plan = {"soak_ms": 1000 * SOAK_S, "deadline_ms": 1000 * DEADLINE_S, "selection": {}, **plan}

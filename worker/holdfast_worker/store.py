@@ -30,9 +30,12 @@ class Jobs:
         """client: of any namespace. It stays the caller's to close."""
         self.client = client_of(client, JOBS_NAMESPACE)
 
-    async def create(self, job: Job) -> Entry:
-        """Stores a new job, and creates the namespace of jobs if needed. Create its consumer before."""
-        check(job)
+    async def create(self, job: Job, **fields: Any) -> Entry:
+        """Stores a new job, and creates the namespace of jobs if needed. Create its consumer before.
+
+        fields: of `Job`, in place of those that it has.
+        """
+        check(job := msgspec.structs.replace(job, **fields))
         await self.create_namespace()
         key = DEFINITIONS + job.path
         steps = [Step.put(key, msgspec.json.encode(job)), *(Step.delete(p + job.path) for p in PARTS[1:])]
@@ -103,6 +106,10 @@ class Jobs:
         """What waits for each consumer, by its namespace and name."""
         spaces = await self._described()
         return {(s.name, each.name): consumer_of(each, 0).backlog for s in spaces for each in s.consumers}
+
+    async def home_of(self, namespace: str) -> int | None:
+        """For `Job.home`. None: there is no such namespace."""
+        return next((each.home for each in await self._described() if each.name == namespace), None)
 
     async def namespaces(self, *, to_read: bool = False) -> tuple[str, ...] | None:
         """Those whose jobs the caller may change, or read. None: all."""

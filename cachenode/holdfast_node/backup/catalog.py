@@ -2,6 +2,7 @@
 
 A restore is a row of the access table, so every node obeys it, also after a restart. Invariants:
 - A namespace is replaced only after all nodes have stored that it is closed.
+- It is replaced only if it has no key, unless a restore has put them there.
 - It is marked as staged before it is replaced, and opens only with EndRestore.
 - A second copy of a request changes nothing, however late it comes within its restore.
 """
@@ -9,18 +10,22 @@ A restore is a row of the access table, so every node obeys it, also after a res
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.shard_messages import map_message
 from holdfast.errors import Reason, error
 from holdfast.keys import NAMESPACE as NAMESPACE_NAME
+from holdfast.shardmap import Shard
 from holdfast.v1 import backup_pb2 as pb
 
 from holdfast_node.access import table as t
 from holdfast_node.access.changes import Change
 from holdfast_node.access.gate import LOCAL
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
+from holdfast_node.backup.refusals import not_empty
 from holdfast_node.cache.policy import Consumer, Mirror
 from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.node import NodeCore
@@ -64,7 +69,15 @@ def _saved_rows(table: AccessTable) -> dict[str, bytes]:
 class CatalogCalls:
     """Handlers of these methods."""
 
-    def __init__(self, context: NodeContext, core: NodeCore, writer: AccessWriter) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        core: NodeCore,
+        writer: AccessWriter,
+        count: Callable[[int, Shard], Awaitable[int]],
+    ) -> None:
+        """count: gives the number of keys in a closed shard, for the restore with this id."""
+        self._count = count
         self._context = context
         self._core = core
         self._writer = writer
@@ -139,7 +152,8 @@ class CatalogCalls:
                 raise error(Reason.CONDITION_FAILED, "this restore has ended", field="id")
             restore = leading.state.access.get(RESTORE) or pb.Restore()
             if left := sorted(set(restore.staged) - names):
-                message = f"a restore of {', '.join(left)} is unfinished: repeat it, or end it with --abort"
+                message = f"a restore of {', '.join(left)} is unfinished: repeat it, or run"
+                message += " `holdfast backup restore --abort`"
                 raise error(Reason.CONDITION_FAILED, message)
             for name in sorted((names - set(restore.staged)) & leading.state.namespaces.keys()):
                 if problem := namespaces.consumers_problem(leading.state.namespaces[name]):
@@ -171,12 +185,21 @@ class CatalogCalls:
             command = new_namespace(rest, leading.loads, leading.now_ms, namespace, 1, tuple(request.cuts))
             if isinstance(command, Refusal):
                 raise convert.refusal(command)
+            await self._check_empty(leading, restore, namespace.name)
             restore.staged[:] = sorted({*restore.staged, namespace.name})
             await self._store_everywhere(leading, restore)
             answer = await self._writer.leader.propose(leading, command._replace(replace=True), dry_run=False)
             restore.replaced.append(namespace.name)
             await self._writer.commit(leading, {RESTORE: restore.SerializeToString()})
         return pb.StageNamespaceResponse(epoch=answer.epoch)
+
+    async def _check_empty(self, leading: Leading, restore: pb.Restore, name: str) -> None:
+        # Running workers have keys in the namespace of jobs. BeginRestore has found no job there.
+        if name in restore.staged or name == JOBS_NAMESPACE:
+            return
+        for shard in leading.controller.map().shards:
+            if shard.namespace == name and await self._count(restore.id, shard):
+                raise not_empty(name)
 
     async def _end(self, leading: Leading, request: pb.EndRestoreRequest) -> pb.EndRestoreResponse:
         ended = b"%d %s" % (request.id, b"aborted" if request.abort else b"finished")

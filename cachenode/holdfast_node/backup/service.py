@@ -7,8 +7,11 @@ import time
 from functools import partial
 from typing import Any
 
+from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.shard_messages import shard_message
-from holdfast.errors import Reason, error
+from holdfast._shared.retry import Policy
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_raft.errors import RaftError
 
@@ -17,6 +20,7 @@ from holdfast_node.backup.times import BackupTimes
 from holdfast_node.cache.encoding.commands import RestoredKeys, encode_restored
 from holdfast_node.cache.keyspace.bucket import counted_bytes
 from holdfast_node.feature_levels import ACCESS_LEVEL
+from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
@@ -33,18 +37,25 @@ READERS_MAX = 4
 STALLED_S = 120.0
 """Timeout for a stalled reader, whose image keeps old values in memory."""
 PROPOSAL_S = 10.0
+COUNT_S = 3.0
 
 
 class BackupService:
     """Handlers of Backup."""
 
     def __init__(
-        self, context: NodeContext, core: NodeCore, writer: AccessWriter, times: BackupTimes
+        self,
+        context: NodeContext,
+        core: NodeCore,
+        writer: AccessWriter,
+        times: BackupTimes,
+        forwarder: Forwarder,
     ) -> None:
         self._times = times
         self._context = context
         self._core = core
-        self._catalog = CatalogCalls(context, core, writer)
+        self._forwarder = forwarder
+        self._catalog = CatalogCalls(context, core, writer, self._count)
         self._readers = asyncio.Semaphore(READERS_MAX)
 
     def methods(self) -> list[Method]:
@@ -107,7 +118,24 @@ class BackupService:
         self._times.record(self._context.wall_ms() // 1000, is_partial=request.partial)
         return pb.RecordBackupResponse()
 
-    async def _write_records(self, request: pb.WriteRecordsRequest, _: Call) -> Any:
+    async def _count(self, restore_id: int, entry: MapEntry) -> int:
+        """Sends an entry without keys through the shard's log, so that no earlier write is missed."""
+        request = pb.WriteRecordsRequest(id=restore_id, group=entry.group)
+
+        async def send(address: str, left_s: float) -> Any:
+            if address == self._context.address_of(self._context.node):
+                return await self._write_records(request)
+            return await self._forwarder.ask(address, "WriteRecords", request, left_s)
+
+        try:
+            return int(
+                (await call_any([each.address for each in entry.replicas], send, Policy(), COUNT_S)).keys
+            )
+        except HoldfastError as problem:  # its NOT_LEADER would pass for that of the placement group
+            message = f"cannot tell whether namespace {entry.namespace} is empty: {problem.message}"
+            raise error(Reason.BUSY, message) from None
+
+    async def _write_records(self, request: pb.WriteRecordsRequest, _: Call | None = None) -> Any:
         shard = self._shard(request.group)
         keys = RestoredKeys(
             list(request.records.places), list(request.records.records), request.stamp_ms, request.revision

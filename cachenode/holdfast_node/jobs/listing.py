@@ -64,10 +64,14 @@ async def _scan(store: Store, prefix: str) -> list[Any]:
         scan["from"] = page.next
 
 
+def entries_of(keys: Buckets) -> Iterator[Entry]:
+    """The jobs in a replica of their namespace, without revisions."""
+    return entries_in(Item(key, record[HEADER_BYTES:], 0, 0) for key, record in keys.items())
+
+
 def job_samples(keys: Buckets) -> Iterator[tuple[str, tuple[str, ...], int]]:
     """Metrics from the keys of the namespace of jobs. A node reports them, as no worker may be left."""
-    items = (Item(key, record[HEADER_BYTES:], 0, 0) for key, record in keys.items())
-    for entry in entries_in(items):
+    for entry in entries_of(keys):
         labels = entry.job.namespace, entry.job.name
         if not entry.holder and entry.phase != "done":
             yield "job_unheld", (*labels, entry.phase), 1

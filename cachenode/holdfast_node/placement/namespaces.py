@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 
-from holdfast._shared.consumers import settings_problem
+from holdfast._shared.consumers import drop_advice, has_consumers_text, settings_problem
 from holdfast.errors import Reason
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 from holdfast.units import HASH_BYTES
@@ -211,7 +211,8 @@ def _mirror_problem(found: Namespace, changed: Namespace) -> Refusal | None:
     why = (
         f"is a mirror, which has no consumers: use its primary, {found.mirror.peer}"
         if found.mirror.is_copy
-        else f"has the consumers {names}, so it cannot be a mirror: let them take its changes, then drop them"
+        else f"has the consumers {names}, so it cannot be a mirror. "
+        + drop_advice(found.name, changed.consumers[0].name)
     )
     message = f"namespace {found.name} {why}"
     return Refusal(Reason.CONDITION_FAILED, message, "consumers")
@@ -262,10 +263,7 @@ def consumers_problem(namespace: Namespace) -> Refusal | None:
     """Why a namespace must not be deleted or replaced."""
     if not namespace.consumers:
         return None
-    message = (
-        f"namespace {namespace.name} has consumers, which would lose their unconfirmed changes:"
-        f" {', '.join(each.name for each in namespace.consumers)}. Delete their jobs, or drop them first"
-    )
+    message = has_consumers_text(namespace.name, [each.name for each in namespace.consumers])
     return Refusal(Reason.CONDITION_FAILED, message, "name")
 
 
@@ -274,7 +272,10 @@ def _remove(content: Content, name: str) -> Result:
     plans = [plan.id for plan in content.plans.values() if plan.namespace == name]
     if plans:
         return Refusal(
-            Reason.BUSY, f"plan {plans[0]} is changing its shards: wait until it ends, or cancel it", "name"
+            Reason.BUSY,
+            f"plan {plans[0]} is changing its shards: wait until it ends, or run"
+            f" `holdfast plan cancel {plans[0]}`",
+            "name",
         )
     for row in rows:
         del content.shards[row.group]

@@ -12,6 +12,7 @@ from functools import partial
 
 from holdfast._shared.distribution import installed_version
 from holdfast._shared.http.pages import METRICS_TYPE, Page
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
@@ -35,6 +36,7 @@ from holdfast_node.config import Config, peer_address, split_address
 from holdfast_node.devices.reads import searched_page
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
+from holdfast_node.jobs.guards import JobGuards, check_range
 from holdfast_node.mirror.service import MirrorsService
 from holdfast_node.monitoring import health, heap_trim, memory, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
@@ -70,6 +72,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rollouts.service import RolloutsService
 from holdfast_node.rpc import convert, health_service, pages, reflection
 from holdfast_node.rpc.cache.service import CacheService
+from holdfast_node.rpc.guards import guarded
 from holdfast_node.rpc.handlers import Handlers
 from holdfast_node.rpc.placement.access_service import AccessService, AccessWriter
 from holdfast_node.rpc.placement.leader import LeaderCalls
@@ -532,23 +535,28 @@ class NodeParts:
         placement = PlacementService(context, self._node, self._core, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         gatherer = Gatherer(context, self._core, placement, self._forwarder, devices.store)
+        admin = placement.admin.handlers()
+        jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
+        context.range_guards[JOBS_NAMESPACE] = check_range
+        create_namespace = partial(jobs.create, admin["CreateNamespace"])
         for_devices = devices.methods()
         methods = [
             *for_devices,
             *devices.history_methods(self._cache.history),
             *ClusterService(context, gatherer, devices.store).methods(),
-            *RolloutsService(context, self._core, devices.store, placement.create_namespace).methods(),
+            *RolloutsService(context, self._core, devices.store, create_namespace).methods(),
             *self._cache.methods(),
             *ChangesService(context, queues, self._forwarder).methods(),
             *MirrorsService(context, self._core, self._gateway, leader).methods(),
             *WatchService(context, self._forwarder).methods(),
-            *placement.methods(queues.guarding),
+            *placement.methods(),
             *AccessService(context, access).methods(),
-            *BackupService(context, self._core, access, self._node.backups).methods(),
+            *BackupService(context, self._core, access, self._node.backups, self._forwarder).methods(),
             *recovery.methods(),
             *TracingService(context, self._core, self._forwarder).methods(),
             *reflection.methods(),
         ]
+        methods = guarded(methods, jobs.guards(), queues.guards())
         checks = health_service.methods(self._health, methods)
         handlers = (
             Handlers(context, config, methods + checks),

@@ -25,6 +25,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Handler
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc.cache.shard_calls import PAUSE_S, ask_patiently
+from holdfast_node.rpc.guards import Guards
 
 NEWS_S: Final = 1.0
 """How long this node may take to learn of a new consumer."""
@@ -142,30 +143,27 @@ class Queues:
 
     # ---- creating and dropping ----
 
-    def guarding(self, set_namespace: Handler) -> Handler:
-        """The handler of Placement.SetNamespace, with the steps that need the shards."""
+    def guards(self) -> Guards:
+        return {"Placement/SetNamespace": self._set_namespace}
 
-        async def handle(request: SetNamespaceRequest, call: Call) -> Any:
-            if call.is_forwarded:
-                return await set_namespace(request, call)
-            if request.drop_consumer and not request.discard_changes:
-                # The leader of the placement group knows a consumer that this node may have missed.
-                before = await set_namespace(SetNamespaceRequest(name=request.name, dry_run=True), call)
-                for each in before.namespace.consumers:
-                    if each.name == request.drop_consumer:
-                        await self._check_confirmed(request.name, Consumer.of(each), call)
-            response = await set_namespace(request, call)
-            if request.HasField("set_consumer"):
-                found = [
-                    each for each in response.namespace.consumers if each.name == request.set_consumer.name
-                ]
-                if not found:  # a leader with an older program ignores the field
-                    raise _too_early(self._context.feature_level)
-                if not request.dry_run:
-                    await self._reach_all_shards(request.name, Consumer.of(found[0]), call)
-            return response
-
-        return handle
+    async def _set_namespace(self, set_namespace: Handler, request: SetNamespaceRequest, call: Call) -> Any:
+        """Adds the steps that need the shards."""
+        if call.is_forwarded:
+            return await set_namespace(request, call)
+        if request.drop_consumer and not request.discard_changes:
+            # The leader of the placement group knows a consumer that this node may have missed.
+            before = await set_namespace(SetNamespaceRequest(name=request.name, dry_run=True), call)
+            for each in before.namespace.consumers:
+                if each.name == request.drop_consumer:
+                    await self._check_confirmed(request.name, Consumer.of(each), call)
+        response = await set_namespace(request, call)
+        if request.HasField("set_consumer"):
+            found = [each for each in response.namespace.consumers if each.name == request.set_consumer.name]
+            if not found:  # a leader with an older program ignores the field
+                raise _too_early(self._context.feature_level)
+            if not request.dry_run:
+                await self._reach_all_shards(request.name, Consumer.of(found[0]), call)
+        return response
 
     async def _check_confirmed(self, namespace: str, consumer: Consumer, call: Call) -> None:
         await self.consumer(namespace, call, number=consumer.id)
@@ -177,7 +175,8 @@ class Queues:
                         kind, key = "refused" if is_refused else "unconfirmed", page.changes[0].key[:80]
                         message = (
                             f"consumer {consumer.name} has {kind} changes, such as that of key {key!r}:"
-                            " let it finish, or discard them"
+                            " let it finish, or discard them with"
+                            f" `holdfast consumer drop {consumer.name} -n {namespace} --discard`"
                         )
                         raise error(Reason.CONDITION_FAILED, message, field="discard_changes")
 

@@ -45,6 +45,7 @@ class NodeContext:
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
         stored: the namespace and prefix of each consumer that stores.
+        range_guards: by namespace, what raises HoldfastError if a range of a shard must not be deleted.
         gate: decides who may do what.
         is_node_proof: see `Caller`.
         direct_address: where clients reach the direct path; empty: it is off.
@@ -66,6 +67,7 @@ class NodeContext:
     feature_level: int = 0
     incarnation: int = FIRST_INCARNATION
     stored: tuple[tuple[str, bytes], ...] = ()
+    range_guards: dict[str, Callable[[Shard, KeyRange], None]] = field(default_factory=dict)
     gate: Gate = field(default_factory=lambda: Gate(AccessTable()))
     is_node_proof: Callable[[bytes], bool] = lambda _: False
     direct_address: str = ""

@@ -27,6 +27,7 @@ from holdfast_raft.consensus.proposals import EntryTimes
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.op import (
+    DELETE,
     GET,
     KEY_AT,
     LEVEL_AT,
@@ -308,6 +309,12 @@ class Executor:
         if isinstance(shard, HoldfastError):
             batch.refuse((op,), shard)
             return None
+        if op.kind == DELETE and op.range is not None and batch.namespace in self._context.range_guards:
+            try:
+                self._context.range_guards[batch.namespace](shard, op.range)
+            except HoldfastError as problem:
+                batch.refuse((op,), problem)
+                return None
         return shard
 
     def _start(self, batch: Batch, part: _Part) -> None:

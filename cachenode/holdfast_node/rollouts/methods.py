@@ -16,7 +16,7 @@ from holdfast.errors import Reason, error
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 from holdfast.v1 import rollouts_pb2 as pb
 
-from holdfast_node.rollouts import plans
+from holdfast_node.rollouts import homes, plans
 from holdfast_node.rollouts.change import Change
 from holdfast_node.rollouts.fleet import Fleet, Step, documents
 from holdfast_node.rollouts.forecast import forecast
@@ -36,9 +36,22 @@ def check_name(name: str) -> None:
 class Methods:
     """For one call. Methods raise HoldfastError."""
 
-    def __init__(self, store: Store, records: Records, prepare: Callable[[], Awaitable[None]]) -> None:
-        """store: of the devices. prepare: creates the namespace of jobs, unless it exists."""
-        self._store, self._records, self._prepare = store, records, prepare
+    def __init__(
+        self, store: Store, records: Records, prepare: Callable[[], Awaitable[None]], home: Callable[[], int]
+    ) -> None:
+        """store: of the devices. prepare: creates the namespace of jobs, unless it exists.
+
+        home: gives `Namespace.home` as it is at that moment.
+        """
+        self._store, self._records, self._prepare, self._home = store, records, prepare, home
+
+    async def _own(self, name: str) -> Record:
+        """The rollout. Raises CONDITION_FAILED if it began in another namespace of this name."""
+        while (record := await self._records.get(name)).job.home != (home := self._home()):
+            if not await homes.belongs(record, self._store, home):
+                raise homes.other_home(record.job)
+            await self._records.set_home(record, home)
+        return record
 
     async def _fleet(self, record: Record) -> Fleet:
         return Fleet(self._store, self._records, record, await self._store.schema())
@@ -50,7 +63,7 @@ class Methods:
 
     async def start(self, request: pb.RolloutsStartRequest) -> pb.RolloutsStartResponse:
         _check_start(request)
-        records, record = self._records, new_record(request, self._store.now_ms)
+        records, record = self._records, new_record(request, self._store.now_ms, self._home())
         fleet, is_examined, cleared = await self._fleet(record), False, set[str]()
         while True:
             guard = await records.guard()
@@ -72,6 +85,9 @@ class Methods:
                 response.rollout.state, response.rollout.waits_for = "planned", ""
                 return response
             await self._prepare()
+            if record.job.home != self._home():
+                message = f"namespace {request.namespace} was replaced meanwhile, so nothing has started"
+                raise error(Reason.CONDITION_FAILED, message, field="home")
             if await records.create(record, guard):
                 return response
 
@@ -96,7 +112,7 @@ class Methods:
 
     async def change(self, request: pb.RolloutsChangeRequest) -> pb.RolloutsChangeResponse:
         while True:
-            record = await self._records.get(request.name)
+            record = await self._own(request.name)
             goal, is_paused = _wanted(record, request.action)
             is_stuck = record.state != "paused" and bool(await self._records.problem(record))
             is_new = (goal, is_paused) != (record.goal, record.job.paused)
@@ -107,7 +123,7 @@ class Methods:
 
     async def survey(self, request: pb.RolloutsSurveyRequest) -> pb.RolloutsSurveyResponse:
         _check_survey(request)
-        store, record = self._store, await self._records.get(request.name)
+        store, record = self._store, await self._own(request.name)
         fleet, response = await self._fleet(record), pb.RolloutsSurveyResponse()
         look = (
             partial(fleet.candidate, rank_max=request.rank_max)
@@ -145,7 +161,7 @@ class Methods:
 
     async def _with_step(self, request: pb.RolloutsStepRequest) -> Record:
         """The rollout. Raises CONDITION_FAILED unless it has saved this step, and still allows it."""
-        record = await self._records.get(request.name)
+        record = await self._own(request.name)
         if (record.job.id, record.saved.get("step")) != (request.id, request.step):
             raise error(Reason.CONDITION_FAILED, f"step {request.step} is not the job's latest")
         if record.job.paused or (record.saved["action"] == Action.GIVE and not record.is_active):

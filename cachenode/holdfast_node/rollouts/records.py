@@ -20,11 +20,12 @@ from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUS
 from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol.argument_types import invalid
-from holdfast._shared.rollouts import ENDS, KIND, Goal
+from holdfast._shared.rollouts import ENDS, KIND, Goal, state_of
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
+from holdfast_node.jobs.guards import set_home
 from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.rollouts import plans, ranks
 from holdfast_node.rollouts.waiting import awaited
@@ -44,6 +45,7 @@ _NEW_FIELDS: Final = (
     "paused",
     "created_ms",
     "settings",
+    "home",
 )
 _DAMAGED: Final = (ValueError, TypeError, LookupError, AttributeError, RecursionError, json_format.Error)
 
@@ -67,13 +69,7 @@ class Record:
     @property
     def state(self) -> str:
         """As Rollout.state."""
-        ended = self.saved.get("ended", "")
-        if self.goal == Goal.UNDO:  # which can be repeated
-            is_over = ended == "undone" and self.saved.get("generation") == self.job.generation
-            return "undone" if is_over else "undoing"
-        if self.goal == Goal.ABORT or self.saved.get("reason"):
-            return "aborted" if ended == "aborted" else "aborting"
-        return "done" if ended == "done" else "paused" if self.job.paused else ended or "running"
+        return state_of(self.goal, self.saved, self.job.generation, is_paused=self.job.paused)
 
     @property
     def is_active(self) -> bool:
@@ -121,14 +117,21 @@ def _job_problem(entry: Entry) -> str:
     return "" if entry.holder else "no worker has taken it yet. If none runs, start `holdfast worker`"
 
 
-def new_record(request: pb.RolloutsStartRequest, now_ms: int) -> Record:
+def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> Record:
     """It has no devices until `set_devices`. Raises INVALID if it is too large."""
     settings = {
         "plan": json_format.MessageToDict(request.plan, preserving_proto_field_name=True),
         "goal": Goal.RUN.value, "request_id": request.request_id,
     }  # fmt: skip
     _check_size(settings)
-    job = Job(namespace=request.namespace, name=request.name, kind=KIND, created_ms=now_ms, settings=settings)
+    job = Job(
+        namespace=request.namespace,
+        name=request.name,
+        kind=KIND,
+        created_ms=now_ms,
+        settings=settings,
+        home=home,
+    )
     return Record(Entry(job, 0), request.plan, {})
 
 
@@ -262,6 +265,10 @@ class Records:
         put = _put(key, old.changed(settings=old.job.settings | {"goal": goal}, paused=is_paused))
         record.entry = entry_of(old.job.path, old.revision, put["put"]["value"], None, None)
         return await self._txn([{"key": key, "revision": old.revision}], [put])
+
+    async def set_home(self, record: Record, home: int) -> None:
+        """Does nothing if another change came first."""
+        await set_home(self._jobs, record.entry, home)
 
     async def _txn(self, compares: list[Any], steps: list[Any]) -> bool:
         txn: Any = {"compares": compares, "then": steps}

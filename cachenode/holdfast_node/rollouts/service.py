@@ -69,7 +69,13 @@ class RolloutsService:
         if method == "start":
             self._check_namespace(namespace, is_primary=not store.age_ms)
         records = Records(self._store(JOBS_NAMESPACE, call), namespace)
-        return await getattr(Methods(store, records, partial(self._prepare, call)), method)(request)
+        methods = Methods(store, records, partial(self._prepare, call), partial(self._home, namespace))
+        return await getattr(methods, method)(request)
+
+    def _home(self, namespace: str) -> int:
+        if (space := self._core.namespaces.get(namespace)) is None:
+            raise error(Reason.LAGGING, f"namespace {namespace} has just been created or deleted: try again")
+        return space.home
 
     async def _list_all(self, request: pb.RolloutsListRequest, call: Call) -> pb.RolloutsListResponse:
         grants, jobs = call.caller.grants("Rollouts/List"), self._store(JOBS_NAMESPACE, call)

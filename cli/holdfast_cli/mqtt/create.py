@@ -36,10 +36,11 @@ async def create(
             advice = "choose another name" + ", or change it with --replace" * (existing.job.kind == KIND)
             raise CommandError(f"job {job.path} already exists: {advice}", EXIT_REFUSED)
         await _check_is_alone(jobs, job)
+        home = await jobs.home_of(namespace)
         if existing:
-            job = (await jobs.change(existing.job, settings=settings, destination=destination)).job
+            job = (await jobs.change(existing.job, settings=settings, destination=destination, home=home)).job
         else:
-            await jobs.create(job)
+            job = (await jobs.create(job, home=home)).job
         entry = await tracking.settled(jobs, job)
         problem = await tracking.problem_of(jobs, entry)
         if entry.phase in {"retrying", "stopped"}:

@@ -1,7 +1,8 @@
-"""The limits of a consumer's settings, which nodes and the fake client both check."""
+"""The limits of a consumer's settings and the refusals that name consumers, for nodes and clients."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
@@ -28,3 +29,16 @@ def settings_problem(consumer: Any) -> tuple[str, str] | None:
         if problem:
             return f"set_consumer.{field}", f"the consumer's {field} {problem}"
     return None
+
+
+def has_consumers_text(namespace: str, consumers: Sequence[str]) -> str:
+    """Why a namespace must not be deleted or replaced."""
+    return (
+        f"namespace {namespace} has consumers, which would lose their unconfirmed changes:"
+        f" {', '.join(consumers)}. {drop_advice(namespace, consumers[0])}"
+    )
+
+
+def drop_advice(namespace: str, consumer: str) -> str:
+    command = f"holdfast consumer drop {consumer} -n {namespace}"
+    return f"Delete the job or mirror that reads each, or else run `{command}`"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 KIND: Final = "rollout"
 ENDS: Final = frozenset(("done", "aborted", "undone"))
@@ -43,3 +43,13 @@ class Outcome(StrEnum):
     REFUSED = "refused"
     UNDONE = "undone"
     LEFT = "left"
+
+
+def state_of(goal: object, saved: dict[str, Any], generation: int, *, is_paused: bool) -> str:
+    """As Rollout.state. The arguments are those of its job."""
+    ended = saved.get("ended", "")
+    if goal == Goal.UNDO:  # which can be repeated
+        return "undone" if ended == "undone" and saved.get("generation") == generation else "undoing"
+    if goal == Goal.ABORT or saved.get("reason"):
+        return "aborted" if ended == "aborted" else "aborting"
+    return "done" if ended == "done" else "paused" if is_paused else ended or "running"

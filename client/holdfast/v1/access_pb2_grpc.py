@@ -188,7 +188,8 @@ class AccessServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteUser(self, request, context):
-        """Deletes a user, and revokes its tokens.
+        """Deletes a user, and revokes its tokens. Nodes do not know which certificates were issued, so the caller must
+        revoke those of the user: they would be valid for a new user of this name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -54,7 +54,9 @@ class AccessStub:
     SetUser: _grpc.UnaryUnaryMultiCallable[_access_pb2.SetUserRequest, _access_pb2.SetUserResponse]
     """Creates a user, or grants and revokes its roles."""
     DeleteUser: _grpc.UnaryUnaryMultiCallable[_access_pb2.DeleteUserRequest, _access_pb2.DeleteUserResponse]
-    """Deletes a user, and revokes its tokens."""
+    """Deletes a user, and revokes its tokens. Nodes do not know which certificates were issued, so the caller must
+    revoke those of the user: they would be valid for a new user of this name.
+    """
     ListRoles: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListRolesRequest, _access_pb2.ListRolesResponse]
     """Lists the roles with their rights."""
     SetRole: _grpc.UnaryUnaryMultiCallable[_access_pb2.SetRoleRequest, _access_pb2.SetRoleResponse]
@@ -100,7 +102,9 @@ class AccessAsyncStub(AccessStub):
     SetUser: _aio.UnaryUnaryMultiCallable[_access_pb2.SetUserRequest, _access_pb2.SetUserResponse]  # type: ignore[assignment]
     """Creates a user, or grants and revokes its roles."""
     DeleteUser: _aio.UnaryUnaryMultiCallable[_access_pb2.DeleteUserRequest, _access_pb2.DeleteUserResponse]  # type: ignore[assignment]
-    """Deletes a user, and revokes its tokens."""
+    """Deletes a user, and revokes its tokens. Nodes do not know which certificates were issued, so the caller must
+    revoke those of the user: they would be valid for a new user of this name.
+    """
     ListRoles: _aio.UnaryUnaryMultiCallable[_access_pb2.ListRolesRequest, _access_pb2.ListRolesResponse]  # type: ignore[assignment]
     """Lists the roles with their rights."""
     SetRole: _aio.UnaryUnaryMultiCallable[_access_pb2.SetRoleRequest, _access_pb2.SetRoleResponse]  # type: ignore[assignment]
@@ -191,7 +195,9 @@ class AccessServicer(metaclass=_abc_1.ABCMeta):
         request: _access_pb2.DeleteUserRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.DeleteUserResponse, _abc.Awaitable[_access_pb2.DeleteUserResponse]]:
-        """Deletes a user, and revokes its tokens."""
+        """Deletes a user, and revokes its tokens. Nodes do not know which certificates were issued, so the caller must
+        revoke those of the user: they would be valid for a new user of this name.
+        """
 
     @_abc_1.abstractmethod
     def ListRoles(

@@ -103,21 +103,29 @@ class BackupServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def BeginRestore(self, request, context):
-        """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it.
+        """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it. Refused for a
+        namespace that has consumers, and for `holdfast.jobs` while it has jobs.
+
+        Nodes do not see the backup, so the caller must check first:
+        - that it is of the intended cluster, and of no higher feature level than this one;
+        - that its keys do not lose their protection, if it has rights or revocations that this cluster lacks;
+        - that its keys fit the limits that are to stay, and that only the jobs of a backup go into `holdfast.jobs`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StageNamespace(self, request, context):
-        """Replaces a closed namespace by one with new, empty shards. Any node accepts it.
+        """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
+        restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WriteRecords(self, request, context):
-        """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader.
+        """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
+        must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -40,11 +40,22 @@ class BackupStub:
     RecordBackup: _grpc.UnaryUnaryMultiCallable[_backup_pb2.RecordBackupRequest, _backup_pb2.RecordBackupResponse]
     """Notes for this node's metrics that a backup has finished now. Needs no majority. Call every node."""
     BeginRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.BeginRestoreRequest, _backup_pb2.BeginRestoreResponse]
-    """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it."""
+    """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it. Refused for a
+    namespace that has consumers, and for `holdfast.jobs` while it has jobs.
+
+    Nodes do not see the backup, so the caller must check first:
+    - that it is of the intended cluster, and of no higher feature level than this one;
+    - that its keys do not lose their protection, if it has rights or revocations that this cluster lacks;
+    - that its keys fit the limits that are to stay, and that only the jobs of a backup go into `holdfast.jobs`.
+    """
     StageNamespace: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]
-    """Replaces a closed namespace by one with new, empty shards. Any node accepts it."""
+    """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
+    restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+    """
     WriteRecords: _grpc.UnaryUnaryMultiCallable[_backup_pb2.WriteRecordsRequest, _backup_pb2.WriteRecordsResponse]
-    """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader."""
+    """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
+    must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
+    """
     EndRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.EndRestoreRequest, _backup_pb2.EndRestoreResponse]
     """Opens the namespaces. Any node accepts it."""
 
@@ -60,11 +71,22 @@ class BackupAsyncStub(BackupStub):
     RecordBackup: _aio.UnaryUnaryMultiCallable[_backup_pb2.RecordBackupRequest, _backup_pb2.RecordBackupResponse]  # type: ignore[assignment]
     """Notes for this node's metrics that a backup has finished now. Needs no majority. Call every node."""
     BeginRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.BeginRestoreRequest, _backup_pb2.BeginRestoreResponse]  # type: ignore[assignment]
-    """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it."""
+    """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it. Refused for a
+    namespace that has consumers, and for `holdfast.jobs` while it has jobs.
+
+    Nodes do not see the backup, so the caller must check first:
+    - that it is of the intended cluster, and of no higher feature level than this one;
+    - that its keys do not lose their protection, if it has rights or revocations that this cluster lacks;
+    - that its keys fit the limits that are to stay, and that only the jobs of a backup go into `holdfast.jobs`.
+    """
     StageNamespace: _aio.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]  # type: ignore[assignment]
-    """Replaces a closed namespace by one with new, empty shards. Any node accepts it."""
+    """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
+    restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+    """
     WriteRecords: _aio.UnaryUnaryMultiCallable[_backup_pb2.WriteRecordsRequest, _backup_pb2.WriteRecordsResponse]  # type: ignore[assignment]
-    """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader."""
+    """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
+    must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
+    """
     EndRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.EndRestoreRequest, _backup_pb2.EndRestoreResponse]  # type: ignore[assignment]
     """Opens the namespaces. Any node accepts it."""
 
@@ -101,7 +123,14 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.BeginRestoreRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.BeginRestoreResponse, _abc.Awaitable[_backup_pb2.BeginRestoreResponse]]:
-        """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it."""
+        """Closes namespaces to clients on all nodes. Takes over from an earlier restore. Any node accepts it. Refused for a
+        namespace that has consumers, and for `holdfast.jobs` while it has jobs.
+
+        Nodes do not see the backup, so the caller must check first:
+        - that it is of the intended cluster, and of no higher feature level than this one;
+        - that its keys do not lose their protection, if it has rights or revocations that this cluster lacks;
+        - that its keys fit the limits that are to stay, and that only the jobs of a backup go into `holdfast.jobs`.
+        """
 
     @_abc_1.abstractmethod
     def StageNamespace(
@@ -109,7 +138,9 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.StageNamespaceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.StageNamespaceResponse, _abc.Awaitable[_backup_pb2.StageNamespaceResponse]]:
-        """Replaces a closed namespace by one with new, empty shards. Any node accepts it."""
+        """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
+        restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+        """
 
     @_abc_1.abstractmethod
     def WriteRecords(
@@ -117,7 +148,9 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
         request: _backup_pb2.WriteRecordsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backup_pb2.WriteRecordsResponse, _abc.Awaitable[_backup_pb2.WriteRecordsResponse]]:
-        """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader."""
+        """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
+        must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
+        """
 
     @_abc_1.abstractmethod
     def EndRestore(

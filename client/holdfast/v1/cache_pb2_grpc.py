@@ -142,7 +142,11 @@ class CacheServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0.
+        """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0. A range can cover the whole
+        namespace, and nothing asks for a confirmation.
+
+        Ranges are refused in `holdfast.jobs`. Whoever writes or deletes a job by its keys must make the checks that
+        docs/design/jobs.md lists.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -50,7 +50,12 @@ class CacheStub:
     Put: _grpc.UnaryUnaryMultiCallable[_cache_pb2.PutRequest, _cache_pb2.PutResponse]
     """Writes one key, with an optional time to live and condition. A condition that does not hold is CONDITION_FAILED."""
     Delete: _grpc.UnaryUnaryMultiCallable[_cache_pb2.DeleteRequest, _cache_pb2.DeleteResponse]
-    """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0."""
+    """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0. A range can cover the whole
+    namespace, and nothing asks for a confirmation.
+
+    Ranges are refused in `holdfast.jobs`. Whoever writes or deletes a job by its keys must make the checks that
+    docs/design/jobs.md lists.
+    """
     CompareAndSet: _grpc.UnaryUnaryMultiCallable[_cache_pb2.CompareAndSetRequest, _cache_pb2.CompareAndSetResponse]
     """Writes one key if it still has this revision. Otherwise CONDITION_FAILED, with the present revision."""
     Increment: _grpc.UnaryUnaryMultiCallable[_cache_pb2.IncrementRequest, _cache_pb2.IncrementResponse]
@@ -97,7 +102,12 @@ class CacheAsyncStub(CacheStub):
     Put: _aio.UnaryUnaryMultiCallable[_cache_pb2.PutRequest, _cache_pb2.PutResponse]  # type: ignore[assignment]
     """Writes one key, with an optional time to live and condition. A condition that does not hold is CONDITION_FAILED."""
     Delete: _aio.UnaryUnaryMultiCallable[_cache_pb2.DeleteRequest, _cache_pb2.DeleteResponse]  # type: ignore[assignment]
-    """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0."""
+    """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0. A range can cover the whole
+    namespace, and nothing asks for a confirmation.
+
+    Ranges are refused in `holdfast.jobs`. Whoever writes or deletes a job by its keys must make the checks that
+    docs/design/jobs.md lists.
+    """
     CompareAndSet: _aio.UnaryUnaryMultiCallable[_cache_pb2.CompareAndSetRequest, _cache_pb2.CompareAndSetResponse]  # type: ignore[assignment]
     """Writes one key if it still has this revision. Otherwise CONDITION_FAILED, with the present revision."""
     Increment: _aio.UnaryUnaryMultiCallable[_cache_pb2.IncrementRequest, _cache_pb2.IncrementResponse]  # type: ignore[assignment]
@@ -165,7 +175,12 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         request: _cache_pb2.DeleteRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cache_pb2.DeleteResponse, _abc.Awaitable[_cache_pb2.DeleteResponse]]:
-        """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0."""
+        """Deletes one key, a prefix or a range. An absent key is no error: `deleted` is 0. A range can cover the whole
+        namespace, and nothing asks for a confirmation.
+
+        Ranges are refused in `holdfast.jobs`. Whoever writes or deletes a job by its keys must make the checks that
+        docs/design/jobs.md lists.
+        """
 
     @_abc_1.abstractmethod
     def CompareAndSet(

@@ -85,7 +85,8 @@ class ChangesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Confirm(self, request, context):
-        """Removes the changes of a page from the consumer's queue.
+        """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+        check that the consumer is its own: a job or mirror loses what another caller confirms.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

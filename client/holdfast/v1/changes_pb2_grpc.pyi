@@ -45,7 +45,9 @@ class ChangesStub:
     Take: _grpc.UnaryUnaryMultiCallable[_changes_pb2.ChangesTakeRequest, _changes_pb2.ChangesTakeResponse]
     """Returns a page of the changes that wait for a consumer."""
     Confirm: _grpc.UnaryUnaryMultiCallable[_changes_pb2.ChangesConfirmRequest, _changes_pb2.ChangesConfirmResponse]
-    """Removes the changes of a page from the consumer's queue."""
+    """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+    check that the consumer is its own: a job or mirror loses what another caller confirms.
+    """
     Wait: _grpc.UnaryUnaryMultiCallable[_changes_pb2.ChangesWaitRequest, _changes_pb2.ChangesWaitResponse]
     """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
     to write the key.
@@ -72,7 +74,9 @@ class ChangesAsyncStub(ChangesStub):
     Take: _aio.UnaryUnaryMultiCallable[_changes_pb2.ChangesTakeRequest, _changes_pb2.ChangesTakeResponse]  # type: ignore[assignment]
     """Returns a page of the changes that wait for a consumer."""
     Confirm: _aio.UnaryUnaryMultiCallable[_changes_pb2.ChangesConfirmRequest, _changes_pb2.ChangesConfirmResponse]  # type: ignore[assignment]
-    """Removes the changes of a page from the consumer's queue."""
+    """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+    check that the consumer is its own: a job or mirror loses what another caller confirms.
+    """
     Wait: _aio.UnaryUnaryMultiCallable[_changes_pb2.ChangesWaitRequest, _changes_pb2.ChangesWaitResponse]  # type: ignore[assignment]
     """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
     to write the key.
@@ -108,7 +112,9 @@ class ChangesServicer(metaclass=_abc_1.ABCMeta):
         request: _changes_pb2.ChangesConfirmRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_changes_pb2.ChangesConfirmResponse, _abc.Awaitable[_changes_pb2.ChangesConfirmResponse]]:
-        """Removes the changes of a page from the consumer's queue."""
+        """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+        check that the consumer is its own: a job or mirror loses what another caller confirms.
+        """
 
     @_abc_1.abstractmethod
     def Wait(

@@ -91,6 +91,10 @@ class MirrorsServicer(object):
     def Follow(self, request, context):
         """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
         mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
+        Without `overwrite` it must have no key. After an interruption it may refuse writes until the call is repeated.
+
+        This cluster cannot see the source. The caller must check that the source is another cluster and has no successor.
+        With `overwrite`, it must first save the keys that it still needs.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -119,6 +123,10 @@ class MirrorsServicer(object):
     def Promote(self, request, context):
         """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
         minute; after an interruption the namespace refuses writes until the call is repeated.
+
+        The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
+        handover without loss it must also apply all that the source has queued, and end the rollouts there, because
+        their jobs are not mirrored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -126,7 +134,9 @@ class MirrorsServicer(object):
 
     def SetSuccessor(self, request, context):
         """Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
-        queued.
+        queued. `silence_ms` is refused while a mirror in a cluster of another name has it.
+
+        Before it names another successor or none, the caller must check that the present one accepts no writes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

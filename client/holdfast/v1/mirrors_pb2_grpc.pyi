@@ -43,6 +43,10 @@ class MirrorsStub:
     Follow: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsFollowRequest, _mirrors_pb2.MirrorsFollowResponse]
     """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
     mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
+    Without `overwrite` it must have no key. After an interruption it may refuse writes until the call is repeated.
+
+    This cluster cannot see the source. The caller must check that the source is another cluster and has no successor.
+    With `overwrite`, it must first save the keys that it still needs.
     """
     Apply: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsApplyRequest, _mirrors_pb2.MirrorsApplyResponse]
     """Applies a page, whatever the shards are here. Where a later page has been applied it changes no key, and still
@@ -58,10 +62,16 @@ class MirrorsStub:
     Promote: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsPromoteRequest, _mirrors_pb2.MirrorsPromoteResponse]
     """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
     minute; after an interruption the namespace refuses writes until the call is repeated.
+
+    The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
+    handover without loss it must also apply all that the source has queued, and end the rollouts there, because
+    their jobs are not mirrored.
     """
     SetSuccessor: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsSetSuccessorResponse]
     """Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
-    queued.
+    queued. `silence_ms` is refused while a mirror in a cluster of another name has it.
+
+    Before it names another successor or none, the caller must check that the present one accepts no writes.
     """
     Renew: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]
     """At a source with `silence_ms`: the mirror still follows. Call it several times in that time."""
@@ -81,6 +91,10 @@ class MirrorsAsyncStub(MirrorsStub):
     Follow: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsFollowRequest, _mirrors_pb2.MirrorsFollowResponse]  # type: ignore[assignment]
     """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
     mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
+    Without `overwrite` it must have no key. After an interruption it may refuse writes until the call is repeated.
+
+    This cluster cannot see the source. The caller must check that the source is another cluster and has no successor.
+    With `overwrite`, it must first save the keys that it still needs.
     """
     Apply: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsApplyRequest, _mirrors_pb2.MirrorsApplyResponse]  # type: ignore[assignment]
     """Applies a page, whatever the shards are here. Where a later page has been applied it changes no key, and still
@@ -96,10 +110,16 @@ class MirrorsAsyncStub(MirrorsStub):
     Promote: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsPromoteRequest, _mirrors_pb2.MirrorsPromoteResponse]  # type: ignore[assignment]
     """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
     minute; after an interruption the namespace refuses writes until the call is repeated.
+
+    The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
+    handover without loss it must also apply all that the source has queued, and end the rollouts there, because
+    their jobs are not mirrored.
     """
     SetSuccessor: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsSetSuccessorResponse]  # type: ignore[assignment]
     """Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
-    queued.
+    queued. `silence_ms` is refused while a mirror in a cluster of another name has it.
+
+    Before it names another successor or none, the caller must check that the present one accepts no writes.
     """
     Renew: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsRenewRequest, _mirrors_pb2.MirrorsRenewResponse]  # type: ignore[assignment]
     """At a source with `silence_ms`: the mirror still follows. Call it several times in that time."""
@@ -122,6 +142,10 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_mirrors_pb2.MirrorsFollowResponse, _abc.Awaitable[_mirrors_pb2.MirrorsFollowResponse]]:
         """Makes the namespace a mirror, and returns when all its shards refuse writes. It must have no consumers, so a
         mirror cannot be a source, and mirrors cannot form a circle. CONDITION_FAILED names what is in the way.
+        Without `overwrite` it must have no key. After an interruption it may refuse writes until the call is repeated.
+
+        This cluster cannot see the source. The caller must check that the source is another cluster and has no successor.
+        With `overwrite`, it must first save the keys that it still needs.
         """
 
     @_abc_1.abstractmethod
@@ -155,6 +179,10 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_mirrors_pb2.MirrorsPromoteResponse, _abc.Awaitable[_mirrors_pb2.MirrorsPromoteResponse]]:
         """Refuses further pages, renumbers the keys, and returns when all shards accept writes. It needs no source. Allow a
         minute; after an interruption the namespace refuses writes until the call is repeated.
+
+        The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
+        handover without loss it must also apply all that the source has queued, and end the rollouts there, because
+        their jobs are not mirrored.
         """
 
     @_abc_1.abstractmethod
@@ -164,7 +192,9 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_mirrors_pb2.MirrorsSetSuccessorResponse, _abc.Awaitable[_mirrors_pb2.MirrorsSetSuccessorResponse]]:
         """Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
-        queued.
+        queued. `silence_ms` is refused while a mirror in a cluster of another name has it.
+
+        Before it names another successor or none, the caller must check that the present one accepts no writes.
         """
 
     @_abc_1.abstractmethod

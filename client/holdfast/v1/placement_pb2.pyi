@@ -1928,8 +1928,9 @@ class Namespace(_message.Message):
     but has no effect while `eviction` is NOEVICT.
     """
     home: _builtins.int
-    """Only in answers and backups: tells its device documents from copies that were written elsewhere. 0: it was created
-    with its cluster, or before feature level 4.
+    """Only in answers and backups: tells its device documents from copies that were written elsewhere, and its jobs
+    from those of an earlier namespace of its name. It changes when it becomes a mirror. 0: it was created with its
+    cluster, or before feature level 4.
     """
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
@@ -2081,7 +2082,9 @@ class SetNamespaceRequest(_message.Message):
     eviction_policy: _builtins.str
     """As in Namespace. Empty: it stays. It does not change `eviction`."""
     drop_consumer: _builtins.str
-    """The name of a consumer to remove. Refused while it has changes that are not confirmed, unless `discard_changes`."""
+    """The name of a consumer to remove. Refused while it has changes that are not confirmed, unless `discard_changes`.
+    The caller must check that no job or mirror still needs it: that one would stop, and lack all later changes.
+    """
     discard_changes: _builtins.bool
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
@@ -2214,7 +2217,10 @@ class DeleteNamespaceResponse(_message.Message):
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     EXPLANATION_FIELD_NUMBER: _builtins.int
+    KNOWS_JOBS_FIELD_NUMBER: _builtins.int
     explanation: _builtins.str
+    knows_jobs: _builtins.bool
+    """False: the node is older than 0.4.0, and has not looked for jobs. Learn that with `dry_run`, and look yourself."""
     @_builtins.property
     def namespace(self) -> Global___Namespace: ...
     def __init__(
@@ -2222,10 +2228,11 @@ class DeleteNamespaceResponse(_message.Message):
         *,
         namespace: Global___Namespace | None = ...,
         explanation: _builtins.str = ...,
+        knows_jobs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["explanation", b"explanation", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["explanation", b"explanation", "knows_jobs", b"knows_jobs", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

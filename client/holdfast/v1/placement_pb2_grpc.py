@@ -327,7 +327,11 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CreateNamespace(self, request, context):
-        """Creates a namespace with its first shards.
+        """Creates a namespace with its first shards. Jobs that an earlier namespace of this name has left are deleted first.
+        While rights are on, the call is refused if the jobs cannot be read.
+
+        Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
+        knows whether the owner is the same: if not, it must revoke them before the first write.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -341,7 +345,12 @@ class PlacementServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteNamespace(self, request, context):
-        """Drops a namespace with all its keys. Refused while it has consumers.
+        """Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
+        a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
+        `holdfast.jobs` is refused while it has any job.
+
+        Other namespaces can be deleted while the jobs cannot be read. A job that is left does nothing in a new namespace
+        of this name. Rights that name the namespace stay, see CreateNamespace.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -92,11 +92,22 @@ class PlacementStub:
     ListNamespaces: _grpc.UnaryUnaryMultiCallable[_placement_pb2.ListNamespacesRequest, _placement_pb2.ListNamespacesResponse]
     """Lists the namespaces with their settings."""
     CreateNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.CreateNamespaceRequest, _placement_pb2.CreateNamespaceResponse]
-    """Creates a namespace with its first shards."""
+    """Creates a namespace with its first shards. Jobs that an earlier namespace of this name has left are deleted first.
+    While rights are on, the call is refused if the jobs cannot be read.
+
+    Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
+    knows whether the owner is the same: if not, it must revoke them before the first write.
+    """
     SetNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]
     """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are."""
     DeleteNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.DeleteNamespaceRequest, _placement_pb2.DeleteNamespaceResponse]
-    """Drops a namespace with all its keys. Refused while it has consumers."""
+    """Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
+    a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
+    `holdfast.jobs` is refused while it has any job.
+
+    Other namespaces can be deleted while the jobs cannot be read. A job that is left does nothing in a new namespace
+    of this name. Rights that name the namespace stay, see CreateNamespace.
+    """
     GetPlanning: _grpc.UnaryUnaryMultiCallable[_placement_pb2.GetPlanningRequest, _placement_pb2.GetPlanningResponse]
     """Policies, limits and pauses of the planner."""
     SetPlanning: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetPlanningRequest, _placement_pb2.SetPlanningResponse]
@@ -174,11 +185,22 @@ class PlacementAsyncStub(PlacementStub):
     ListNamespaces: _aio.UnaryUnaryMultiCallable[_placement_pb2.ListNamespacesRequest, _placement_pb2.ListNamespacesResponse]  # type: ignore[assignment]
     """Lists the namespaces with their settings."""
     CreateNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.CreateNamespaceRequest, _placement_pb2.CreateNamespaceResponse]  # type: ignore[assignment]
-    """Creates a namespace with its first shards."""
+    """Creates a namespace with its first shards. Jobs that an earlier namespace of this name has left are deleted first.
+    While rights are on, the call is refused if the jobs cannot be read.
+
+    Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
+    knows whether the owner is the same: if not, it must revoke them before the first write.
+    """
     SetNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]  # type: ignore[assignment]
     """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are."""
     DeleteNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.DeleteNamespaceRequest, _placement_pb2.DeleteNamespaceResponse]  # type: ignore[assignment]
-    """Drops a namespace with all its keys. Refused while it has consumers."""
+    """Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
+    a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
+    `holdfast.jobs` is refused while it has any job.
+
+    Other namespaces can be deleted while the jobs cannot be read. A job that is left does nothing in a new namespace
+    of this name. Rights that name the namespace stay, see CreateNamespace.
+    """
     GetPlanning: _aio.UnaryUnaryMultiCallable[_placement_pb2.GetPlanningRequest, _placement_pb2.GetPlanningResponse]  # type: ignore[assignment]
     """Policies, limits and pauses of the planner."""
     SetPlanning: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetPlanningRequest, _placement_pb2.SetPlanningResponse]  # type: ignore[assignment]
@@ -373,7 +395,12 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.CreateNamespaceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.CreateNamespaceResponse, _abc.Awaitable[_placement_pb2.CreateNamespaceResponse]]:
-        """Creates a namespace with its first shards."""
+        """Creates a namespace with its first shards. Jobs that an earlier namespace of this name has left are deleted first.
+        While rights are on, the call is refused if the jobs cannot be read.
+
+        Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
+        knows whether the owner is the same: if not, it must revoke them before the first write.
+        """
 
     @_abc_1.abstractmethod
     def SetNamespace(
@@ -389,7 +416,13 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.DeleteNamespaceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.DeleteNamespaceResponse, _abc.Awaitable[_placement_pb2.DeleteNamespaceResponse]]:
-        """Drops a namespace with all its keys. Refused while it has consumers."""
+        """Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
+        a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
+        `holdfast.jobs` is refused while it has any job.
+
+        Other namespaces can be deleted while the jobs cannot be read. A job that is left does nothing in a new namespace
+        of this name. Rights that name the namespace stay, see CreateNamespace.
+        """
 
     @_abc_1.abstractmethod
     def GetPlanning(

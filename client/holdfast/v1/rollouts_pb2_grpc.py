@@ -33,6 +33,9 @@ if _version_not_supported:
 class RolloutsStub(object):
     """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
     (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+
+    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
+    CONDITION_FAILED with the field "home".
     """
 
     def __init__(self, channel):
@@ -76,6 +79,9 @@ class RolloutsStub(object):
 class RolloutsServicer(object):
     """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
     (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+
+    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
+    CONDITION_FAILED with the field "home".
     """
 
     def Start(self, request, context):
@@ -170,6 +176,9 @@ def add_RolloutsServicer_to_server(servicer, server):
 class Rollouts(object):
     """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
     (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+
+    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
+    CONDITION_FAILED with the field "home".
     """
 
     @staticmethod

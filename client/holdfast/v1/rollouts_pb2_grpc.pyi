@@ -29,6 +29,9 @@ GRPC_VERSION: str
 class RolloutsStub:
     """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
     (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+
+    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
+    CONDITION_FAILED with the field "home".
     """
 
     @_typing.overload
@@ -59,6 +62,9 @@ class RolloutsStub:
 class RolloutsAsyncStub(RolloutsStub):
     """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
     (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+
+    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
+    CONDITION_FAILED with the field "home".
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -85,6 +91,9 @@ class RolloutsAsyncStub(RolloutsStub):
 class RolloutsServicer(metaclass=_abc_1.ABCMeta):
     """A rollout is a job: nodes store it, and a worker runs it. Call any node. All methods need ADMIN on `namespace`
     (absent: "default") and feature level 4, and are safe to repeat. An unknown `name` is INVALID.
+
+    A rollout belongs to the namespace in which it began. In a later one of the same name, Change, Survey and Step are
+    CONDITION_FAILED with the field "home".
     """
 
     @_abc_1.abstractmethod

@@ -17,6 +17,7 @@ from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.requests import Requests
 from holdfast_worker.mqtt.topics import NOBODY, Settings
 from holdfast_worker.run import RetryError, Run
+from holdfast_worker.store import Jobs
 
 WATCH_S: Final = 5.0
 """So long the start waits for a shard that is down."""
@@ -31,6 +32,7 @@ WRITE_AGAIN_S: Final = 10.0
 async def work(run: Run) -> None:
     """See run.py."""
     await run.client.devices.get_schema()  # fails unless the namespace can have devices
+    await _check_home(run)
     try:
         await _Bridge(run).serve()
     except* RetryError:
@@ -38,6 +40,26 @@ async def work(run: Run) -> None:
             if run.state.get("broker") == "connected":
                 await run.save({"broker": "lost"})
         raise
+
+
+async def _check_home(run: Run) -> None:
+    """A bridge must not show the devices of a name's next owner at the broker of the one before.
+
+    The deletion of its namespace ends its watch, and so the call of `work`. It retries instead of stopping,
+    because a namespace that becomes a mirror has a new home a moment before its jobs do.
+    """
+    job, jobs = run.job, Jobs(run.client)
+    home = await jobs.home_of(job.namespace)
+    if home is None:
+        raise RetryError(f"there is no namespace {job.namespace}")
+    if job.home is None:
+        await jobs.change(job, home=home)
+        await asyncio.Event().wait()  # the new definition starts the job again
+    if job.home != home:
+        raise RetryError(
+            f"it began in an earlier namespace of the name {job.namespace}. To serve the devices of this one,"
+            " run `holdfast mqtt create` with --replace"
+        )
 
 
 class _Bridge:

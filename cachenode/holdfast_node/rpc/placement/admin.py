@@ -9,12 +9,11 @@ import asyncio
 import secrets
 from typing import Any
 
-from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast.errors import NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.access.table import RESTORE
+from holdfast_node.access.table import RESTORE, ROLE
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.config.addresses import is_loopback
 from holdfast_node.feature_levels import MIRRORS_LEVEL
@@ -35,7 +34,6 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert as placement_convert
-from holdfast_node.rpc.placement import jobs_namespace
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
@@ -285,8 +283,6 @@ class PlacementAdmin:
         )
 
     async def _create_namespace(self, leading: Leading, request: Any) -> Any:
-        if request.namespace.name == JOBS_NAMESPACE:
-            request = jobs_namespace.creation(request, leading.state.level)
         namespace = placement_convert.namespace_asked(request.namespace, leading.state.level)
         if leading.state.level >= MIRRORS_LEVEL:
             namespace = namespace._replace(home=new_home())
@@ -305,14 +301,13 @@ class PlacementAdmin:
         message = placement_convert.namespace_message(namespace, (), {})
         message.shards = len(command.shards)
         notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
+        notes += _rights_notes(leading, namespace.name)
         return pb.CreateNamespaceResponse(
             namespace=message, explanation=". ".join([answer.explanation, *notes])
         )
 
     async def _set_namespace(self, leading: Leading, request: Any) -> Any:
         check_not_restoring(leading, request.name)
-        if request.name == JOBS_NAMESPACE:
-            jobs_namespace.check_change(request)
         command = commands.SetNamespace(
             request.name,
             request.budget_bytes if request.HasField("budget_bytes") else None,
@@ -407,6 +402,19 @@ def check_not_restoring(leading: Leading, name: str) -> None:
     if restore is not None and name in restore.namespaces:
         message = f"namespace {name} is being restored: wait, or run `holdfast backup restore --abort`"
         raise error(Reason.CONDITION_FAILED, message)
+
+
+def _rights_notes(leading: Leading, name: str) -> list[str]:
+    """Rights outlive their namespace, so that it can be restored or made again. Its owner may be another."""
+    roles = leading.state.access.each(ROLE)
+    names = sorted(role.name for role in roles if any(right.namespace == name for right in role.rights))
+    if not names or not leading.call.caller.grants("Placement/CreateNamespace").is_admin:
+        return []
+    warning = (
+        f"Warning: the users and devices of an earlier namespace {name} have rights to this one, by the roles"
+        f" {', '.join(names)}. If it has another owner, revoke them: see `holdfast role show {names[0]}`"
+    )
+    return [warning]
 
 
 def _check_reachable(state: PlacementState, request: pb.JoinClusterRequest) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 from holdfast._shared.protocol.shard_messages import map_message, shard_message
@@ -78,8 +78,8 @@ class PlacementService:
         self._background_digests = DigestComputer(background=True)
         self._polled_digests = PolledDigests(self._digests)
 
-    def methods(self, guarding: Callable[[Handler], Handler]) -> list[Method]:
-        """What the ports serve. guarding: adds the steps of features to SetNamespace."""
+    def methods(self) -> list[Method]:
+        """What the ports serve. Features add their rules with rpc/guards.py."""
         own: dict[str, Handler] = {
             "GetMap": self.get_map,
             "WatchMap": self.watch_map,
@@ -89,12 +89,7 @@ class PlacementService:
             "TransferLeader": self.transfer_leader,
         }
         others = self.admin.handlers() | self._upgrade.handlers() | self._usage.handlers()
-        others["SetNamespace"] = guarding(others["SetNamespace"])
         return methods_of(pb, "Placement", own | others)
-
-    async def create_namespace(self, request: pb.CreateNamespaceRequest, call: Call) -> Any:
-        """For another service, which has checked the caller's rights."""
-        return await self.admin.handlers()["CreateNamespace"](request, call)
 
     async def get_map(self, request: pb.GetMapRequest, call: Call) -> pb.GetMapResponse:
         routing, caller = self._context.routing, call.caller

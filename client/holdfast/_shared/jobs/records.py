@@ -36,6 +36,8 @@ class Job(Struct, frozen=True, kw_only=True):
         id: tells the job from earlier ones of the same name.
         generation: grows with each change, which so starts a job that is stopped or done. Revisions cannot
             serve: restores and recoveries renumber them.
+        home: `Namespace.home` of the namespace in which it began. A rollout or bridge does nothing in
+            another namespace of the same name. None: it has not stored one.
     """
 
     namespace: str
@@ -49,6 +51,7 @@ class Job(Struct, frozen=True, kw_only=True):
     generation: int = 1
     id: str = field(default_factory=lambda: secrets.token_hex(8))
     created_ms: Time = field(default_factory=now_ms)
+    home: int | None = None
 
     @property
     def path(self) -> str:

@@ -1,0 +1,204 @@
+"""What jobs demand of the calls that create, change, delete and replace namespaces.
+
+A job names its namespace, and a name can be used again. Three rules keep the two owners of a name apart:
+- A namespace is not deleted while one of its jobs has not ended. Those that have ended are deleted with it.
+- That check can race with the start of a job, and is skipped while jobs cannot be read. So the jobs that a
+  name still has are deleted before it is used again.
+- That is skipped too if jobs cannot be read and rights are off. So a job that could go on in another
+  namespace stores the `home` of its own (`Job.home`), and does nothing in any other.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from typing import Any, Final
+
+from holdfast._shared.documents.store import Store
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, PARTS, STATES
+from holdfast._shared.jobs.deletion import check_deletion, in_the_way
+from holdfast._shared.jobs.entries import Entry
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import DEFAULT_NAMESPACE, NAMESPACE, KeyRange
+from holdfast.v1 import backup_pb2, cache_pb2, mirrors_pb2
+from holdfast.v1 import placement_pb2 as pb
+
+from holdfast_node.jobs import namespace as jobs_namespace
+from holdfast_node.jobs.listing import entries_of, read_jobs
+from holdfast_node.limits import TXN_OPERATIONS_MAX
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler
+from holdfast_node.rpc.guards import Guards
+from holdfast_node.shard.shard import Shard
+
+WAIT_S_MAX: Final = 3.0
+"""For the shard of the jobs: longer than an election, and never more than half of the call's time."""
+JOBS_AT_ONCE: Final = TXN_OPERATIONS_MAX // len(PARTS)
+
+log = logging.getLogger(__name__)
+
+
+class JobGuards:
+    """See the module docstring. Its methods raise HoldfastError."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        core: NodeCore,
+        store: Callable[[str, Call], Store],
+        list_namespaces: Handler,
+    ) -> None:
+        self._context, self._core, self._store, self._list_namespaces = context, core, store, list_namespaces
+
+    def guards(self) -> Guards:
+        return {
+            "Placement/CreateNamespace": self.create,
+            "Placement/SetNamespace": self._set,
+            "Placement/DeleteNamespace": self._delete,
+            "Backup/BeginRestore": self._begin_restore,
+            "Mirrors/Follow": self._follow,
+        }
+
+    async def create(self, proceed: Handler, request: pb.CreateNamespaceRequest, call: Call) -> Any:
+        """The guard of CreateNamespace."""
+        name, removed = request.namespace.name, 0
+        if name == JOBS_NAMESPACE:
+            await self._context.formed()
+            request = jobs_namespace.creation(request, self._context.feature_level)
+        elif NAMESPACE.match(name) and not call.is_forwarded:
+            removed = await self._remove_leftovers(proceed, request, call)
+        response = await proceed(request, call)
+        if removed:
+            response.explanation += f". {_deleted_text(removed)} of an earlier namespace of this name"
+        return response
+
+    async def _remove_leftovers(
+        self, proceed: Handler, request: pb.CreateNamespaceRequest, call: Call
+    ) -> int:
+        """Returns their number. They are read before the name is found free, so none is of a new owner."""
+        name, trial = request.namespace.name, deepcopy(request)
+        trial.dry_run = True
+        while True:
+            try:
+                entries = await self._entries(name, call)
+            except HoldfastError as problem:
+                if not self._context.gate.enabled:
+                    return 0
+                await proceed(trial, call)
+                raise _unreadable(
+                    f"the administrators of {name} could read those of an earlier one", problem
+                ) from None
+            if entries:
+                await proceed(trial, call)
+            if request.dry_run or await self._remove(entries, call):
+                return len(entries)
+
+    async def _set(self, proceed: Handler, request: pb.SetNamespaceRequest, call: Call) -> Any:
+        if request.name == JOBS_NAMESPACE:
+            jobs_namespace.check_change(request)
+        return await proceed(request, call)
+
+    async def _delete(self, proceed: Handler, request: pb.DeleteNamespaceRequest, call: Call) -> Any:
+        name = request.name
+        if call.is_forwarded or request.confirm != name or name not in self._core.namespaces:
+            return await proceed(request, call)
+        try:
+            entries = await self._entries(name, call)
+        except HoldfastError as problem:
+            if name == JOBS_NAMESPACE:
+                raise _unreadable(f"{name} may have some, whose queues would fill up", problem) from None
+            response = await proceed(request, call)
+            response.explanation += (
+                ". The jobs cannot be read now: see `holdfast job list` for any of its own"
+            )
+        else:
+            check_deletion(name, entries)
+            response = await proceed(request, call)
+            with suppress(HoldfastError):  # the namespace is gone, and the next one of its name tries again
+                if entries and (request.dry_run or await self._remove(entries, call)):
+                    response.explanation += f". {_deleted_text(len(entries))} that had ended"
+        response.knows_jobs = True
+        return response
+
+    async def _begin_restore(
+        self, proceed: Handler, request: backup_pb2.BeginRestoreRequest, call: Call
+    ) -> Any:
+        """StageNamespace cannot check this: nothing reads a closed namespace, and workers have keys in it."""
+        is_open = self._context.gate.closed(JOBS_NAMESPACE, call.caller.name) is None
+        if JOBS_NAMESPACE in request.namespaces and is_open and not call.is_forwarded:
+            check_deletion(JOBS_NAMESPACE, await self._entries(JOBS_NAMESPACE, call))
+        return await proceed(request, call)
+
+    async def _follow(self, proceed: Handler, request: mirrors_pb2.MirrorsFollowRequest, call: Call) -> Any:
+        """A namespace that becomes a mirror gets a new home, but keeps its owner. So its jobs move along."""
+        before = self._core.namespaces.get(request.namespace or DEFAULT_NAMESPACE)
+        response = await proceed(request, call)
+        if before is None or call.is_forwarded or request.dry_run:
+            return response
+        try:
+            entries = [
+                each for each in await self._entries(before.name, call) if each.job.home == before.home
+            ]
+            if entries:
+                spaces = (await self._list_namespaces(pb.ListNamespacesRequest(), call)).namespaces
+                home = next((each.home for each in spaces if each.name == before.name), before.home)
+                for entry in entries if home != before.home else ():
+                    await set_home(self._store(JOBS_NAMESPACE, call), entry, home)
+        except HoldfastError as problem:  # they stop, and say what to do
+            log.warning("jobs.not_moved namespace=%s: %s", before.name, problem)
+        return response
+
+    async def _entries(self, namespace: str, call: Call) -> list[Entry]:
+        """Its jobs; for the namespace of jobs, all."""
+        if JOBS_NAMESPACE not in self._core.namespaces:
+            return []
+        now = self._context.now()
+        brief = Call(call.caller, now, min(WAIT_S_MAX, (call.deadline - now) / 2))
+        prefixes = PARTS if namespace == JOBS_NAMESPACE else [f"{part}{namespace}/" for part in PARTS]
+        return (await read_jobs(self._store(JOBS_NAMESPACE, brief), prefixes)).entries
+
+    async def _remove(self, entries: Sequence[Entry], call: Call) -> bool:
+        """False: one of them has changed since it was read, and some are left."""
+        for first in range(0, len(entries), JOBS_AT_ONCE):
+            some = entries[first : first + JOBS_AT_ONCE]
+            keys = [(part + entry.job.path).encode() for entry in some for part in PARTS]
+            steps = [{"key": key, "delete": {}} for key in keys]
+            if not await _if_unchanged(self._store(JOBS_NAMESPACE, call), some, steps):
+                return False
+        return True
+
+
+def check_range(shard: Shard, keys: KeyRange) -> None:
+    """Raises CONDITION_FAILED if a range covers a job. Its queue would stay, and a rollout lose its undo."""
+    for entry in entries_of(shard.state._space.buckets):
+        if any((part + entry.job.path).encode() in keys for part in (DEFINITIONS, STATES)):
+            raise in_the_way(f"the range has the job {entry.job.path}", [entry])
+
+
+async def set_home(jobs: Store, entry: Entry, home: int) -> bool:
+    """False: the job has changed. Its generation stays, so one that has ended does not start again."""
+    value = json.dumps(entry.changed(home=home) | {"generation": entry.job.generation}).encode()
+    put = {"key": (DEFINITIONS + entry.job.path).encode(), "put": {"value": value}}
+    return await _if_unchanged(jobs, [entry], [put])
+
+
+async def _if_unchanged(jobs: Store, entries: Sequence[Entry], steps: list[Any]) -> bool:
+    compares = [
+        {"key": (DEFINITIONS + each.job.path).encode(), "revision": each.revision} for each in entries
+    ]
+    txn: Any = {"compares": compares, "then": steps}
+    return (await jobs.ask(cache_pb2.Operation(txn=txn))).txn.succeeded
+
+
+def _deleted_text(count: int) -> str:
+    return f"This also deletes {count} job{'s' * (count != 1)}"
+
+
+def _unreadable(risk: str, problem: HoldfastError) -> HoldfastError:
+    message = f"the jobs cannot be read now ({problem.message}), and {risk}: see `holdfast cluster health`"
+    return error(Reason.CONDITION_FAILED, message, field="jobs")

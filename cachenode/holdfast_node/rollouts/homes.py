@@ -1,0 +1,45 @@
+"""Whether a rollout began in the namespace that has its name now. jobs/guards.py says how the two can differ.
+
+`Job.home` decides. A restore and a recovery keep the home of a namespace. Where the two homes differ, or the
+job has none because 0.3.0 stored it, only the devices can prove that the rollout belongs here.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from typing import Final
+
+from holdfast._shared.documents import marks
+from holdfast._shared.documents.store import Store
+from holdfast._shared.jobs.records import Job
+from holdfast.errors import HoldfastError, Reason, error
+
+from holdfast_node.rollouts.change import mark_id
+from holdfast_node.rollouts.fleet import documents
+from holdfast_node.rollouts.records import Record
+
+FIRST_HOMES: Final = (0, 1)
+"""Of namespaces that are older than any rollout: from before feature level 4, or from the cluster's start."""
+
+
+async def belongs(record: Record, store: Store, home: int) -> bool:
+    """For a rollout whose job does not name this home. store: of the devices."""
+    job, mark = record.job, mark_id(record.job.id)
+    if job.home is None and (home in FIRST_HOMES or not job.settings["total"]):
+        return True  # without a device at its start, nothing could prove it
+    async with aclosing(documents(store, record.plan)) as found:
+        async for _, document in found:
+            if document is None:
+                continue
+            is_older = job.home is None and document.record.created_ms <= job.created_ms
+            if is_older or marks.find(document, mark) is not None:
+                return True
+    return False
+
+
+def other_home(job: Job) -> HoldfastError:
+    message = (
+        f"rollout {job.name} began in an earlier namespace of the name {job.namespace}, and does nothing in"
+        f" this one: run `holdfast job delete {job.path} --confirm {job.name}`"
+    )
+    return error(Reason.CONDITION_FAILED, message, field="home")

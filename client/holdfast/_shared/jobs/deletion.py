@@ -1,0 +1,49 @@
+"""Which jobs keep a namespace from being deleted. Nodes decide it; the command does so for those of 0.3.0."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from holdfast._shared import rollouts
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.jobs.entries import Entry, decoded
+from holdfast._shared.jobs.kinds import KINDS
+from holdfast.errors import HoldfastError, Reason, error
+
+
+def check_deletion(namespace: str, entries: Sequence[Entry]) -> None:
+    """Raises CONDITION_FAILED if a job is in the way. entries: its jobs; for the namespace of jobs, all."""
+    if namespace == JOBS_NAMESPACE:
+        if entries:
+            raise in_the_way(f"namespace {namespace} stores the job {entries[0].job.path}", entries)
+    elif found := [each for each in entries if not _has_ended(each)]:
+        job = found[0].job
+        raise in_the_way(
+            f"namespace {namespace} has the {job.kind} job {job.name}, which has not ended", found
+        )
+
+
+def in_the_way(problem: str, entries: Sequence[Entry]) -> HoldfastError:
+    """problem: it names the first of the jobs."""
+    more = (
+        f", and {len(entries) - 1} more: delete them first, this one" if entries[1:] else ": delete it first"
+    )
+    return error(Reason.CONDITION_FAILED, f"{problem}{more} with `{_command(entries[0])}`", field="jobs")
+
+
+def _has_ended(entry: Entry) -> bool:
+    """A damaged job never runs. A rollout saves its end a moment before its status shows it."""
+    if entry.flaw or entry.phase == "done":
+        return True
+    job, saved = entry.job, decoded(entry.state, dict[str, Any]) or {}
+    state = rollouts.state_of(job.settings.get("goal"), saved, job.generation, is_paused=job.paused)
+    return job.kind == rollouts.KIND and str(state) in rollouts.ENDS
+
+
+def _command(entry: Entry) -> str:
+    """It needs no worker. It never discards queued changes without asking."""
+    job, kind = entry.job, KINDS.get(entry.job.kind)
+    if kind is not None and kind.deleted_by and not _has_ended(entry):
+        return f"{kind.deleted_by} {job.namespace}"
+    return f"holdfast job delete {job.path}" + f" --confirm {job.name}" * (job.kind == rollouts.KIND)
