@@ -7,31 +7,24 @@ them would take half a minute.
 from __future__ import annotations
 
 import json
-import shlex
 import signal
 import subprocess
 import sys
 import tempfile
-import urllib.error
-import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import grpc
 import pytest
-from click.testing import CliRunner, Result
 
 from tests.integration.dev_cluster import free_base_port
 from tests.integration.process_cluster import eventually
-from tests.release import protocol_surface
+from tests.release import http_output, job_output, protocol_surface
+from tests.release.steps import TIMEOUT_S, Described, Step, invoke, pages, run, run_all, shape
 from tests.unit.holdfast_cli.console import Console
 
-Described = dict[str, Any]
-
-LEAVES: Final = {str: "text", bool: "flag", int: "integer", float: "number", type(None): "nothing"}
 TXN: Final = json.dumps(
     {
         "compares": [{"key": "a/new", "exists": False}],
@@ -43,23 +36,12 @@ TXN: Final = json.dumps(
         ],
     }
 )
-TIMEOUT_S: Final = 30.0
-NOT_READY: Final = 503
 STANDARD_METHODS: Final = (
     "grpc.health.v1.Health/Check",
     "grpc.health.v1.Health/Watch",
     "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 )
-HTTP_PATHS: Final = ("/metrics", "/healthz", "/readyz")
 ROW: Final = '{"key": "a/loaded", "value": "1"}\n'
-
-
-class Step(NamedTuple):
-    """A command line, its stdin, and a label if another step has the same words."""
-
-    line: str
-    stdin: str = ""
-    case: str = ""
 
 
 # `-o json` is added to each. Shards 2 and 3 are split at "m"; the split makes 4 and 5. {...}: see `_places`.
@@ -132,6 +114,14 @@ CLUSTER: Final = (
     Step("cluster upgrade"),
     Step("cluster upgrade --finalize"),
     Step("shard top --keys --over 0"),
+    Step("cluster slow"),
+    Step("namespace create capped --eviction lru --max-bytes 1GiB --max-keys 1000 --max-rate 1000"),
+    Step("namespace set capped --max-bandwidth 1MiB --max-watches 10"),
+    Step("namespace show capped"),
+    Step("namespace advise capped"),
+    Step("namespace delete capped --confirm capped"),
+    Step("plan pause --all"),
+    Step("recover plan", case="nothing is lost"),
     Step("auth enable", case="without TLS"),
     Step("nonsense"),
 )
@@ -183,6 +173,23 @@ SECURED: Final = (
     Step("device list -n lamps"),
     Step("device list --count -n lamps"),
     Step("device history lamp -n lamps"),
+    Step("device set lamp level=70 --if-version 99 -n lamps"),
+    Step("device list --where reported/level<50 --count-by labels/site -n lamps"),
+    Step("device export {folder}/lamps.json -n lamps"),
+    Step("device import {folder}/lamps.json --overwrite --dry-run -n lamps"),
+    Step("device import {folder}/lamps.json --overwrite -n lamps"),
+    Step("role create lamp"),
+    Step("role grant lamp device -n lamps"),
+    Step("user create lamps --role lamp"),
+    Step("token create lamps --device lamp"),
+    Step("token create lamps --devices {folder}/names.txt --key {folder}/lamps.key"),
+    Step("token revoke --device lamp"),
+    Step("certs revoke --device lamp-1"),
+    Step("certs revoke " + "7d" * 32),
+    Step("certs revoked"),
+    Step("certs unrevoke --device lamp-1"),
+    Step("certs unrevoke " + "7d" * 32),
+    Step("token list", case="with devices"),
     Step("device delete lamp -n lamps"),
     Step("device delete missing -n lamps"),
     Step("device schema --remove -n lamps"),
@@ -210,6 +217,8 @@ LOCAL: Final = (
     Step("certs node --id 1 localhost --dir {folder}/own"),
     Step("certs client ann --dir {folder}/own"),
     Step("certs client ann --dir {folder}/own", case="again"),
+    Step("certs client lamps --device lamp --dir {folder}/own"),
+    Step("certs client lamps --devices {folder}/names.txt --mqtt --dir {folder}/own"),
     Step("certs renew ann --dir {folder}/own"),
     Step("certs show --dir {folder}/own"),
     Step("certs ca --rotate --dir {folder}/own"),
@@ -229,66 +238,44 @@ def describe() -> Described:
         with serving(Path(folder), "--nodes", "2", "--split-at", "m") as said:
             endpoints = ",".join(node["address"] for node in said["nodes"])
             found = {"holdfast dev": {"exit": 0, "json": shape(said)}}
-            found |= {_name(step): _run(step, endpoints) for step in KEYS}
+            found |= run_all(KEYS, endpoints)
             # On a busy machine a node may have missed heartbeats for a moment.
-            eventually(lambda: _run(Step("cluster health"), endpoints)["exit"] == 0, "a healthy cluster")
-            found |= {_name(step): _run(step, endpoints) for step in CLUSTER}
+            eventually(lambda: run(Step("cluster health"), endpoints)["exit"] == 0, "a healthy cluster")
+            found |= run_all(CLUSTER, endpoints)
             places = _places(endpoints)
-            found |= {_name(step): _run(step, endpoints, places) for step in PLACED}
-            found |= _pages(said["nodes"][0]["http"])
+            found |= run_all(PLACED, endpoints, places)
+            found |= pages(said["nodes"][0]["http"])
             found |= _methods(said["nodes"][0]["address"])
+            found |= http_output.describe(said["nodes"][0]["address"])
         data = {"data": f"{folder}/node-1/data"}
-        found |= {_name(step): _run(step, "", data) for step in STOPPED}
-    return {**found, **_secured(), "holdfast put, outcome unknown": {"exit": _exit_code_of_unknown()}}
+        found |= run_all(STOPPED, "", data)
+    found["holdfast put, outcome unknown"] = {"exit": _exit_code_of_unknown()}
+    return found | _secured() | job_output.describe()
 
 
 def _secured() -> Described:
     with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
         places = {"folder": folder}
         Path(folder, "rows.jsonl").write_text(ROW)
+        Path(folder, "names.txt").write_text("lamp-1\nlamp-2\n")
         Path(folder, "wrong.token").write_text("wrong")
         with serving(Path(folder, "dev"), "--nodes", "1", "--secure") as said, patch.context() as client:
             client.setenv("HOLDFAST_TLS_CA", said["tls_ca"])
             client.setenv("HOLDFAST_TOKEN", said["token"])
             endpoints = places["endpoints"] = said["nodes"][0]["address"]
-            places["token"] = json.loads(_invoke(Step("token create admin"), endpoints).stdout)["id"]
+            places["token"] = json.loads(invoke(Step("token create admin"), endpoints).stdout)["id"]
             found = {"holdfast dev --secure": {"exit": 0, "json": shape(said)}}
-            found |= {_name(step): _run(step, endpoints, places) for step in SECURED}
+            found |= http_output.describe_secured(endpoints, said["tls_ca"], said["token"])
+            found |= run_all(SECURED, endpoints, places)
         patch.setenv("HOLDFAST_CONFIG", f"{folder}/contexts.toml")
-        return found | {_name(step): _run(step, "", places) for step in LOCAL}
-
-
-def _name(step: Step) -> str:
-    return f"holdfast {step.line}" + (f", {step.case}" if step.case else "")
+        return found | run_all(LOCAL, "", places)
 
 
 def _places(endpoints: str) -> dict[str, str]:
     """The node of the only shard of `solo`, and another node."""
-    (shard,) = json.loads(_invoke(Step("shard list -n solo"), endpoints).stdout)
+    (shard,) = json.loads(invoke(Step("shard list -n solo"), endpoints).stdout)
     (here,) = shard["replicas"]
     return {"solo": str(shard["shard"]), "here": str(here), "there": str(3 - here)}
-
-
-def _pages(address: str) -> Described:
-    return {f"GET {path}": _page(f"http://{address}{path}") for path in HTTP_PATHS}
-
-
-def _page(url: str) -> Described:
-    answers: list[Described] = []
-
-    def answered() -> bool:
-        try:
-            with urllib.request.urlopen(url, timeout=10) as answer:
-                kind = answer.headers.get_content_type()
-                body = {"json": shape(json.load(answer))} if kind == "application/json" else {}
-                answers.append({"status": answer.status, "type": kind, **body})
-        except urllib.error.HTTPError as refusal:
-            with refusal:
-                answers.append({"status": refusal.code})
-        return answers[-1]["status"] != NOT_READY
-
-    eventually(answered, f"{url} is served")
-    return answers[-1]
 
 
 def _methods(address: str) -> Described:
@@ -335,50 +322,3 @@ def serving(folder: Path, *options: str) -> Iterator[Any]:
         finally:
             running.send_signal(signal.SIGINT)
             running.communicate(timeout=60)
-
-
-def _run(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxyType({})) -> Described:
-    done = _invoke(step, endpoints, places)
-    last_error = done.stderr.strip().rpartition("\n")[2]
-    printed = done.stdout or (last_error if done.exit_code and last_error.startswith("{") else "")
-    return {"exit": done.exit_code} | ({"json": _parsed(printed)} if printed else {})
-
-
-def _invoke(step: Step, endpoints: str, places: Mapping[str, str] = MappingProxyType({})) -> Result:
-    from holdfast_cli.app import root
-    from holdfast_cli.commands import Options
-
-    options = Options()
-    options.given["timeout_s"] = TIMEOUT_S
-    words = [*shlex.split(step.line.format(**places)), "-o", "json"]
-    return CliRunner().invoke(
-        root, words, input=step.stdin, env={"HOLDFAST_ENDPOINTS": endpoints}, obj=options
-    )
-
-
-def _parsed(text: str) -> Any:
-    """The shape of a JSON document, or of JSON Lines."""
-    try:
-        return shape(json.loads(text))
-    except ValueError:
-        return shape([json.loads(line) for line in text.splitlines()])
-
-
-def shape(value: Any) -> Any:
-    """Keys and types without values. The elements of a list are merged into one."""
-    if isinstance(value, dict):
-        return {key: shape(inner) for key, inner in value.items()}
-    if isinstance(value, list):
-        whole: Any = "nothing"
-        for inner in value:
-            whole = _joined(whole, shape(inner))
-        return [whole]
-    return LEAVES[type(value)]
-
-
-def _joined(one: Any, other: Any) -> Any:
-    if isinstance(one, dict) and isinstance(other, dict):
-        return {key: _joined(one.get(key, "nothing"), other.get(key, "nothing")) for key in {**one, **other}}
-    if isinstance(one, list) and isinstance(other, list):
-        return [_joined(one[0], other[0])]
-    return other if one == "nothing" else one

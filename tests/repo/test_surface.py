@@ -45,14 +45,13 @@ def test_the_public_interface_of_a_release_still_exists(release: str, part: str)
 
 
 def test_the_output_that_scripts_read_still_exists() -> None:
-    """Real clusters show that exit codes, JSON keys and types, and HTTP paths are unchanged."""
+    """Real clusters show that exit codes, JSON keys and types, HTTP routes and the JSON of jobs are unchanged."""
 
     def changes() -> set[str]:
         today = output.describe()
         return {
             f"{release}: {sentence}"
             for release in RELEASES
-            if record.path_of(release, record.OUTPUT).exists()
             for sentence in broken_output(record.read(release, record.OUTPUT), today)
         }
 
