@@ -12,15 +12,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli import context_file
 from holdfast_cli.commands import Options, complete_context, note, noun, output_option, tls_options, verb
-from holdfast_cli.output import (
-    Columns,
-    Fields,
-    print_json,
-    print_result,
-    print_rows,
-    print_table,
-    remark,
-)
+from holdfast_cli.output import Columns, Fields, print_json, print_result, print_rows, print_table, remark
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """

@@ -11,12 +11,7 @@ from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.lazy import survey
-from holdfast_cli.output import (
-    json_fields,
-    print_rows,
-    remark,
-    warn,
-)
+from holdfast_cli.output import json_fields, print_rows, remark, warn
 from holdfast_cli.parameters import MILLISECONDS
 
 _ENABLE = """

@@ -8,15 +8,7 @@ from holdfast_cli.access.calls import bytes_cell
 from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import Options, cluster_options, namespace_option, verb
 from holdfast_cli.lazy import cache_pb2
-from holdfast_cli.output import (
-    Columns,
-    Fields,
-    json_fields,
-    parse_bytes,
-    print_rows,
-    remark,
-    time_text,
-)
+from holdfast_cli.output import Columns, Fields, json_fields, parse_bytes, print_rows, remark, time_text
 
 VALUE_CHARS_MAX = 60
 

@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
 from holdfast_cli.access.calls import RIGHT_COLUMNS, change
 from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import Function, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
-from holdfast_cli.output import (
-    json_fields,
-    parse_bytes,
-    print_rows,
-)
-
-if TYPE_CHECKING:
-    from holdfast.v1.access_pb2 import Right
+from holdfast_cli.output import json_fields, parse_bytes, print_rows
 
 PERMISSIONS = ("read", "write", "admin", "monitor", "device")
 
@@ -64,7 +55,7 @@ def _right_options(function: Function) -> Function:
     return click.argument("name")(function)
 
 
-def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[Right]:
+def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) -> list[pb.Right]:
     if prefix is not None and (
         not prefix or prefix.endswith("*")
     ):  # empty: perhaps a variable that is not set
@@ -79,13 +70,8 @@ def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) ->
 @cluster_options
 def create(options: Options, name: str) -> None:
     """Creates a role. The roles admin, monitor and backup are built in."""
-    with sendable():
-        request = pb.SetRoleRequest(name=name, create=True)
-    change(
-        options,
-        lambda admin: admin.set_role(request),
-        f"role {name} is created; `holdfast role grant` gives it rights",
-    )
+    done = f"role {name} is created; `holdfast role grant` gives it rights"
+    change(options, lambda admin: admin.set_role(pb.SetRoleRequest(name=name, create=True)), done)
 
 
 @cluster_options

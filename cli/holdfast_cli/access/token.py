@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.device_names import SignedToken, id_of, revocation_key
@@ -27,9 +26,6 @@ from holdfast_cli.output import (
     time_text,
 )
 from holdfast_cli.parameters import MILLISECONDS
-
-if TYPE_CHECKING:
-    from holdfast.v1.access_pb2 import CreateDeviceTokenRequest
 
 _CREATE = """
 # A token of the user billing for 90 days, in a private file
@@ -112,7 +108,7 @@ def create(
 
 def _create_signed(
     options: Options,
-    request: CreateDeviceTokenRequest,
+    request: pb.CreateDeviceTokenRequest,
     names: list[str],
     signer: signing.Signer,
     *,

@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import click
 
 from holdfast_cli.access.calls import change
-from holdfast_cli.calls import ask, sendable
+from holdfast_cli.calls import ask
 from holdfast_cli.commands import Options, cluster_options, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
-from holdfast_cli.output import (
-    json_fields,
-    print_rows,
-    warn,
-)
+from holdfast_cli.output import json_fields, print_rows, warn
 
 _CREATE = """
 # A service
@@ -41,20 +35,6 @@ def register(root: click.Group) -> None:
     verb(group, "delete", "# Delete a user with its tokens\n$ holdfast user delete billing")(delete)
 
 
-def _set(
-    options: Options,
-    done: str,
-    name: str,
-    *,
-    create: bool = False,
-    grant: Sequence[str] = (),
-    revoke: Sequence[str] = (),
-) -> None:
-    with sendable():
-        request = pb.SetUserRequest(name=name, create=create, grant=grant, revoke=revoke)
-    change(options, lambda admin: admin.set_user(request), done)
-
-
 @click.argument("name")
 @click.option("--role", "roles", multiple=True, help="A role of the user. May be repeated.")
 @cluster_options
@@ -63,7 +43,10 @@ def create(options: Options, name: str, roles: tuple[str, ...]) -> None:
 
     A client is this user with one of its tokens, or with a certificate whose common name is NAME.
     """
-    _set(options, f"user {name} is created", name, create=True, grant=roles)
+    done = f"user {name} is created"
+    change(
+        options, lambda admin: admin.set_user(pb.SetUserRequest(name=name, create=True, grant=roles)), done
+    )
 
 
 @cluster_options
@@ -86,7 +69,8 @@ def show(options: Options, name: str) -> None:
 @cluster_options
 def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Gives a user roles."""
-    _set(options, f"user {name} has {', '.join(roles)}", name, grant=roles)
+    done = f"user {name} has {', '.join(roles)}"
+    change(options, lambda admin: admin.set_user(pb.SetUserRequest(name=name, grant=roles)), done)
 
 
 @click.argument("name")
@@ -94,7 +78,8 @@ def grant(options: Options, name: str, roles: tuple[str, ...]) -> None:
 @cluster_options
 def revoke(options: Options, name: str, roles: tuple[str, ...]) -> None:
     """Takes roles from a user, also on its open connections."""
-    _set(options, f"user {name} no longer has {', '.join(roles)}", name, revoke=roles)
+    done = f"user {name} no longer has {', '.join(roles)}"
+    change(options, lambda admin: admin.set_user(pb.SetUserRequest(name=name, revoke=roles)), done)
 
 
 @click.argument("name")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.overview import Overview, node_state, scheduling_state
+from holdfast._shared.status.overview import Overview, node_state
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import cluster_check, cluster_health, cluster_slow, cluster_upgrade
@@ -18,18 +18,10 @@ from holdfast_cli.admin.overview import (
 )
 from holdfast_cli.admin.plan_output import plan_fields
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import Options, cluster_options, note, noun, verb
+from holdfast_cli.commands import Options, cluster_options, noun, verb
 from holdfast_cli.lazy import admin_failures, asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    Fields,
-    count_text,
-    print_json,
-    print_table,
-    remark,
-    size_text,
-    warn,
-)
+from holdfast_cli.output import Columns, Fields, count_text, print_rows, remark, size_text, warn
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
@@ -59,10 +51,10 @@ def register(root: click.Group) -> None:
     """Registers the commands."""
     group = noun(root, "cluster", "Shows and checks the whole cluster.", EXAMPLES)
     verb(group, "status", _STATUS)(status)
-    cluster_health.register(group)
+    verb(group, "health", cluster_health.EXAMPLES)(cluster_health.health)
     cluster_check.register(group)
-    cluster_upgrade.register(group)
-    cluster_slow.register(group)
+    verb(group, "upgrade", cluster_upgrade.EXAMPLES)(cluster_upgrade.cluster_upgrade)
+    verb(group, "slow", cluster_slow.EXAMPLES)(cluster_slow.slow)
 
 
 @cluster_options
@@ -76,43 +68,38 @@ def status(options: Options) -> None:
     )
     warn(options, *overview.warnings)
     rows = [shard_row_fields(overview, shard) for shard in overview.shards]
-    if options.is_json:
-        print_json(
-            {
-                "cluster_id": overview.cluster_id,
-                "epoch": overview.epoch,
-                "nodes": [node_fields(node) for node in overview.nodes],
-                "shards": rows,
-                "placement": placement_fields(overview),
-                "plans": None if running is None else [plan_fields(plan) for plan in running],
-                "unanswered": list(overview.unanswered),
-            }
-        )
-        return
+    document = {
+        "cluster_id": overview.cluster_id,
+        "epoch": overview.epoch,
+        "nodes": [node_fields(node) for node in overview.nodes],
+        "shards": rows,
+        "placement": placement_fields(overview),
+        "plans": None if running is None else [plan_fields(plan) for plan in running],
+        "unanswered": list(overview.unanswered),
+    }
     leaders = [row["leader"] for row in rows]
     states = {node.id: _state_text(overview, node) for node in overview.nodes}
-    note(
-        f"cluster {overview.cluster_id}: {list(states.values()).count('up')} of"
-        f" {count_text(len(overview.nodes), 'node')} up, {count_text(len(rows), 'shard')},"
-        f" {_content_text(rows)}"
+    up = f"{list(states.values()).count('up')} of {count_text(len(states), 'node')} up"
+    remark(
+        options,
+        f"cluster {overview.cluster_id}: {up}, {count_text(len(rows), 'shard')}, {_content_text(rows)}",
     )
-    print_table(
-        ("NODE", "ADDRESS", "STATE", "SCHEDULING", "LEADERS", "REPLICAS", "CLOCK OFFSET"),
-        [
-            (
-                node.id, node.address, states[node.id], scheduling_state(node), leaders.count(node.id),
-                sum(node.id in row["replicas"] for row in rows), f"{node.clock_offset_ms:+d} ms",
-            )
-            for node in overview.nodes
-        ],
-    )  # fmt: skip
+    columns: Columns[Node] = {
+        "NODE": "id", "ADDRESS": "address", "STATE": ("id", states.get), "SCHEDULING": "standing",
+        "LEADERS": ("id", leaders.count),
+        "REPLICAS": lambda node: sum(node.id in row["replicas"] for row in rows),
+        "CLOCK OFFSET": lambda node: f"{node.clock_offset_ms:+d} ms",
+    }  # fmt: skip
+    print_rows(options, overview.nodes, columns, node_fields, document=document)
     if overview.placement is not None:
-        note(placement_text(overview.placement, overview.replicas))
+        remark(options, placement_text(overview.placement, overview.replicas))
     for node in overview.nodes:
         if node.memory_full:
-            note(f"the memory of node {node.id} is full: its shards that never evict refuse to grow")
+            remark(
+                options, f"the memory of node {node.id} is full: its shards that never evict refuse to grow"
+            )
     if running:
-        note(f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")
+        remark(options, f"{count_text(len(running), 'plan')} running; `holdfast plan list` shows them")
     remark(options, why)
     note_unanswered(options, overview)
 
@@ -130,11 +117,8 @@ def _content_text(rows: list[Fields]) -> str:
         return "keys and size not known"
     keys, size = sum(row["keys"] for row in known), sum(row["bytes"] for row in known)
     text = f"{count_text(keys, 'key')}, {size_text(size)}"
-    return (
-        text
-        if len(known) == len(rows)
-        else f"at least {text} ({count_text(len(rows) - len(known), 'shard')} not known)"
-    )
+    unknown = len(rows) - len(known)
+    return f"at least {text} ({count_text(unknown, 'shard')} not known)" if unknown else text
 
 
 async def _running_plans(admin: Connection) -> tuple[list[Plan] | None, str]:

@@ -16,14 +16,9 @@ from holdfast._shared.status.problems import FOUND_KINDS, Problem, find_problems
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note, verb
+from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import admin_failures, asyncio, cluster_pb2, survey
-from holdfast_cli.output import (
-    Fields,
-    count_text,
-    print_json,
-    warn,
-)
+from holdfast_cli.output import Fields, count_text, print_json, warn
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
@@ -36,11 +31,6 @@ $ holdfast cluster health
 # In a script
 $ holdfast cluster health -o json | jq .healthy
 """
-
-
-def register(group: click.Group) -> None:
-    """Registers the command."""
-    verb(group, "health", EXAMPLES)(health)
 
 
 @cluster_options

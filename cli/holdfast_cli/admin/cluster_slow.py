@@ -7,17 +7,9 @@ import time
 import click
 
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import Options, cluster_options, verb
+from holdfast_cli.commands import Options, cluster_options
 from holdfast_cli.lazy import tracing_pb2
-from holdfast_cli.output import (
-    Columns,
-    Fields,
-    age_text,
-    json_fields,
-    one_line,
-    print_rows,
-    remark,
-)
+from holdfast_cli.output import Columns, Fields, age_text, json_fields, one_line, print_rows, remark
 
 EXAMPLES = """
 # The latest slow operations of all nodes
@@ -26,11 +18,6 @@ $ holdfast cluster slow
 # Those of one namespace, with all fields
 $ holdfast cluster slow --namespace fleet -o json
 """
-
-
-def register(group: click.Group) -> None:
-    """Registers the command."""
-    verb(group, "slow", EXAMPLES)(slow)
 
 
 def _longest(operation: Fields) -> str:

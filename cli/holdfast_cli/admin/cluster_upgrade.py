@@ -7,14 +7,9 @@ from typing import TYPE_CHECKING
 import click
 
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import Options, cluster_options, note, verb
+from holdfast_cli.commands import Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    Fields,
-    count_text,
-    json_fields,
-    print_rows,
-)
+from holdfast_cli.output import Fields, count_text, json_fields, print_rows
 
 if TYPE_CHECKING:
     from holdfast.v1.placement_pb2 import Upgrade
@@ -32,11 +27,6 @@ _COLUMNS = {
     "NODE": "id", "ADDRESS": "address", "STATE": "state", "VERSION": "version",
     "KNOWS LEVEL": "program_level", "DATA NEEDS LEVEL": "stored_level",
 }  # fmt: skip
-
-
-def register(group: click.Group) -> None:
-    """Registers the command."""
-    verb(group, "upgrade", EXAMPLES)(cluster_upgrade)
 
 
 @click.option("--finalize", is_flag=True, help="Activate the next feature level. This cannot be undone.")

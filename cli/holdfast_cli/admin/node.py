@@ -10,6 +10,7 @@ from holdfast._shared.status.overview import Overview, is_placed, node_state, sc
 
 from holdfast_cli.admin import node_drain, node_reset, node_settings
 from holdfast_cli.admin.overview import (
+    keys_text,
     memory_text,
     node_fields,
     read_overview,
@@ -17,20 +18,9 @@ from holdfast_cli.admin.overview import (
     unknown_replica_fields,
 )
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, verb
+from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import shard_messages, survey
-from holdfast_cli.output import (
-    Columns,
-    Fields,
-    age_text,
-    namespace_text,
-    print_json,
-    print_rows,
-    print_table,
-    range_text,
-    size_text,
-    warn,
-)
+from holdfast_cli.output import Columns, Fields, age_text, namespace_text, print_rows, remark, size_text, warn
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
@@ -74,8 +64,8 @@ def register(root: click.Group) -> None:
     verb(group, "list", _LIST)(list_nodes)
     verb(group, "show", _SHOW)(show)
     node_settings.register(group)
-    node_drain.register(group)
-    node_reset.register(group)
+    verb(group, "drain", node_drain.EXAMPLES)(node_drain.drain)
+    verb(group, "reset", node_reset.EXAMPLES)(node_reset.reset)
 
 
 @cluster_options
@@ -114,47 +104,37 @@ def show(options: Options, node: int) -> None:
     found = next((entry for entry in overview.nodes if entry.id == node), None)
     if found is None:
         raise CommandError(f"no node {node}; the nodes are {', '.join(str(n.id) for n in overview.nodes)}")
-    rows = _replicas_on(overview, node)
-    if options.is_json:
-        replicas = [
-            {"shard": shard.group, "namespace": namespace_text(shard.namespace), **fields}
-            for shard, fields in rows
-        ]
-        own = {"clock_offset_ms": found.clock_offset_ms, "unanswered": [node] * (node in overview.unanswered)}
-        # Here `replicas` is the list; in `node list` it is the number.
-        print_json({**node_fields(found), **own, "replicas": replicas})
-        return
     pid = found.pid or "unknown"
-    note(
-        f"node {node} at {found.address}: {node_state(found)}, pid {pid}, clock offset"
-        f" {found.clock_offset_ms:+d} ms"
+    offset = f"clock offset {found.clock_offset_ms:+d} ms"
+    remark(
+        options,
+        f"node {node} at {found.address}: {node_state(found)}, pid {pid}, {offset}",
+        _scheduling_text(found),
     )
-    note(_scheduling_text(found))
-    print_table(
-        ("SHARD", "NAMESPACE", "RANGE", "ROLE", "TERM", "APPLIED", "QUORUM", "KEYS"),
-        [
-            (
-                shard.group, namespace_text(shard.namespace), range_text(shard) if shard.namespace else None,
-                fields["role"], fields["term"], fields["applied_index"], fields["has_quorum"],
-                fields["keys"] if shard.namespace else None,
-            )
-            for shard, fields in rows
-        ],
-    )  # fmt: skip
+    states = _replicas_on(overview, node)
+
+    def fields(shard: Shard) -> Fields:
+        return {"shard": shard.group, "namespace": namespace_text(shard.namespace), **states[shard]}
+
+    columns: Columns[Shard] = {
+        "SHARD": "shard", "NAMESPACE": "namespace", "RANGE": keys_text, "ROLE": "role", "TERM": "term",
+        "APPLIED": "applied_index", "QUORUM": "has_quorum",
+        "KEYS": lambda shard: states[shard]["keys"] if shard.namespace else None,
+    }  # fmt: skip
+    own = {"clock_offset_ms": found.clock_offset_ms, "unanswered": [node] * (node in overview.unanswered)}
+    # Here `replicas` is the list; in `node list` it is the number.
+    document = {**node_fields(found), **own, "replicas": list(map(fields, states))}
+    print_rows(options, states, columns, fields, document=document)
     if node in overview.unanswered:
-        note(f"node {node} {overview.unanswered[node]}; its replicas are listed as in the shard map")
+        remark(
+            options, f"node {node} {overview.unanswered[node]}; its replicas are listed as in the shard map"
+        )
 
 
-def _replicas_on(overview: Overview, node: int) -> list[tuple[Shard, Fields]]:
+def _replicas_on(overview: Overview, node: int) -> dict[Shard, Fields]:
     """The replicas on a node. If it does not answer, those of the map, without their state."""
     if node not in overview.unanswered:
-        return [
-            (shard_messages.shard_of(entry.status.shard), replica_fields(entry))
-            for entry in overview.replicas
-            if entry.node == node
-        ]
-    return [
-        (shard, unknown_replica_fields(node))
-        for shard in overview.groups
-        if any(replica.node == node for replica in shard.replicas)
-    ]
+        own = (entry for entry in overview.replicas if entry.node == node)
+        return {shard_messages.shard_of(entry.status.shard): replica_fields(entry) for entry in own}
+    mapped = (shard for shard in overview.groups if any(replica.node == node for replica in shard.replicas))
+    return dict.fromkeys(mapped, unknown_replica_fields(node))

@@ -12,21 +12,10 @@ from holdfast_cli.admin.node_settings import NEXT_STEP
 from holdfast_cli.admin.overview import node_fields
 from holdfast_cli.admin.waiting import Step, wait_option, wait_until_done
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import (
-    EXIT_REFUSED,
-    CommandError,
-    Options,
-    cluster_options,
-    dry_run_option,
-    verb,
-)
+from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options, dry_run_option
 from holdfast_cli.lazy import admin_failures, survey
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    count_text,
-    print_change,
-    remark,
-)
+from holdfast_cli.output import count_text, print_change, remark
 from holdfast_cli.parameters import ID
 
 if TYPE_CHECKING:
@@ -43,11 +32,6 @@ $ holdfast node drain 3 --dry-run
 # Cancel the drain
 $ holdfast node uncordon 3
 """
-
-
-def register(group: click.Group) -> None:
-    """Registers the command."""
-    verb(group, "drain", EXAMPLES)(drain)
 
 
 class DrainState(NamedTuple):

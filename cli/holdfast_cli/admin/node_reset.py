@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from holdfast_cli.commands import CommandError, Options, dry_run_option, note, output_option, verb
+from holdfast_cli.commands import CommandError, Options, dry_run_option, note, output_option
 from holdfast_cli.output import print_json
 
 # Defined in holdfast_node.node.data_directory, which is not installed without the server.
@@ -26,11 +26,6 @@ $ holdfast node reset --data ./.holdfast/node-2/data --yes
 # Show what that would do
 $ holdfast node reset --data ./.holdfast/node-2/data --dry-run
 """
-
-
-def register(group: click.Group) -> None:
-    """Registers the command."""
-    verb(group, "reset", EXAMPLES)(reset)
 
 
 @click.option(

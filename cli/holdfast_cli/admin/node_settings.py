@@ -7,22 +7,15 @@ how.
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
 
 import click
 
 from holdfast_cli.admin.overview import node_fields
-from holdfast_cli.calls import Work, ask
+from holdfast_cli.calls import ask, sendable
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, verb
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    age_text,
-    print_change,
-)
+from holdfast_cli.output import age_text, print_change
 from holdfast_cli.parameters import ID, LABEL, MILLISECONDS
-
-if TYPE_CHECKING:
-    from holdfast.v1.placement_pb2 import AddNodeResponse, RemoveNodeResponse, SetNodeResponse
 
 _ADD = """
 # Register a node before it joins, with its zone
@@ -82,13 +75,12 @@ def register(group: click.Group) -> None:
     verb(group, "remove", _REMOVE)(remove)
 
 
-def _change(
-    options: Options, work: Work[AddNodeResponse | SetNodeResponse | RemoveNodeResponse], text: str, *,
-    dry_run: bool, next_step: str = NEXT_STEP,
-) -> None:  # fmt: skip
+def _set(options: Options, request: pb.SetNodeRequest, text: str) -> None:
     """Changes a node. text: what to say if the server explains nothing."""
-    changed = ask(options, work, writes=not dry_run, next_step=next_step)
-    print_change(options, node_fields(changed.node), changed.explanation, text, dry_run=dry_run)
+    done = ask(
+        options, lambda admin: admin.set_node(request), writes=not request.dry_run, next_step=NEXT_STEP
+    )
+    print_change(options, node_fields(done.node), done.explanation, text, dry_run=request.dry_run)
 
 
 @click.argument("address", metavar="HOST:PORT")
@@ -116,13 +108,12 @@ def add(
     if weight == 0:
         raise click.UsageError("--weight 0: add the node first, then use `holdfast node set ID --weight 0`")
     text = f"{address} is registered; start it there: holdfast serve --join {options.endpoints.split(',')[0]}"
-    _change(
-        options,
-        lambda admin: admin.add_node(pb.AddNodeRequest(
+    with sendable():
+        request = pb.AddNodeRequest(
             address=address, zone=zone, labels=dict(labels), weight=weight or 0, dry_run=dry_run
-        )),
-        text, dry_run=dry_run,
-    )  # fmt: skip
+        )
+    done = ask(options, lambda admin: admin.add_node(request), writes=not dry_run, next_step=NEXT_STEP)
+    print_change(options, node_fields(done.node), done.explanation, text, dry_run=dry_run)
 
 
 @click.argument("node", type=ID)
@@ -145,14 +136,12 @@ def set_node(
     """
     if weight is None and zone is None and not labels and not drop_labels:
         raise click.UsageError("nothing to change: give --weight, --zone, --label or --drop-label")
-    _change(
-        options,
-        lambda admin: admin.set_node(pb.SetNodeRequest(
+    with sendable():
+        request = pb.SetNodeRequest(
             node=node, weight=weight, zone=zone, set_labels=dict(labels), drop_labels=drop_labels,
             dry_run=dry_run,
-        )),
-        f"node {node} is changed", dry_run=dry_run,
-    )  # fmt: skip
+        )  # fmt: skip
+    _set(options, request, f"node {node} is changed")
 
 
 @click.argument("node", type=ID)
@@ -172,11 +161,9 @@ def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
         raise click.UsageError("--for must be more than 0; `holdfast node uncordon` ends a cordon")
     until = time.strftime("%H:%M:%S", time.localtime(time.time() + for_ms / 1000))
     text = f"node {node} is cordoned for {age_text(for_ms / 1000)}, until {until}"
-    _change(
-        options,
-        lambda admin: admin.set_node(pb.SetNodeRequest(node=node, cordon_ms=for_ms, dry_run=dry_run)),
-        text, dry_run=dry_run,
-    )  # fmt: skip
+    with sendable():
+        request = pb.SetNodeRequest(node=node, cordon_ms=for_ms, dry_run=dry_run)
+    _set(options, request, text)
 
 
 @click.argument("node", type=ID)
@@ -184,14 +171,9 @@ def cordon(options: Options, node: int, for_ms: int, dry_run: bool) -> None:
 @cluster_options
 def uncordon(options: Options, node: int, dry_run: bool) -> None:
     """Ends a cordon or a drain: the node gets replicas again."""
-    _change(
-        options,
-        lambda admin: admin.set_node(
-            pb.SetNodeRequest(node=node, cordon_ms=0, draining=False, dry_run=dry_run)
-        ),
-        f"node {node} gets replicas again",
-        dry_run=dry_run,
-    )
+    with sendable():
+        request = pb.SetNodeRequest(node=node, cordon_ms=0, draining=False, dry_run=dry_run)
+    _set(options, request, f"node {node} gets replicas again")
 
 
 @click.argument("node", type=ID)
@@ -207,7 +189,8 @@ def remove(options: Options, node: int, dry_run: bool) -> None:
         f"`holdfast node show {node}` lists its replicas, `holdfast node drain {node} --wait` moves them to"
         " other nodes"
     )
-    _change(
-        options, lambda admin: admin.remove_node(pb.RemoveNodeRequest(node=node, dry_run=dry_run)),
-        f"node {node} is removed; stop its process", dry_run=dry_run, next_step=next_step,
-    )  # fmt: skip
+    with sendable():
+        request = pb.RemoveNodeRequest(node=node, dry_run=dry_run)
+    done = ask(options, lambda admin: admin.remove_node(request), writes=not dry_run, next_step=next_step)
+    text = f"node {node} is removed; stop its process"
+    print_change(options, node_fields(done.node), done.explanation, text, dry_run=dry_run)

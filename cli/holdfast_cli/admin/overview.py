@@ -16,13 +16,7 @@ from holdfast._shared.status.overview import (
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.lazy import survey
-from holdfast_cli.output import (
-    Fields,
-    json_fields,
-    remark,
-    shard_fields,
-    warn,
-)
+from holdfast_cli.output import Fields, json_fields, range_text, remark, shard_fields, warn
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
@@ -127,6 +121,11 @@ def node_fields(node: Node) -> Fields:
         **json_fields(node, "memory_used_bytes? memory_limit_bytes?"),
         "memory_full": node.memory_full if node.memory_limit_bytes else None,
     }
+
+
+def keys_text(shard: Shard) -> str | None:
+    """The range of a shard. The placement group has none."""
+    return range_text(shard) if shard.namespace else None
 
 
 def memory_text(node: Node) -> str | None:

@@ -23,11 +23,7 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    Columns,
-    age_text,
-    print_rows,
-)
+from holdfast_cli.output import Columns, age_text, print_rows
 from holdfast_cli.parameters import ID
 
 if TYPE_CHECKING:

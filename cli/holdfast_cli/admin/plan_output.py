@@ -8,26 +8,16 @@ from typing import TYPE_CHECKING
 from holdfast._shared.status.overview import has_ended, progress_text, word
 from holdfast.errors import HoldfastError
 
+from holdfast_cli.admin.overview import keys_text
 from holdfast_cli.admin.waiting import Step, wait_until_done
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.lazy import admin_failures, shard_messages
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    DRY_RUN,
-    Fields,
-    json_fields,
-    namespace_text,
-    print_json,
-    print_table,
-    range_text,
-    remark,
-    shard_fields,
-)
+from holdfast_cli.output import DRY_RUN, Fields, json_fields, print_rows, remark, shard_fields
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast.shardmap import Shard
     from holdfast.v1.placement_pb2 import GetPlanResponse, Plan
 
 _PHASE_NUMBERS = {"prepare": 0, "seal": 1, "retire": 2, "done": 3, "cancelling": 2, "cancelled": 3}
@@ -45,16 +35,25 @@ def plan_fields(plan: Plan) -> Fields:
 
 def print_plan(options: Options, plan: Plan, *, dry_run: bool = False) -> None:
     """Prints one plan: its shards to stdout, its phase and reason to stderr."""
-    if options.is_json:
-        print_json({**plan_fields(plan), "dry_run": dry_run})
-        return
     name = f"plan {plan.id}" if plan.id else "plan"
-    note(f"{name}: {word(plan, 'kind')}, {progress_text(plan)}")
-    if plan.reason:
-        note(f"reason: {plan.reason}")
-    rows = [("source", *_shard_row(shard_messages.shard_of(shard))) for shard in plan.sources]
-    rows += [("target", *_shard_row(shard_messages.shard_of(shard))) for shard in plan.targets]
-    print_table(("ROLE", "SHARD", "NAMESPACE", "RANGE", "NODES"), rows)
+    remark(
+        options,
+        f"{name}: {word(plan, 'kind')}, {progress_text(plan)}",
+        plan.reason and f"reason: {plan.reason}",
+    )
+    rows = [
+        {**shard_fields(shard), "role": role, "shard": shard.group or None, "range": keys_text(shard)}
+        for role, shards in (("source", plan.sources), ("target", plan.targets))
+        for shard in map(shard_messages.shard_of, shards)
+    ]
+    columns = {
+        "ROLE": "role",
+        "SHARD": "shard",
+        "NAMESPACE": "namespace",
+        "RANGE": "range",
+        "NODES": "replicas",
+    }
+    print_rows(options, rows, columns, document={**plan_fields(plan), "dry_run": dry_run})
     remark(options, DRY_RUN * dry_run)
 
 
@@ -103,9 +102,3 @@ def require_phase(plan: Plan, wanted: str) -> None:
     else:
         text = f"plan {plan.id} is {phase}: it was too late to cancel it"
     raise CommandError(text, EXIT_REFUSED)
-
-
-def _shard_row(shard: Shard) -> tuple[object, ...]:
-    nodes = [replica.node for replica in shard.replicas]
-    keys = range_text(shard) if shard.namespace else None
-    return shard.group or None, namespace_text(shard.namespace), keys, nodes

@@ -83,7 +83,7 @@ def register(root: click.Group) -> None:
     verb(group, "list", _LIST)(list_shards)
     verb(group, "show", _SHOW)(show)
     verb(group, "locate", _LOCATE)(locate)
-    shard_top.register(group)
+    verb(group, "top", shard_top.EXAMPLES)(shard_top.top)
     shard_reshape.register(group)
 
 

@@ -5,8 +5,6 @@ The first three start a plan. The cluster carries it out whether or not the comm
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
 from holdfast_cli.admin.overview import find_group, read_overview
@@ -15,15 +13,8 @@ from holdfast_cli.admin.waiting import wait_option
 from holdfast_cli.calls import Work, ask, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, verb
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    Fields,
-    parse_bytes,
-    print_result,
-)
+from holdfast_cli.output import Fields, parse_bytes, print_result
 from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
-
-if TYPE_CHECKING:
-    from holdfast.v1.placement_pb2 import MergeShardsResponse, MoveShardResponse, SplitShardResponse
 
 _SPLIT = """
 # Split shard 2: keys from device/5 on go to a new shard
@@ -77,7 +68,7 @@ def register(group: click.Group) -> None:
 
 
 def _start(
-    options: Options, start: Work[SplitShardResponse | MergeShardsResponse | MoveShardResponse],
+    options: Options, start: Work[pb.SplitShardResponse | pb.MergeShardsResponse | pb.MoveShardResponse],
     next_step: str, *, wait: bool, dry_run: bool,
 ) -> None:  # fmt: skip
     """Starts a plan, waits for its end if `wait`, and prints it. next_step: after a refusal."""

@@ -17,7 +17,7 @@ from holdfast.shardmap import Shard
 
 from holdfast_cli.admin.overview import note_unanswered, shard_row_fields
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import Options, cluster_options, note, verb
+from holdfast_cli.commands import Options, cluster_options, note
 from holdfast_cli.lazy import asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import (
@@ -62,11 +62,6 @@ _KEY_COLUMNS: Columns[HotKey] = {
     "READS/S": "reads_per_s", "WRITES/S": "writes_per_s", "SHARD": "shard", "NAMESPACE": "namespace",
     "KEY": lambda hot: bytes_text(hot.key) or "(keys you may not read)",
 }  # fmt: skip
-
-
-def register(group: click.Group) -> None:
-    """Registers the command."""
-    verb(group, "top", EXAMPLES)(top)
 
 
 def revisions(replicas: Iterable[NodeReplica]) -> dict[int, int]:

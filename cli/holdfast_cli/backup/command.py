@@ -28,6 +28,7 @@ from holdfast_cli.output import (
     print_json,
     print_result,
     print_rows,
+    remark,
     size_text,
     time_text,
 )
@@ -151,9 +152,9 @@ def create_backup(
         click.echo(folder.shown)
     deleted, warnings, failures = inventory.prune(where, backup, keep) if keep else ([], [], [])
     _warn(*warnings)
-    print_result(
-        options, {**found, "deleted": deleted}, f"deleted: {', '.join(deleted)}" if deleted else None
-    )
+    print_result(options, {**found, "deleted": deleted})
+    if deleted:
+        remark(options, f"deleted: {', '.join(deleted)}")
     if failures:
         raise CommandError(
             f"the backup is complete, but --keep could not delete {count_text(len(failures), 'old one')}:"

@@ -12,13 +12,7 @@ from holdfast_cli.commands import CommandError, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.namespace import figures, simulation
 from holdfast_cli.namespace.settings import eviction_name, find
-from holdfast_cli.output import (
-    Fields,
-    age_text,
-    print_json,
-    print_table,
-    size_text,
-)
+from holdfast_cli.output import Fields, age_text, print_json, print_table, size_text
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection

@@ -11,11 +11,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import note
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    Fields,
-    print_table,
-    size_text,
-)
+from holdfast_cli.output import Fields, print_table, size_text
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
