@@ -7,21 +7,26 @@ cannot join before the cluster has a majority. No node outlives this process.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import signal
 import sys
 import threading
+from asyncio.subprocess import PIPE, Process
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
+
+from holdfast._shared import children
 
 from holdfast_node.config import Config, ConfigError
 from holdfast_node.network.certificates import NodeCertificates
 
 log = logging.getLogger(__name__)
 
-RESTART_S_MIN, RESTART_S_MAX = 1.0, 30.0
+HEAD_START_S = 1.0
+"""Of the first node."""
+PAUSE_LAST_S = 30.0
 STOP_S = 20.0
 """A process that has not stopped by then is killed."""
 _UNUSED_ID = 65_535
@@ -33,14 +38,29 @@ async def run(config: Config, arguments: Sequence[str]) -> int:
     stopping = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
+    started: dict[int, Process] = {}
+
+    async def start(process: int) -> Process:
+        command = [sys.executable, "-P", "-m", "holdfast_node", *arguments, "--process", str(process)]
+        started[process] = await asyncio.create_subprocess_exec(*command, stdin=PIPE, process_group=0)
+        return started[process]
+
+    async def keep_running(process: int) -> None:
+        await children.ends_before(asyncio.sleep(HEAD_START_S), stopping)
+        await children.keep_running(partial(start, process), partial(_died, process), stopping, PAUSE_LAST_S)
+
     async with asyncio.TaskGroup() as tasks:
         for process in range(2, config.processes + 1):
-            tasks.create_task(_keep_running(arguments, process, stopping))
-        status = await _run_one(arguments, 1, stopping)
-        if not stopping.is_set():
-            log.error("host.process_ended process=1 status=%d: the others stop too", status)
+            tasks.create_task(keep_running(process))
+        first = await start(1)
+        if await children.ends_before(first.wait(), stopping):
+            log.error("host.process_ended process=1 status=%d: the others stop too", _status(first))
         stopping.set()
-    return status
+    for child in started.values():
+        assert child.stdin is not None, "it was asked for"
+        child.stdin.close()
+    await children.reap(started.values(), STOP_S, asyncio.Event())
+    return _status(first)
 
 
 def _check_certificate(config: Config) -> None:
@@ -55,39 +75,15 @@ def _check_certificate(config: Config) -> None:
             raise ConfigError("processes", message) from None
 
 
-async def _keep_running(arguments: Sequence[str], process: int, stopping: asyncio.Event) -> None:
-    loop, pause = asyncio.get_running_loop(), RESTART_S_MIN
-    while not await _is_set_within(stopping, pause):
-        began = loop.time()
-        status = await _run_one(arguments, process, stopping)
-        pause = RESTART_S_MIN if loop.time() - began > RESTART_S_MAX else min(2 * pause, RESTART_S_MAX)
-        if not stopping.is_set():
-            log.error(
-                "host.process_ended process=%d status=%d: it starts again in %d s", process, status, pause
-            )
+def _died(process: int, child: Process, pause_s: float) -> None:
+    message = "host.process_ended process=%d status=%d: it starts again in %g s"
+    log.error(message, process, _status(child), pause_s)
 
 
-async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
-    with contextlib.suppress(TimeoutError):
-        await asyncio.wait_for(event.wait(), seconds)
-    return event.is_set()
-
-
-async def _run_one(arguments: Sequence[str], process: int, stopping: asyncio.Event) -> int:
-    command = [sys.executable, "-P", "-m", "holdfast_node", *arguments, "--process", str(process)]
-    child = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE, process_group=0)
-
-    async def stop() -> None:
-        assert child.stdin is not None, "it was asked for"
-        await stopping.wait()
-        child.stdin.close()
-        await asyncio.sleep(STOP_S)
-        child.kill()
-
-    stopped = asyncio.create_task(stop())
-    status = await child.wait()
-    stopped.cancel()
-    return status if status >= 0 else 128 - status
+def _status(ended: Process) -> int:
+    """As a shell gives it."""
+    assert ended.returncode is not None
+    return ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
 
 
 def end_with_parent() -> None:

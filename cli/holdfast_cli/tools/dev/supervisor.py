@@ -1,8 +1,6 @@
 """Runs the nodes and the worker of a dev cluster as processes, and restarts those that die.
 
-A node that dies is restarted at once. If it dies again soon, it is restarted after a pause that grows from
-one death to the next. If it dies before the cluster has served, the start fails with the last lines of its
-log.
+If a node dies before the cluster has served, the start fails with the last lines of its log.
 
 Stopping sends SIGTERM to the worker, then to all nodes, and SIGKILL to those that still run after `STOP_S`
 or at the second Ctrl-C. Each has its own session, so that Ctrl-C in the terminal only reaches the supervisor.
@@ -19,9 +17,10 @@ import ssl
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from holdfast._admin.connection import Connection
+from holdfast._shared import children
 from holdfast._shared.network.settings import VARIABLES
 from holdfast.errors import HoldfastError
 from holdfast.v1.placement_pb2 import GetMapRequest
@@ -39,10 +38,7 @@ STOP_S = 10.0
 PROBE_EVERY_S = 0.05
 PROBE_TIMEOUT_S = 1.0
 WORKER = 0  # in place of the id of a node
-PAUSE_FIRST_S = 0.5  # after the second death
 PAUSE_LAST_S = 10.0
-# After a node has run this long, it is restarted at once again.
-STEADY_S = 30.0
 LOG_LINES_SHOWN = 15
 _OF_OTHER_CLUSTERS = {"HOLDFAST_CONTEXT", "HOLDFAST_TOKEN", "HOLDFAST_TOKEN_FILE", *VARIABLES.values()}
 
@@ -104,24 +100,15 @@ class Supervisor:
     # ---- one process --------------------------------------------------------------
 
     async def _keep(self, node: int) -> None:
-        pause = 0.0
-        loop = asyncio.get_running_loop()
-        while not self._stopping.is_set():
-            process = await self._spawn(node)
-            began = loop.time()
-            if await self._wait(process):
-                return
+        def died(process: asyncio.subprocess.Process, pause: float) -> None:
             end = _end_text(process.returncode)
             if not self._is_ready:
                 raise CommandError(f"node {node} {end} during the start:\n{self._last_lines(node)}")
-            if loop.time() - began > STEADY_S:
-                pause = 0.0
             when = f" in {pause:g} s" if pause else ""
             why = f":\n{self._last_lines(node, 1)}" if node == WORKER and process.returncode == 1 else ""
             self._report(f"{_name(node)} (pid {process.pid}) {end}; restarting it{when}{why}")
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), pause)
-            pause = min(2 * pause, PAUSE_LAST_S) or PAUSE_FIRST_S
+
+        await children.keep_running(lambda: self._spawn(node), died, self._stopping, PAUSE_LAST_S)
 
     async def _spawn(self, node: int) -> asyncio.subprocess.Process:
         environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
@@ -142,17 +129,6 @@ class Supervisor:
             self._report(f"{_name(node)} restarted (pid {process.pid})")
         self._processes[node] = process
         return process
-
-    async def _wait(self, process: asyncio.subprocess.Process) -> bool:
-        """Waits until the process ends or `stop` is called. Returns whether `stop` was called."""
-        death: asyncio.Task[object] = asyncio.ensure_future(process.wait())
-        stop: asyncio.Task[object] = asyncio.ensure_future(self._stopping.wait())
-        try:
-            await asyncio.wait({death, stop}, return_when=asyncio.FIRST_COMPLETED)
-            return self._stopping.is_set()
-        finally:
-            death.cancel()
-            stop.cancel()
 
     def _last_lines(self, node: int, count: int = LOG_LINES_SHOWN) -> str:
         log = self._logs[node]
@@ -210,28 +186,15 @@ class Supervisor:
 
     async def _end(self, nodes: Iterable[int], what: str) -> None:
         started = [self._processes[node] for node in nodes if node in self._processes]
-        running = [process for process in started if process.returncode is None]
-        _signal_all(running, signal.SIGTERM)
-        all_gone = asyncio.gather(*(process.wait() for process in running))
-        hurry = asyncio.ensure_future(self._hurry.wait())
-        waiting: set[asyncio.Future[Any]] = {all_gone, hurry}
-        await asyncio.wait(waiting, timeout=STOP_S, return_when=asyncio.FIRST_COMPLETED)
-        hurry.cancel()
-        left = [process for process in running if process.returncode is None]
-        if left:
-            self._report(f"killing {what} that did not stop: pid {', '.join(str(p.pid) for p in left)}")
-            _signal_all(left, signal.SIGKILL)
-        await all_gone
+        for process in started:
+            with contextlib.suppress(ProcessLookupError):
+                process.terminate()
+        if killed := await children.reap(started, STOP_S, self._hurry):
+            self._report(f"killing {what} that did not stop: pid {', '.join(str(p.pid) for p in killed)}")
 
 
 def _name(node: int) -> str:
     return "the worker" if node == WORKER else f"node {node}"
-
-
-def _signal_all(processes: list[asyncio.subprocess.Process], number: signal.Signals) -> None:
-    for process in processes:
-        with contextlib.suppress(ProcessLookupError):
-            process.send_signal(number)
 
 
 def _end_text(status: int | None) -> str:

@@ -6,6 +6,7 @@ import asyncio
 import sys
 
 import pytest
+from holdfast._shared import children
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_cli.commands import CommandError
 from holdfast_cli.tools.dev import supervisor
@@ -72,7 +73,7 @@ def test_a_start_that_takes_too_long_reports_the_reason(tmp_path, monkeypatch):
 
 def test_a_node_is_restarted_at_once_and_then_after_growing_pauses(tmp_path, monkeypatch):
     """A single death costs no time. A node that cannot stay up does not use all CPU."""
-    monkeypatch.setattr(supervisor, "PAUSE_FIRST_S", 0.001)
+    monkeypatch.setattr(children, "PAUSE_FIRST_S", 0.001)
     notes: list[str] = []
 
     def report(text: str) -> None:
