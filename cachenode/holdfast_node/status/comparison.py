@@ -1,7 +1,7 @@
 """Compares the replicas of the groups that this node leads, in the background.
 
-It asks as `holdfast cluster check` does: two readings show how fast the logs grow, and each replica takes its
-digest at an index that all reach soon (digests.py). Nothing is written to a log, so idle groups stay asleep.
+It asks as `holdfast cluster check` does (holdfast/_shared/status/digests.py). Nothing is written to a log, so
+idle groups stay asleep.
 
 Invariants:
 - Only digests of all replicas at one index give a result. After any other answer the group is tried again.
@@ -16,8 +16,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
+from holdfast._shared.status.digests import compare_replicas, indexes_ahead
+from holdfast._shared.status.overview import NodeReplica
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.v1 import placement_pb2 as pb
@@ -31,9 +33,6 @@ log = logging.getLogger(__name__)
 
 RETRY_S = 5.0
 """Until a group without a result, or with a difference, is compared again. Also between searches for work."""
-READINGS_APART_S = 0.1
-READINGS_AHEAD = 3
-"""The index is the one expected after this many times the distance of the readings."""
 BATCH_GROUPS = 32
 BATCH_BYTES = 8 << 20
 """The states of a batch stay frozen until they are read. A larger shard is a batch of its own."""
@@ -114,37 +113,32 @@ class Comparison:
             return self._retry_s
         request = _Request(digests=_Request.DIGESTS_INCLUDED, groups=at, digest_at=at, background=True)
         answers = await asyncio.gather(*(self._ask(node, request) for node in nodes))
-        now = self._clock.monotonic()
+        seen, now = [replica for answer in answers for replica in answer], self._clock.monotonic()
         for entry in (entry for entry in batch if entry.group in at):
-            found = [answer.get(entry.group, pb.ReplicaStatus()) for answer in answers]
-            is_complete = all(one.digest and one.applied_index == found[0].applied_index for one in found)
-            if is_complete:
-                digests = {node: one.digest for node, one in zip(nodes, found, strict=True)}
-                self._results.record(entry, found[0].applied_index, digests, self._clock.wall_ms() / 1000)
+            found = compare_replicas(entry, seen)
+            if is_complete := len(found.digests) == len(nodes):
+                self._results.record(entry, found.applied_index, found.digests, self._clock.wall_ms() / 1000)
             is_well = is_complete and entry.group not in self._results.found
             self._due[entry.group] = now + (self._interval_s if is_well else self._retry_s)
-        sizes = [one for answer in answers for one in answer.values()]
-        rest_s = sum(one.keys / KEYS_PER_S + one.bytes / BYTES_PER_S for one in sizes) / len(nodes)
+        rest_s = sum(one.keys / KEYS_PER_S + one.bytes / BYTES_PER_S for _, one in seen) / len(nodes)
         return rest_s + len(at) / GROUPS_PER_S
 
     async def _indexes_ahead(self, node: int, groups: list[int]) -> dict[int, int]:
         """For as many of the groups as fit into a batch: an index that their replicas reach soon."""
         request = _Request(digests=_Request.DIGESTS_OMITTED, groups=groups)
-        before = await self._ask(node, request)
-        await asyncio.sleep(READINGS_APART_S)
-        after = await self._ask(node, request)
+        ahead, reading = await indexes_ahead(lambda: self._ask(node, request))
+        sizes = {replica.group: replica.status.bytes for replica in reading}
         at: dict[int, int] = {}
         size = 0
-        for group in (group for group in groups if group in before and group in after):
-            size += after[group].bytes
+        for group in (group for group in groups if group in ahead):
+            size += sizes[group]
             if at and size > BATCH_BYTES:
                 break
-            last = after[group].last_index
-            at[group] = last + READINGS_AHEAD * max(0, last - before[group].last_index)
+            at[group] = ahead[group]
         return at
 
-    async def _ask(self, node: int, request: pb.ListReplicasRequest) -> Mapping[int, pb.ReplicaStatus]:
-        """The replicas on a node, by group. Empty if it does not answer."""
+    async def _ask(self, node: int, request: pb.ListReplicasRequest) -> list[NodeReplica]:
+        """The replicas on a node. Empty if it does not answer."""
         answer = pb.ListReplicasResponse()
         try:
             if node == self._core.node:
@@ -155,7 +149,7 @@ class Comparison:
         except HoldfastError as problem:
             log.debug("replica.not_compared node=%d: %s", node, problem)
         replicas = (*answer.replicas, *answer.placement) if answer.node == node else ()
-        return {replica.shard.group: replica for replica in replicas}
+        return [NodeReplica(node, replica) for replica in replicas]
 
 
 def _members(entry: MapEntry) -> set[int]:

@@ -38,9 +38,8 @@ from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
+    from holdfast._shared.status.digests import Comparison
     from holdfast.shardmap import Shard
-
-    from holdfast_cli.admin.comparison import Comparison
 
 EXAMPLES = """
 # Print one line for each shard, then one for each problem; exit code 1 if there is any

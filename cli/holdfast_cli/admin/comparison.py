@@ -1,8 +1,6 @@
-"""Compares the replicas of every group: equal states at the same log index have equal digests.
+"""Compares the replicas of every group, in batches. holdfast/_shared/status/digests.py says how.
 
-Two readings of a batch of groups show how fast their logs grow, and give an index that all replicas reach
-soon. The nodes take their digests at that index, so replicas can be compared during writes. A node of release
-0.1 takes its digests at any index. Then the comparison is repeated until the indexes meet.
+A node of 0.1.0 takes its digests at any index. Then the comparison is repeated until the indexes meet.
 """
 
 from __future__ import annotations
@@ -13,24 +11,20 @@ import math
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple, Self
+from typing import Self
 
 from holdfast._admin import survey
 from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
+from holdfast._shared.status.digests import Comparison, compare_replicas, indexes_ahead
 from holdfast._shared.status.overview import NodeReplica, Overview, best_replica
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import Shard
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_cli.output import (
-    count_text,
-)
+from holdfast_cli.output import count_text
 from holdfast_cli.progress_display import ProgressDisplay
 
 POLL_INTERVAL_S = 0.2
-# The two readings of a batch are this far apart, and the index is the one expected after LEAD_S.
-READINGS_APART_S = 0.1
-LEAD_S = 0.3
 # While a node reads the states of a batch, it keeps them frozen: what is written meanwhile takes more memory.
 BATCH_KEYS = 1_000_000
 BATCH_GROUPS = 50
@@ -38,32 +32,6 @@ BATCH_GROUPS = 50
 ATTEMPTS_MIN = 3
 # A comparison that takes longer than this says what it does. On a terminal it always does.
 QUIET_S = 2.0
-
-
-class Comparison(NamedTuple):
-    """Whether the replicas of a group have the same state."""
-
-    shard: int
-    state: str  # equal | different | unknown
-    applied_index: int
-    digests: dict[int, str]  # node -> digest, all at applied_index
-
-
-def compare_replicas(shard: Shard, seen: Iterable[NodeReplica]) -> Comparison:
-    """Compares the digests seen so far. Only digests at the same index are comparable."""
-    at: dict[int, dict[int, str]] = {}
-    for entry in seen:
-        if entry.group == shard.group and entry.status.digest:
-            at.setdefault(entry.status.applied_index, {})[entry.node] = entry.status.digest
-    wanted = {replica.node for replica in shard.replicas}
-    for index in sorted(at, reverse=True):
-        if len(set(at[index].values())) > 1:
-            return Comparison(shard.group, "different", index, at[index])
-    for index in sorted(at, reverse=True):
-        if set(at[index]) == wanted:
-            return Comparison(shard.group, "equal", index, at[index])
-    most = max(at, key=lambda index: (len(at[index]), index), default=0)
-    return Comparison(shard.group, "unknown", most, at.get(most, {}))
 
 
 async def compare_all(admin: Connection, wait_s: float) -> tuple[Overview, list[Comparison]]:
@@ -131,12 +99,11 @@ async def _digests(admin: Connection, overview: Overview, batch: list[Shard]) ->
     groups = [shard.group for shard in batch]
     hosts = {replica.node for shard in batch for replica in shard.replicas} - set(overview.unanswered)
     nodes = [node for node in overview.nodes if node.id in hosts]
-    began = time.monotonic()
-    before = _last_indexes((await survey.replicas(admin, nodes, groups)).found)
-    await asyncio.sleep(READINGS_APART_S)
-    after = _last_indexes((await survey.replicas(admin, nodes, groups)).found)
-    ahead = LEAD_S / (time.monotonic() - began)
-    at = {group: index + round((index - before.get(group, index)) * ahead) for group, index in after.items()}
+
+    async def read() -> list[NodeReplica]:
+        return (await survey.replicas(admin, nodes, groups)).found
+
+    at, _ = await indexes_ahead(read)
     answers = await asyncio.gather(*(_digests_of(admin.at(node.address), node.id, at) for node in nodes))
     return [replica for answer in answers for replica in answer]
 
@@ -159,14 +126,6 @@ async def _digests_of(node: Connection, number: int, at: dict[int, int]) -> list
         return []
     finally:
         answer.cancel()
-
-
-def _last_indexes(replicas: list[NodeReplica]) -> dict[int, int]:
-    """For each group, the last index in the log of any replica."""
-    last: dict[int, int] = {}
-    for replica in replicas:
-        last[replica.group] = max(replica.status.last_index, last.get(replica.group, 0))
-    return last
 
 
 class _Display:

@@ -7,11 +7,11 @@ import time
 
 import pytest
 from holdfast._shared.protocol.shard_messages import shard_message
+from holdfast._shared.status.digests import compare_replicas
 from holdfast._shared.status.overview import NodeReplica
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.admin.comparison import compare_replicas
 
 from tests.unit.holdfast_cli.console import Console, ScriptedPlacement, serving, shard
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan

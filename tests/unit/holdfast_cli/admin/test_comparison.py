@@ -6,8 +6,9 @@ import asyncio
 from typing import Any
 
 from holdfast._admin.connection import Connection
+from holdfast._shared.status.digests import Comparison
 from holdfast.v1 import placement_pb2 as pb
-from holdfast_cli.admin.comparison import Comparison, compare_all
+from holdfast_cli.admin.comparison import compare_all
 
 from tests.unit.holdfast_cli.console import ScriptedPlacement, serving, shard
 
