@@ -16,7 +16,7 @@ from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_node.cache.policy import NO_MIRROR, Eviction
+from holdfast_node.cache.policy import NO_MIRROR
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.reads import DeviceReads
@@ -98,7 +98,7 @@ class DevicesService:
         if level < DEVICES_LEVEL or (level < DEVICE_CREDENTIALS_LEVEL and is_device and caller.device):
             raise messages.invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
         space = self._core.namespaces.get(namespace)
-        if space is not None and Eviction(space.eviction).evicts:
+        if space is not None and space.eviction.evicts:
             raise messages.invalid(
                 "namespace",
                 f"{namespace} evicts keys, so it would lose devices: name their namespace, make one with"

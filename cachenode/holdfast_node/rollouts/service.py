@@ -15,7 +15,7 @@ from holdfast.v1 import placement_pb2
 from holdfast.v1 import rollouts_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.policy import NO_MIRROR, Eviction
+from holdfast_node.cache.policy import NO_MIRROR
 from holdfast_node.devices.store import ClusterStore
 from holdfast_node.feature_levels import ROLLOUTS_LEVEL
 from holdfast_node.jobs.listing import read_jobs
@@ -88,7 +88,7 @@ class RolloutsService:
         space = self._core.namespaces.get(namespace)
         if not is_primary:
             raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
-        if namespace == JOBS_NAMESPACE or (space is not None and Eviction(space.eviction).evicts):
+        if namespace == JOBS_NAMESPACE or (space is not None and space.eviction.evicts):
             raise messages.invalid("namespace", f"{namespace} cannot have devices: name that of the fleet")
 
     async def _prepare(self, call: Call) -> None:
@@ -104,6 +104,6 @@ class RolloutsService:
             if self._context.now() > call.deadline:
                 raise error(Reason.DEADLINE, f"this node does not know the namespace {JOBS_NAMESPACE} yet")
             await asyncio.sleep(POLL_S)
-        if Eviction(space.eviction).evicts:
+        if space.eviction.evicts:
             why = "was not made for jobs, and could lose them: move its keys away, and delete it"
             raise messages.invalid("namespace", f"{JOBS_NAMESPACE} {why}")

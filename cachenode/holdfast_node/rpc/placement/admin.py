@@ -20,7 +20,7 @@ from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import commands
 from holdfast_node.placement.admin_plans import AdminPlanner
-from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids
+from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids, labels_of
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_problem, too_old
 from holdfast_node.placement.plan import Shape
@@ -28,7 +28,6 @@ from holdfast_node.placement.plans import as_plan
 from holdfast_node.placement.policies.node_choice import new_namespace
 from holdfast_node.placement.policies.planner import propose
 from holdfast_node.placement.state import PlacementState
-from holdfast_node.placement.stored import labels_of
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
