@@ -129,7 +129,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.conformance", description=__doc__)
     for flag, names in (("--clients", CLIENTS), ("--routes", ROUTES), ("--cases", CASES)):
         parser.add_argument(flag, nargs="+", choices=list(names), default=list(names))
-    parser.add_argument("--release", metavar="COMMIT", help="run the nodes of this commit")
+    parser.add_argument("--release", metavar="VERSION", help="run the nodes of this version or commit")
     wanted, matrix = parser.parse_args(), Matrix()
     home = Path(tempfile.mkdtemp(prefix="conformance-"))
     try:

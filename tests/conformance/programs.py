@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.conformance.clients import BufCurl, Driver, Grpcurl
 from tests.integration import example_programs as examples
-from tests.integration.example_programs import ROOT, Command, Missing, need, run
+from tests.integration.example_programs import ROOT, Command, Missing
 
 DRIVERS = Path(__file__).parent / "drivers"
 
@@ -19,25 +19,12 @@ def python(_: Path) -> Command:
 
 
 def go(home: Path) -> Command:
-    need(
-        examples.GO_PACKAGES,
-        shutil.which("go"),
-        (examples.GO_LIBRARIES / "src/google.golang.org/grpc").exists(),
-    )
-    environment = {"GO111MODULE": "off", "GOPATH": str(examples.GO_LIBRARIES), "GOFLAGS": ""}
-    run("go", "build", "-o", home / "driver", DRIVERS / "driver.go", cwd=home, environment=environment)
+    examples.go(DRIVERS, "build", "-o", home / "driver")
     return [str(home / "driver")]
 
 
 def java(home: Path) -> Command:
-    found = [sorted(map(str, examples.JARS.glob(pattern))) for pattern in examples.JAVA_NEEDS]
-    openssl = sorted(Path("/usr/lib").glob("*/jni/libnetty-tcnative.so"))
-    need(examples.JAVA_PACKAGES, shutil.which("javac"), all(found), bool(openssl))
-    path = ":".join((str(home), *(jar for some in found for jar in some)))
-    run("javac", *examples.QUICK, "-proc:none", "-d", home, "-cp", path, DRIVERS / "Driver.java", cwd=home)
-    shutil.copy(openssl[0], home / "libnetty_tcnative.so")  # Debian's Netty loads it only under this name
-    quick = (flag.removeprefix("-J") for flag in examples.QUICK)
-    return ["java", *quick, f"-Djava.library.path={home}", "-cp", path, "Driver"]
+    return [*examples.compile_java(home, DRIVERS / "Driver.java"), "Driver"]
 
 
 def node(home: Path) -> Command:

@@ -1,6 +1,7 @@
-"""Builds the programs of examples/ with what this machine has installed.
+"""Builds the programs of examples/ with npm, Go and Maven.
 
-A language whose tools are missing is skipped with the command that installs them.
+Each build works on a copy, and takes its libraries from the tool's own cache or fetches them into it.
+A language whose tools are missing is skipped, and the reason says what to install.
 """
 
 from __future__ import annotations
@@ -14,26 +15,9 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
-PROTOS = (f"-I{ROOT / 'proto'}", "holdfast/v1/types.proto", "holdfast/v1/cache.proto")
-GO_LIBRARIES = Path("/usr/share/gocode")  # where Debian has them
-JARS = Path("/usr/share/java")
-JAVA_NEEDS = (
-    "grpc-*.jar", "netty-*.jar", "perfmark-api.jar", "protobuf.jar", "guava.jar", "opencensus-api.jar",
-    "geronimo-annotation-1.3-spec.jar",
-)  # fmt: skip
-
-GO_PACKAGES = (
-    "golang-go golang-google-grpc-dev golang-google-protobuf-dev protobuf-compiler protoc-gen-go-1-5"
-    " golang-github-golang-protobuf-1-5-dev"
-    " protoc-gen-go-grpc"
-)
-JAVA_PACKAGES = (
-    "default-jdk-headless libgrpc-java libprotobuf-java libguava-java libnetty-java libperfmark-java"
-    " libgeronimo-annotation-1.3-spec-java protobuf-compiler protobuf-compiler-grpc-java-plugin"
-    " libnetty-tcnative-java libnetty-tcnative-jni"
-)
-# The compiler runs once, so it should not optimise itself.
-QUICK = ("-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC")
+GO_PROTOS = [f"holdfast/v1/{name}.proto" for name in ("types", "cache", "devices")]
+# These programs run for seconds, so the JVM should not optimise them.
+QUICK = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 
 Command = list[str]
 
@@ -63,12 +47,18 @@ def need(packages: str, *found: str | bool | None) -> None:
         raise Missing(f"not installed: apt-get install {packages}")
 
 
+def copied(language: str, home: Path, *outputs: str) -> Path:
+    """Copies a folder of examples/, without the outputs of earlier builds, so that it still finds proto/."""
+    (home / "proto").symlink_to(ROOT / "proto")
+    place = home / "examples" / language
+    shutil.copytree(EXAMPLES / language, place, ignore=shutil.ignore_patterns(*outputs))
+    return place
+
+
 def build_node(home: Path) -> Programs:
     """Installs the packages of the lock file."""
     need("nodejs npm", shutil.which("node"), shutil.which("npm"))
-    place = home / "examples/node"
-    shutil.copytree(EXAMPLES / "node", place, ignore=shutil.ignore_patterns("node_modules"))
-    (home / "proto").symlink_to(ROOT / "proto")
+    place = copied("node", home, "node_modules")
     install = ["npm", "ci", "--no-audit", "--no-fund", "--prefer-offline", "--ignore-scripts"]
     done = subprocess.run(install, cwd=place, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -76,52 +66,50 @@ def build_node(home: Path) -> Programs:
     return Programs(["node", str(place / "first.js")], ["node", str(place / "watch.js")])
 
 
+def go(module: Path, verb: str, *arguments: str | Path) -> None:
+    """Runs `go build` or `go vet` in a module."""
+    if not shutil.which("go"):
+        raise Missing("not installed: Go, see https://go.dev/doc/install")
+    done = subprocess.run(["go", "mod", "download"], cwd=module, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Missing(f"Go could not fetch what {module / 'go.mod'} needs: {done.stderr}")
+    # With -trimpath the cache knows no folders, so a copy of a module needs only linking.
+    run("go", verb, "-trimpath", *arguments, cwd=module)
+
+
+def go_examples(home: Path) -> Path:
+    """Copies the module, and generates its stubs with the plugins that its go.mod names."""
+    need("protobuf-compiler", shutil.which("protoc"))
+    module = copied("go", home, "bin", "v1")
+    go(module, "build", "-o", "bin/", "tool")
+    plugins = {"PATH": f"{module / 'bin'}{os.pathsep}{os.environ['PATH']}"}
+    outputs = ("--go_out=.", "--go-grpc_out=.")
+    run("protoc", "-I../../proto", *outputs, *GO_PROTOS, cwd=module, environment=plugins)
+    return module
+
+
 def compile_go(home: Path, *folders: Path) -> None:
-    """Generates stubs and compiles the programs to home/bin, against the libraries of Debian."""
-    tools = ("go", "protoc", "protoc-gen-go", "protoc-gen-go-grpc")
-    has_library = (GO_LIBRARIES / "src/google.golang.org/grpc").exists()
-    need(GO_PACKAGES, *map(shutil.which, tools), has_library)
-    module = home / "src/fleet"
-    shutil.copytree(EXAMPLES / "go", module)
-    for folder in folders:
-        shutil.copytree(folder, module / folder.name, dirs_exist_ok=True)
-    run("protoc", *PROTOS, "holdfast/v1/devices.proto", "--go_out=.", "--go-grpc_out=.", cwd=module)
-    environment = {"GO111MODULE": "off", "GOPATH": f"{home}:{GO_LIBRARIES}", "GOFLAGS": ""}
-    run(
-        "go",
-        "build",
-        "-o",
-        f"{home}/bin/",
-        *(f"./{each.name}" for each in folders),
-        cwd=module,
-        environment=environment,
-    )
+    """Compiles these programs of examples/go to home/bin."""
+    go(go_examples(home), "build", "-o", f"{home}/bin/", *(f"./{each.name}" for each in folders))
 
 
 def build_go(home: Path) -> Programs:
     compile_go(home, EXAMPLES / "go/first", EXAMPLES / "go/watch")
-    repeats = ["env", "GRPC_GO_RETRY=on"]
-    return Programs([*repeats, f"{home}/bin/first"], [*repeats, f"{home}/bin/watch"])
+    return Programs([f"{home}/bin/first"], [f"{home}/bin/watch"])
+
+
+def compile_java(home: Path, *more: Path) -> Command:
+    """Compiles the examples and further source files. Returns the command, which lacks the main class."""
+    need("default-jdk-headless maven", shutil.which("javac"), shutil.which("mvn"))
+    place = copied("java", home, "target")
+    for source in more:
+        shutil.copy(source, place / "src/main/java")
+    run("mvn", "--batch-mode", "--quiet", "compile", cwd=place, environment={"MAVEN_OPTS": " ".join(QUICK)})
+    return ["java", *QUICK, "-cp", f"{place}/target/classes:{place}/target/dependency/*"]
 
 
 def build_java(home: Path) -> Programs:
-    """Generates classes and compiles, against the libraries of Debian."""
-    plugin = shutil.which("grpc_java_plugin")
-    found = [sorted(map(str, JARS.glob(pattern))) for pattern in JAVA_NEEDS]
-    jars = [jar for some in found for jar in some]
-    tools = map(shutil.which, ("java", "javac", "protoc"))
-    openssl = sorted(Path("/usr/lib").glob("*/jni/libnetty-tcnative.so"))
-    need(JAVA_PACKAGES, *tools, plugin, all(found), bool(openssl))
-    made, classes = home / "made", home / "classes"
-    made.mkdir(parents=True)
-    flags = (f"--java_out={made}", f"--plugin=protoc-gen-grpc-java={plugin}", f"--grpc-java_out={made}")
-    run("protoc", *PROTOS, *flags, cwd=home)
-    sources = (*made.rglob("*.java"), *(EXAMPLES / "java").glob("*.java"))
-    run("javac", *QUICK, "-proc:none", "-nowarn", "-d", classes, "-cp", ":".join(jars), *sources, cwd=home)
-    # Debian's Netty needs this library for TLS, and loads it only under this name.
-    shutil.copy(openssl[0], home / "libnetty_tcnative.so")
-    paths = (f"-Djava.library.path={home}", "-cp", ":".join((str(classes), *jars)))
-    java = ["java", "-XX:TieredStopAtLevel=1", *paths]
+    java = compile_java(home)
     return Programs([*java, "First"], [*java, "WatchKeys"])
 
 

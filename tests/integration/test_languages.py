@@ -19,7 +19,7 @@ import pytest
 
 from tests.certificates import Certificates, variables
 from tests.integration.direct import Node
-from tests.integration.example_programs import LANGUAGES, ROOT, Missing, Programs
+from tests.integration.example_programs import LANGUAGES, ROOT, Missing, Programs, go, go_examples, run
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running
 
 pytestmark = pytest.mark.timeout(600)  # the first build of a language takes most of it
@@ -172,6 +172,17 @@ def test_the_example_uses_tls_and_checks_the_host(
     assert right.stdout + right.stderr == FIRST
     assert wrong.returncode != 0
     assert "localhost" in wrong.stderr
+
+
+@pytest.mark.parametrize("folder", ["examples/go", "bench/goload", "tests/conformance/drivers"])
+def test_a_go_module_passes_vet_and_gofmt(folder: str, tmp_path: Path) -> None:
+    """Also those that no test runs."""
+    try:
+        go(go_examples(tmp_path) if folder == "examples/go" else ROOT / folder, "vet", "./...")
+    except Missing as missing:
+        pytest.skip(str(missing))
+
+    assert run("gofmt", "-l", folder, cwd=ROOT) == ""
 
 
 def commands(cluster: ProcessCluster) -> list[list[str]]:

@@ -23,10 +23,10 @@ import (
 
 const syncEvery = 5 * time.Minute
 
-type object = map[string]interface{}
+type object = map[string]any
 
 // merge applies a JSON merge patch.
-func merge(target interface{}, patch object) object {
+func merge(target any, patch object) object {
 	result, ok := target.(object)
 	if !ok {
 		result = object{}
@@ -64,10 +64,9 @@ func must(err error) {
 }
 
 func main() {
-	rand.Seed(time.Now().UnixNano())
 	security, err := holdfast.Credentials()
 	must(err)
-	conn, err := grpc.Dial(os.Args[1], security)
+	conn, err := grpc.NewClient(os.Args[1], security)
 	must(err)
 	devices, name, pause := pb.NewDevicesClient(conn), os.Args[2], time.Second
 	settings, point := object{}, "" // a real device keeps these two in one file

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
@@ -28,7 +29,6 @@ import (
 )
 
 // Calls go to all nodes in turn and are repeated, which is safe because every write has a request id.
-// Before grpc-go 1.40, repeats also need the environment variable GRPC_GO_RETRY=on.
 const config = `{
 	"loadBalancingConfig": [{"round_robin": {}}],
 	"methodConfig": [{
@@ -58,7 +58,7 @@ type Client struct {
 func Credentials() (grpc.DialOption, error) {
 	ca, cert, key := os.Getenv("HOLDFAST_TLS_CA"), os.Getenv("HOLDFAST_TLS_CERT"), os.Getenv("HOLDFAST_TLS_KEY")
 	if ca+cert+key == "" {
-		return grpc.WithInsecure(), nil // deprecated, but as good as insecure.NewCredentials() and in every 1.x
+		return grpc.WithTransportCredentials(insecure.NewCredentials()), nil
 	}
 	settings := &tls.Config{}
 	if ca != "" {
@@ -98,7 +98,7 @@ func Connect(ctx context.Context, endpoints ...string) (*Client, error) {
 	if _, err := rand.Read(client.session); err != nil {
 		return nil, err
 	}
-	conn, err := grpc.Dial("holdfast:///nodes", grpc.WithResolvers(nodes), grpc.WithDefaultServiceConfig(config),
+	conn, err := grpc.NewClient("holdfast:///nodes", grpc.WithResolvers(nodes), grpc.WithDefaultServiceConfig(config),
 		security, grpc.WithUnaryInterceptor(client.once),
 		// A node that hangs closes no connection.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: time.Second}))
@@ -122,7 +122,7 @@ func (c *Client) Close() error { return c.conn.Close() }
 func Key(name string) *pb.Key { return &pb.Key{Name: &pb.Key_KeyText{KeyText: name}} }
 
 // once gives every write a request id. With it the write takes effect once, however often gRPC sends it.
-func (c *Client) once(ctx context.Context, method string, request, response interface{}, conn *grpc.ClientConn,
+func (c *Client) once(ctx context.Context, method string, request, response any, conn *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 	message := request.(proto.Message).ProtoReflect()
 	if field := message.Descriptor().Fields().ByName("request_id"); field != nil && !message.Has(field) {

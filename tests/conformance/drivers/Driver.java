@@ -83,7 +83,15 @@ public final class Driver {
         ? InsecureChannelCredentials.create()
         : TlsChannelCredentials.newBuilder().trustManager(new File(arguments[1]))
             .keyManager(new File(arguments[2]), new File(arguments[3])).build();
-    NameResolver.Factory resolver = new NameResolver.Factory() {
+    NameResolverRegistry.getDefaultRegistry().register(new NameResolverProvider() {
+      protected boolean isAvailable() {
+        return true;
+      }
+
+      protected int priority() {
+        return 1;
+      }
+
       public String getDefaultScheme() {
         return "nodes";
       }
@@ -101,9 +109,8 @@ public final class Driver {
           public void shutdown() {}
         };
       }
-    };
-    // Without a retry policy, only calls that no server has started are repeated. Later versions do so by default.
-    return Grpc.newChannelBuilder("nodes:///", credentials).nameResolverFactory(resolver)
-        .defaultLoadBalancingPolicy("round_robin").enableRetry().build();
+    });
+    // Without a retry policy, only calls that no server has started are repeated.
+    return Grpc.newChannelBuilder("nodes:///", credentials).defaultLoadBalancingPolicy("round_robin").build();
   }
 }

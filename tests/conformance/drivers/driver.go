@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	_ "google.golang.org/grpc/encoding/gzip"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/resolver"
@@ -25,9 +26,9 @@ import (
 
 type raw struct{}
 
-func (raw) Marshal(v interface{}) ([]byte, error)      { return v.([]byte), nil }
-func (raw) Unmarshal(data []byte, v interface{}) error { *v.(*[]byte) = data; return nil }
-func (raw) Name() string                               { return "proto" }
+func (raw) Marshal(v any) ([]byte, error)      { return v.([]byte), nil }
+func (raw) Unmarshal(data []byte, v any) error { *v.(*[]byte) = data; return nil }
+func (raw) Name() string                       { return "proto" }
 
 type call struct {
 	stream grpc.ClientStream
@@ -53,7 +54,7 @@ func ended(id string, err error, trailers metadata.MD) {
 }
 
 func connect(addresses string, files []string) *grpc.ClientConn {
-	security := grpc.WithInsecure()
+	security := grpc.WithTransportCredentials(insecure.NewCredentials())
 	if len(files) > 0 {
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM(must(os.ReadFile(files[0])))
@@ -66,7 +67,7 @@ func connect(addresses string, files []string) *grpc.ClientConn {
 	}
 	nodes := manual.NewBuilderWithScheme("nodes")
 	nodes.InitialState(state)
-	return must(grpc.Dial("nodes:///localhost", security, grpc.WithResolvers(nodes),
+	return must(grpc.NewClient("nodes:///localhost", security, grpc.WithResolvers(nodes),
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`)))
 }
 

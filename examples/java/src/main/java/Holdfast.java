@@ -44,7 +44,7 @@ public final class Holdfast implements AutoCloseable {
   public Holdfast(String endpoints) {
     NameResolverRegistry.getDefaultRegistry().register(new Nodes());
     channel = Grpc.newChannelBuilder("holdfast:///" + endpoints.replace(" ", ""), credentials())
-        .defaultServiceConfig(CONFIG).enableRetry().intercept(new Once())
+        .defaultServiceConfig(CONFIG).intercept(new Once())
         .keepAliveTime(10, TimeUnit.SECONDS).keepAliveTimeout(1, TimeUnit.SECONDS) // for a node that hangs
         .build();
     byte[] random = new byte[16];
