@@ -3,12 +3,13 @@
     python -m bench                         all rows, about 25 minutes; writes .cache/bench
     python -m bench --rows unary,put-256    some rows; only prints. `unary`: all rows that start with it
     python -m bench --smoke                 all rows for a moment each: tests the program, not the speed
-    python -m bench --before COMMIT         compares with an earlier commit instead of the peers
+    python -m bench --before 0.3.0          compares with a version or commit instead of the peers
 
 Three nodes run as processes with fsync on and the default configuration, except that policies which split
-shards are paused. This program also starts and stops etcd (and Redis, for orientation); two systems never run
-at the same time. Rounds alternate (ours, theirs, ours, theirs), each on a fresh cluster. Results are medians
-with minimum and maximum; ratios are computed pair by pair. The load and the servers share the cores.
+shards are paused. This program also starts and stops etcd (and Redis, for orientation). Each round starts
+fresh clusters, which take short turns and are frozen outside their own. Figures are medians of the rounds,
+with minimum and maximum. Each ratio comes with its noise, a 95 % confidence interval: more rounds make it
+smaller. The load and the servers share the cores.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from bench import (
 )
 from bench.bench import Bench, exit_on_sigterm
 from bench.driving import ROOT
+from bench.go_driver import PeerAbsentError
 from bench.processes import StealMeter
 from bench.result import RowResult
 from bench.targets import ROWS
@@ -49,8 +51,6 @@ Measuring = Callable[[Bench], RowResult]
 
 SINGLE: dict[str, Measuring] = {
     **{row: partial(unary_rows.secured, row=row) for row in unary_rows.SECURED},
-    **{row: partial(rate_rows.against_etcd, row=row) for row in rate_rows.PAIRINGS},
-    "sget-256": rate_rows.sessions,
     blocking_row.ROW: blocking_row.beside_async,
     mixed_row.ROW: mixed_row.mixed,
     **{row: partial(idle_row.idle, row=row) for row in idle_row.SHARDS},
@@ -59,6 +59,7 @@ SINGLE: dict[str, Measuring] = {
 SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
     **dict.fromkeys(unary_rows.PAIRED, unary_rows.against_etcd),
     **dict.fromkeys(unary_rows.SHARDED, partial(unary_rows.against_etcd, shards=unary_rows.SHARDS)),
+    **dict.fromkeys(rate_rows.PAIRINGS, rate_rows.against_etcd),
     **dict.fromkeys(million_rows.ROWS, million_rows.million),
 }
 """Rows with the same function share their clusters."""
@@ -102,10 +103,15 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rows", default="", help=f"only these, comma-separated, of: {', '.join(ALL)}")
-    parser.add_argument("--before", metavar="COMMIT", help="compare with the nodes and SDK of this commit")
-    parser.add_argument("--rounds", type=int, default=Bench.rounds, help="rounds of each side")
-    parser.add_argument("--seconds", type=float, default=Bench.seconds, help="duration of a measurement")
-    parser.add_argument("--warmup", type=float, default=Bench.warmup, help="seconds before each measurement")
+    parser.add_argument(
+        "--before",
+        metavar="VERSION",
+        help=f"compare with the nodes and SDK of this version or commit; rows: {', '.join(earlier.ROWS)}",
+    )
+    parser.add_argument("--rounds", type=int, default=Bench.rounds, help="each with fresh clusters")
+    parser.add_argument("--turns", type=int, default=Bench.turns, help="of each side in a round")
+    parser.add_argument("--seconds", type=float, default=Bench.turn_seconds, help="duration of a turn")
+    parser.add_argument("--warmup", type=float, default=Bench.warmup, help="seconds before the first turn")
     parser.add_argument("--generators", type=int, default=1, help="processes that generate our load")
     parser.add_argument("--mixed-rate", type=float, default=Bench.mixed_rate)
     parser.add_argument("--mixed-seconds", type=float, default=Bench.mixed_seconds)
@@ -115,6 +121,8 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--evidence", action="store_true", help="write .cache/bench/bench.* in any case")
     parser.add_argument("--folder", type=Path, default=ROOT / ".cache", help="holds the data of both sides")
     options = parser.parse_args(arguments)
+    if min(options.rounds, options.turns, options.seconds) <= 0:
+        parser.error("--rounds, --turns and --seconds must be greater than 0")
     available = earlier.ROWS if options.before else ALL
     names = [name for name in options.rows.split(",") if name] or available
     groups = ([row for row in available if row.startswith(f"{name}-")] or [name] for name in names)
@@ -123,7 +131,7 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     if unknown:
         parser.error(f"unknown row: {', '.join(sorted(unknown))}; available are {', '.join(available)}")
     if options.before and not releases.exists(options.before):
-        parser.error(f"this checkout has no commit {options.before}: see `git log`, or fetch it")
+        parser.error(releases.why_missing(options.before))
     if options.before and options.evidence:
         parser.error("--before only prints its table, so it excludes --evidence")
     if options.smoke and options.evidence:
@@ -135,7 +143,8 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
     bench = Bench(
         folder,
         rounds=options.rounds,
-        seconds=options.seconds,
+        turns=options.turns,
+        turn_seconds=options.seconds,
         warmup=options.warmup,
         generators=options.generators,
         mixed_rate=options.mixed_rate,
@@ -147,8 +156,8 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
         return replace(
             bench,
             rounds=1,
-            seconds=1.0,
-            warmup=0.5,
+            turn_seconds=0.3,
+            warmup=0.3,
             mixed_seconds=2.0,
             mixed_rate=4_000,
             secured_seconds=1.0,
@@ -183,15 +192,18 @@ def main() -> None:
         if options.before:
             stolen = StealMeter()
             table = earlier.table(earlier.measured(bench, options.before, options.rows))
-            print(f"this checkout / {options.before}, median (minimum..maximum) of the pairs; {stolen}")
+            print(f"this checkout / {options.before}, {bench.rounds} rounds; {stolen}")
             print("\n".join(table))
             return
         results = measured(bench, options.rows)
+    except PeerAbsentError as problem:
+        sys.exit(f"{problem}. The unary rows need it: choose others with --rows")
     finally:
         shutil.rmtree(place, ignore_errors=True)
     facts["how"] = {
         "rounds": bench.rounds,
-        "seconds": bench.seconds,
+        "turns": bench.turns,
+        "seconds": bench.turn_seconds,
         "warmup": bench.warmup,
         "generators": bench.generators,
         "load_after": machine.machine(options.folder)["load_before"],

@@ -1,7 +1,7 @@
-"""What every row uses: the options, a folder on the disk, and both sides, one at a time.
+"""What every row uses: the options, a folder on the disk, and the sides.
 
-Invariant: Holdfast and a peer never run at the same time. Before the next side starts, the data of the last
-one is deleted and the disk synced, so deletions never slow down the other side's fsync.
+After a side has ended, its data is deleted and the disk synced, so that deletions do not slow down the fsync
+of the next one.
 """
 
 from __future__ import annotations
@@ -11,21 +11,18 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from bench import etcd_side, holdfast_side, redis_side
 from bench.etcd_side import Etcd
+from bench.go_driver import PeerAbsentError
 from bench.holdfast_side import Holdfast
-from bench.quiet import wait
 from bench.redis_side import Redis
-
-A = TypeVar("A")
-B = TypeVar("B")
-SETTLE_S = 1.0
+from bench.turns import Row, Runs, Schedule, Start, compared
 
 
 @dataclass(frozen=True)  # no slots: the command line reads the defaults off the class
@@ -33,13 +30,17 @@ class Bench:
     """The options of a benchmark, and access to both sides.
 
     Attributes:
+        rounds, turns, turn_seconds: of rows that take turns; see turns.py.
+        seconds: of a measurement that takes no turns.
         scale: multiplies the keys and times of big rows; below 1 the figures mean nothing.
     """
 
     folder: Path
-    rounds: int = 3
+    rounds: int = 5
+    turns: int = 2
+    turn_seconds: float = 1.0
     seconds: float = 4.0
-    warmup: float = 1.5
+    warmup: float = 1.0
     generators: int = 1
     mixed_rate: float = 36_000
     mixed_seconds: float = 60.0
@@ -57,7 +58,6 @@ class Bench:
         finally:
             shutil.rmtree(home, ignore_errors=True)
             os.sync()
-            wait(SETTLE_S)
 
     @contextmanager
     def ours(
@@ -96,18 +96,20 @@ class Bench:
         with self._home() as home, redis_side.running(home) as side:
             yield side
 
-    def in_turn(
-        self, ours: Callable[[Holdfast], A], theirs: Callable[[Etcd], B], splits: tuple[str, ...] = ()
-    ) -> tuple[list[A], list[B]]:
-        """Alternating rounds, each on a fresh cluster."""
-        mine: list[A] = []
-        others: list[B] = []
-        for _ in range(self.rounds):
-            with self.ours(splits=splits) as side:
-                mine.append(ours(side))
-            with self.etcd() as etcd:
-                others.append(theirs(etcd))
-        return mine, others
+    @property
+    def schedule(self) -> Schedule:
+        return Schedule(self.rounds, self.turns, self.turn_seconds, self.warmup)
+
+    def beside(
+        self, peer: str, rows: Mapping[str, Row], splits: tuple[str, ...] = ()
+    ) -> tuple[dict[str, Runs], str]:
+        """Holdfast and a peer in turns. If the peer is missing: one round of Holdfast, and the reason."""
+        ours: dict[str, Start] = {Holdfast.name: partial(self.ours, splits=splits)}
+        theirs: Start = {Etcd.name: self.etcd, Redis.name: self.redis}[peer]
+        try:
+            return compared(self.schedule, {peer: theirs, **ours}, rows), ""
+        except PeerAbsentError as problem:
+            return compared(self.schedule._replace(rounds=1), ours, rows), str(problem)
 
 
 def exit_on_sigterm() -> None:

@@ -44,7 +44,7 @@ def beside_async(bench: Bench) -> RowResult:
         for method in ARGUMENTS:
             pairs = [
                 (blocking_ms(blocking, method), blocking.run(lambda client, m=method: async_ms(client, m)))
-                for _ in range(int(TURNS_A_SECOND * bench.seconds))
+                for _ in range(int(TURNS_A_SECOND * bench.rounds * bench.turn_seconds))
             ]
             measures.append(
                 measure(ROW, f"{method}, slower by", "ms", [ours - other for ours, other in pairs])

@@ -29,7 +29,7 @@ NAMES = {
 
 
 class Bar(NamedTuple):
-    """How many times better we are, with the range of the rounds and the ratio to reach."""
+    """How many times better we are, with the noise or the range of the rounds, and the ratio to reach."""
 
     label: str
     ratio: float
@@ -42,9 +42,9 @@ class Bar(NamedTuple):
 def faster(measure: Measure) -> Bar | None:
     """How many times better we are: ours / theirs for rates, theirs / ours for times. More is better."""
     ratio = measure.ratio
-    if ratio is None or min(ratio) <= 0:
+    if ratio is None or ratio.mean <= 0:
         return None
-    least, middle, greatest = ratio.least, ratio.median, ratio.greatest
+    least, middle, greatest = ratio.least, ratio.mean, ratio.greatest
     target = measure.target.bound if measure.target and measure.target.of_ratio else None
     if not measure.unit.endswith("/s"):  # for a time or a cost, less is better
         least, middle, greatest = 1 / greatest, 1 / middle, 1 / least

@@ -14,8 +14,9 @@ import sys
 import tempfile
 import threading
 from array import array
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -35,7 +36,7 @@ class GeneratorFailedError(RuntimeError):
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """The result of one measurement."""
+    """The result of one measurement, or of several turns. elections: counted only for turns."""
 
     operations: int
     errors: int
@@ -43,6 +44,11 @@ class Run:
     samples: array[float]
     cpu_us: dict[str, float]
     said: list[dict[str, Any]]
+    elections: int = 0
+
+    @property
+    def last_error(self) -> str:
+        return next((each["last_error"] for each in reversed(self.said) if each["errors"]), "")
 
     @property
     def rate(self) -> float:
@@ -71,9 +77,10 @@ class Generator:
     def pid(self) -> int:
         return self.process.pid
 
-    def go(self) -> None:
+    def go(self, seconds: float | None = None) -> None:
+        """Starts a measurement; by default, for the time that the generator was started with."""
         assert self.process.stdin is not None
-        self.process.stdin.write("go\n")
+        self.process.stdin.write(f"{seconds or ''}\n")
         self.process.stdin.flush()
 
     def expect(self, event: str) -> dict[str, Any]:
@@ -118,6 +125,24 @@ def joined(said: Sequence[Mapping[str, Any]], samples: array[float], cpu_seconds
     )
 
 
+def added(turns: Sequence[Run]) -> Run:
+    """Combines measurements of one load that ran one after the other."""
+    operations = sum(turn.operations for turn in turns)
+    cpu_us: defaultdict[str, float] = defaultdict(float)
+    for turn in turns:
+        for name, us in turn.cpu_us.items():
+            cpu_us[name] += us * turn.operations / operations
+    return Run(
+        operations,
+        sum(turn.errors for turn in turns),
+        sum(turn.seconds for turn in turns),
+        array("d", sorted(sample for turn in turns for sample in turn.samples)),
+        dict(cpu_us),
+        [said for turn in turns for said in turn.said],
+        sum(turn.elections for turn in turns),
+    )
+
+
 def ours(load: Load, generators: int) -> list[Load]:
     """Divides a load among generators."""
     made, first = [], load.first
@@ -159,41 +184,51 @@ def warm(
         yield generators, folder
 
 
-def drive(
+class Driver:
+    """Generators that are warm. pids: further processes whose CPU time counts."""
+
+    def __init__(self, generators: Sequence[Generator], folder: Path, pids: Mapping[str, int]) -> None:
+        self._generators, self._folder = generators, folder
+        is_one = len(generators) == 1
+        names = {"generator" if is_one else f"generator {n + 1}": g.pid for n, g in enumerate(generators)}
+        self._pids = {**pids, **names}
+
+    def processes(self) -> list[int]:
+        return [generator.pid for generator in self._generators]
+
+    def measure(self, seconds: float | None = None, meanwhile: Callable[[], None] = lambda: None) -> Run:
+        """One measurement. meanwhile: called during it."""
+        meter = CpuMeter(self._pids)
+        for generator in self._generators:
+            generator.go(seconds)
+        meanwhile()
+        said = [generator.expect("measured") for generator in self._generators]
+        used = meter.seconds()
+        for generator in self._generators:
+            generator.expect("written")
+        return joined(said, percentiles.read(self._folder.iterdir()), used)
+
+
+@contextmanager
+def driven(
     commands: Callable[[int, str], list[str]],
     count: int,
     pids: Mapping[str, int],
-    meanwhile: Callable[[], None] = lambda: None,
     environment: Mapping[str, str] = os.environ,
-) -> Run:
-    """One measurement. pids: further processes whose CPU time counts. meanwhile: called during it."""
+) -> Iterator[Driver]:
+    """Starts generators as `warm` does, for any number of measurements."""
     with warm(commands, count, environment) as (generators, folder):
-        names = {f"generator {n + 1}" if count > 1 else "generator": g.pid for n, g in enumerate(generators)}
-        meter = CpuMeter({**pids, **names})
-        for generator in generators:
-            generator.go()
-        meanwhile()
-        said = [generator.expect("measured") for generator in generators]
-        used = meter.seconds()
-        for generator in generators:
-            generator.expect("written")
-        samples = percentiles.read(path for path in folder.iterdir())
-        return joined(said, samples, used)
+        yield Driver(generators, folder, pids)
 
 
-def drive_ours(
-    load: Load,
-    generators: int,
-    pids: Mapping[str, int],
-    meanwhile: Callable[[], None] = lambda: None,
-    environment: Mapping[str, str] = os.environ,
-) -> Run:
-    """One measurement with our generators."""
+def driven_by_ours(
+    load: Load, generators: int, pids: Mapping[str, int], environment: Mapping[str, str]
+) -> AbstractContextManager[Driver]:
+    """Starts our generators."""
     loads = ours(load, generators)
-    return drive(
+    return driven(
         lambda number, samples: command(replace(loads[number], samples=samples)),
         generators,
         pids,
-        meanwhile,
         environment,
     )

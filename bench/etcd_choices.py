@@ -1,7 +1,7 @@
 """Finds the best way to use etcd here: `python -m bench.etcd_choices`. The rows should use it.
 
 Measures puts and linearizable gets of 256 callers over 1, 16 and 64 connections, to the leader or to all
-members in turn. All measurements use one cluster and are repeated, because the speed of the machine changes.
+members in turn. The choices take turns on one cluster.
 If another choice than that in `rate_rows.py` is clearly better, the rows should change, so that the peer is
 shown at its best.
 """
@@ -12,34 +12,34 @@ import itertools
 import tempfile
 from pathlib import Path
 
-from bench import etcd_side, spread
+from bench import spread, turns
+from bench.bench import Bench
 from bench.driving import ROOT
-from bench.go_driver import Asked
-from bench.rate_rows import MANY, PAIRINGS
+from bench.rate_rows import PAIRINGS
+from bench.turns import Entry
 
-ROUNDS = 3
-SECONDS, WARMUP = 2.0, 0.5
-CHOICES = tuple(itertools.product(("put-256", "lget-256"), (1, 16, 64), (False, True)))
+CHOICES = tuple(itertools.product((1, 16, 64), (False, True)))
+
+
+def choices(row: str) -> turns.Row:
+    taken, entries = PAIRINGS[row].asked, {}
+    for conns, to_all in CHOICES:
+        asked = taken._replace(conns=conns, to_all=to_all)
+        name = f"{conns} connections, {'all members' if to_all else 'leader'}"
+        entries["taken" if asked == taken else name] = Entry("etcd", asked)
+    return entries
 
 
 def main() -> None:
-    rates: dict[tuple[str, int, bool], list[float]] = {choice: [] for choice in CHOICES}
-    with (
-        tempfile.TemporaryDirectory(dir=ROOT / ".cache", prefix="etcd-") as home,
-        etcd_side.running(Path(home)) as etcd,
-    ):
-        for number in range(ROUNDS):
-            for choice in CHOICES:
-                row, conns, to_all = choice
-                asked = Asked(PAIRINGS[row].asked.load, MANY, conns, to_all)
-                first = not number and choice == CHOICES[0]
-                rates[choice].append(etcd.call(asked, SECONDS, WARMUP, fill=first).rate)
-    for (row, conns, to_all), found in rates.items():
-        taken = PAIRINGS[row].asked
-        mark = " <- taken" if (taken.conns, taken.to_all) == (conns, to_all) else ""
-        print(
-            f"{row}, {conns} connections, {'all members' if to_all else 'leader'}: {spread.of(found)}{mark}"
-        )
+    with tempfile.TemporaryDirectory(dir=ROOT / ".cache", prefix="etcd-") as home:
+        bench = Bench(Path(home))
+        rows = {row: choices(row) for row in ("lget-256", "put-256")}
+        found = turns.compared(bench.schedule, {"etcd": bench.etcd}, rows)
+    for row, runs in found.items():
+        taken = [run.rate for run in runs.pop("taken")]
+        print(f"{row}, the choice taken: {spread.of(taken)} a second")
+        for name, each in runs.items():
+            print(f"  {name}: {spread.of_ratios([run.rate for run in each], taken)}")
 
 
 if __name__ == "__main__":

@@ -7,14 +7,14 @@ import shutil
 import subprocess
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
 from holdfast_chaos.cluster.layout import free_ports
 
 from bench import go_driver
-from bench.driving import Run
+from bench.driving import Driver
 from bench.go_driver import Asked, PeerAbsentError
 from tests.integration.process_cluster import eventually
 
@@ -42,8 +42,8 @@ class Etcd:
         members = [each["header"]["member_id"] for each in said]
         return members.index(said[0]["leader"])
 
-    def term(self) -> int:
-        return max(int(self._status(port)["raftTerm"]) for port in self._ports)
+    def terms(self) -> dict[str, float]:
+        return {"etcd": max(int(self._status(port)["raftTerm"]) for port in self._ports)}
 
     def is_ready(self) -> bool:
         for process in self._processes:
@@ -61,11 +61,14 @@ class Etcd:
             for number, process in enumerate(self._processes)
         }
 
-    def call(self, asked: Asked, seconds: float, warmup: float, *, fill: bool = True) -> Run:
-        """Runs one measurement."""
-        ports = self._ports if asked.to_all else [self._ports[self.leader()]]
+    def processes(self) -> list[int]:
+        return [process.pid for process in self._processes]
+
+    def driven(self, load: Asked, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
+        """Starts goload."""
+        ports = self._ports if load.to_all else [self._ports[self.leader()]]
         addresses = [f"127.0.0.1:{port}" for port in ports]
-        return go_driver.run(asked, addresses, self.pids(), seconds=seconds, warmup=warmup, fill=fill)
+        return go_driver.driven(load, addresses, self.pids(), warmup=warmup, fill=fill)
 
 
 @contextmanager

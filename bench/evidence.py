@@ -14,18 +14,19 @@ from typing import Any
 from bench import charts, plots
 from bench.driving import ROOT
 from bench.gateway import PACK_S
-from bench.result import Measure, RowResult
+from bench.result import CLOSE, Measure, RowResult
 from bench.spread import Spread
 
 PLACE = ROOT / ".cache" / "bench"
 METHOD = (
     "Three nodes and the load share the cores. fsync is on. The configuration is the default unless a row"
     " states otherwise; policies that split shards are paused. Values have 256 bytes, and there are 10 000"
-    " keys. The sides alternate (ours, theirs, ours, ...) and never run at the same time; each round uses a"
-    " fresh cluster after a warm-up. Figures are medians (minimum..maximum); ratios are ours / theirs, pair"
-    " by pair. Rows with a peer are closed loop; mixed-36k is open loop and measures latency from the time at"
+    " keys. The sides take short turns, and each is frozen outside its own; each round uses fresh clusters."
+    " Figures are medians of the rounds (minimum..maximum). Ratios are ours / theirs: the geometric mean of"
+    " the rounds, with its 95 % confidence interval."
+    " Rows with a peer are closed loop; mixed-36k is open loop and measures latency from the time at"
     " which a request was due. One Go program makes the calls of the unary and secured rows, and all calls"
-    " of etcd, over up to 16 connections to a server. The unary rows of a round share its cluster. Our"
+    " of etcd, over up to 16 connections to a server. Similar rows share their clusters. Our"
     " generators collect cyclic garbage every 100 000 objects, nodes every 10 000."
 )
 
@@ -51,7 +52,7 @@ def environment_of(facts: Mapping[str, Any]) -> str:
     return (
         f"{facts['commit']}; {machine['cores']} cores ({machine['processor']}), {machine['filesystem']},"
         f" Linux {machine['kernel']}; Python {versions['python']}, grpcio {versions['grpcio']}; {peers};"
-        f" {how['rounds']} rounds of {how['seconds']:g} s"
+        f" {how['rounds']} rounds of {how['turns']} turns of {how['seconds']:g} s"
     )
 
 
@@ -87,7 +88,7 @@ def table(results: Sequence[RowResult]) -> str:
 
 
 def table_row(result: RowResult, each: Measure) -> str:
-    met = {True: "met", False: "**missed**", None: ""}[each.met]
+    met = {True: "met", False: "**missed**", None: ""}[each.met] + CLOSE * each.is_close
     if result.skipped:
         met = "**not shown**"
     return (

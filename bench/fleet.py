@@ -36,9 +36,10 @@ from holdfast_cli.tools.fleet.fleet import SETTINGS
 
 from bench import driving, go_driver, holdfast_side, percentiles, spread
 from bench.bench import exit_on_sigterm
-from bench.holdfast_side import Holdfast, elections
+from bench.holdfast_side import Holdfast
 from bench.processes import CpuMeter, StealMeter, children, peak_rss_bytes, rss_bytes
 from bench.quiet import wait
+from bench.turns import elections
 from tests.integration.process_cluster import ProcessCluster
 from tests.integration.secured_cluster import SecuredCluster, all_connected, command
 
@@ -205,15 +206,15 @@ def returned(fleet: Fleet, lines: list[str], **flags: object) -> float:
     terms, stolen, others = side.terms(), StealMeter(), {}
     with ThreadPoolExecutor() as pool, ExitStack() as stack:
         stack.callback(is_over.set)
-        run = driving.drive(
-            lambda _, samples: [*words, f"-samples={samples}"],
-            count=1,
-            pids=fleet.pids(),
-            meanwhile=lambda: others.update(
-                {n: pool.submit(times_ms, calls[n], is_over.is_set) for n in calls}
-            ),
-            environment={**os.environ, "GOMAXPROCS": "1"},
-        )
+        one_core = {**os.environ, "GOMAXPROCS": "1"}
+        with driving.driven(
+            lambda _, file: [*words, f"-samples={file}"], 1, fleet.pids(), one_core
+        ) as driver:
+            run = driver.measure(
+                meanwhile=lambda: others.update(
+                    {n: pool.submit(times_ms, calls[n], is_over.is_set) for n in calls}
+                )
+            )
     counts, windows = run.said[0]["counts"], Counter(int(at / WINDOW_S) for at in run.samples)
     sizes = [round(counts.pop(f"{part} bytes") / run.operations) for part in ("request", "response")]
     devices_us = run.cpu_us.pop("generator")
@@ -336,7 +337,9 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
     )
     parser.add_argument("--tls", action="store_true", help="mutual TLS, and a connection for each device")
     parser.add_argument("--main-port", action="store_true", help="without `device_port`")
-    parser.add_argument("--before", metavar="COMMIT", help="also measure the nodes of this commit")
+    parser.add_argument(
+        "--before", metavar="VERSION", help="also measure the nodes of this version or commit"
+    )
     parser.add_argument("--rounds", type=int, default=1, help="returns to each cluster, or pairs of counts")
     parser.add_argument("--seconds", type=float, default=5, help="of count: for each figure of latency")
     group = parser.add_argument_group("of return")
@@ -347,7 +350,7 @@ def options_of(arguments: list[str] | None = None) -> argparse.Namespace:
     group.add_argument("--peak", action="store_true", help="compare each return with 256 devices at a time")
     options = parser.parse_args(arguments)
     if options.before and not releases.exists(options.before):
-        parser.error(f"this checkout has no commit {options.before}: see `git log`, or fetch it")
+        parser.error(releases.why_missing(options.before))
     return options
 
 

@@ -1,7 +1,8 @@
 """One load generator: `python -m bench.generator LOAD`, LOAD being `load.Load` as JSON.
 
 It uses the same protocol on stdin and stdout as goload (see its main.go): it prints `warm` and waits for a
-line; it prints `measured` when the time is up; then it writes its samples and prints `written`.
+line; it prints `measured` when the time is up; then it writes its samples and prints `written`. Each
+further line starts another measurement. A line has its seconds, or is empty for those of the load.
 
 It imports only public names of the SDK, so it also runs with the SDK of an earlier commit.
 """
@@ -28,11 +29,12 @@ from bench.tally import Tally, tallied
 LATE_POINTS = (50.0, 99.0)
 
 
-async def wait_for_start() -> None:
-    """Waits for a line from the parent process."""
-    loop = asyncio.get_running_loop()
-    if not await loop.run_in_executor(None, sys.stdin.readline):
+async def wait_for_start() -> str:
+    """Waits for a line from the parent process, and returns it."""
+    line = await asyncio.get_running_loop().run_in_executor(None, sys.stdin.readline)
+    if not line:
         raise SystemExit("stdin was closed before the start")
+    return line.strip()
 
 
 def prepared(client: holdfast.Client, load: Load) -> Callable[[float], Awaitable[Tally]]:
@@ -54,14 +56,15 @@ async def run(load: Load) -> None:
             await work(load.warmup)
         settle()
         say({"event": "warm"})
-        await wait_for_start()
-        began = time.perf_counter()
-        tally = await work(load.seconds)
-        took = time.perf_counter() - began
-        say(measured(tally, took, load.batch))
-        if load.samples:
-            percentiles.write(tally.samples, Path(load.samples))
-        say({"event": "written"})
+        while True:
+            seconds = float(await wait_for_start() or load.seconds)
+            began = time.perf_counter()
+            tally = await work(seconds)
+            took = time.perf_counter() - began
+            say(measured(tally, took, load.batch))
+            if load.samples:
+                percentiles.write(tally.samples, Path(load.samples))
+            say({"event": "written"})
 
 
 def settle() -> None:

@@ -10,12 +10,12 @@ the same cores, more shards would not add capacity.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 from bench import exposition, go_driver
-from bench.driving import Run, drive_ours
+from bench.driving import Driver, Run, driven_by_ours
 from bench.go_driver import Asked
 from bench.load import Load
 from bench.quiet import wait
@@ -49,17 +49,21 @@ class Holdfast:
         leader = self.cluster.leader().number
         return {f"node {node.number}" if node.number != leader else "leader": node.pid for node in self.nodes}
 
-    def run(self, load: Load, meanwhile: Callable[[], None] = lambda: None) -> Run:
-        """Runs one measurement, with the SDK of the cluster's commit. meanwhile: called after its start."""
-        load = replace(load, endpoints=self.endpoints)
-        return drive_ours(load, self.generators, self.pids(), meanwhile, self.cluster.environment)
+    def processes(self) -> list[int]:
+        return [node.pid for node in self.nodes]
 
-    def call(self, asked: Asked, seconds: float, warmup: float, *, fill: bool = True, **flags: object) -> Run:
-        """Runs one measurement with unary calls. flags: further ones of goload."""
-        addresses = [node.address for node in (self.nodes if asked.to_all else [self.cluster.leader()])]
-        return go_driver.run(
-            asked, addresses, self.pids(), seconds=seconds, warmup=warmup, fill=fill, **flags
-        )
+    def driven(self, load: Load | Asked, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
+        """Starts generators: goload for unary calls, otherwise ours with the SDK of the cluster's commit."""
+        if isinstance(load, Asked):
+            addresses = [node.address for node in (self.nodes if load.to_all else [self.cluster.leader()])]
+            return go_driver.driven(load, addresses, self.pids(), warmup=warmup, fill=fill)
+        load = replace(load, endpoints=self.endpoints, warmup=warmup, fill=fill)
+        return driven_by_ours(load, self.generators, self.pids(), self.cluster.environment)
+
+    def run(self, load: Load, meanwhile: Callable[[], None] = lambda: None) -> Run:
+        """Runs one measurement. meanwhile: called after its start."""
+        with self.driven(load, load.warmup, fill=load.fill) as driver:
+            return driver.measure(meanwhile=meanwhile)
 
     def metrics(self) -> list[exposition.Samples]:
         """The current metrics of each node."""
@@ -68,9 +72,9 @@ class Holdfast:
     def terms(self) -> dict[str, float]:
         """The highest known term of each shard. It grows with every change of the leader."""
         highest: dict[str, float] = {}
-        for samples in self.metrics():
-            for labels, term in samples.get("holdfast_shard_term", {}).items():
-                highest[labels] = max(highest.get(labels, 0.0), term)
+        for replica in (replica for node in self.nodes for replica in node.replicas()):
+            group = str(replica.shard.group)
+            highest[group] = max(highest.get(group, 0.0), replica.term)
         return highest
 
     def snapshots(self) -> dict[int, int]:
@@ -96,11 +100,6 @@ class Holdfast:
         eventually(is_calm, "replicas at rest", REST_WITHIN_S)
         wait(calm_s)
         eventually(is_calm, "replicas at rest", REST_WITHIN_S)
-
-
-def elections(before: dict[str, float], after: dict[str, float]) -> int:
-    """The number of terms that began between two calls of `Holdfast.terms`."""
-    return int(sum(after[shard] - before.get(shard, 0.0) for shard in after))
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from holdfast_node.monitoring.heap_trim import TRIM_EVERY_S
 
 from bench import exposition, stalls
 from bench.bench import Bench
-from bench.driving import Run, command, drive
+from bench.driving import Run, command, driven
 from bench.holdfast_side import CALM_S, Holdfast
 from bench.load import VALUE_BYTES, Load
 from bench.processes import rss_bytes
@@ -124,12 +124,8 @@ def loads_of_stall(load: Load) -> list[Load]:
 def drive_all(side: Holdfast, loads: list[Load], meanwhile: Callable[[], None]) -> Run:
     """Runs different loads at the same time, each with its own generator."""
     loads = [replace(load, endpoints=side.endpoints) for load in loads]
-    return drive(
-        lambda number, samples: command(replace(loads[number], samples=samples)),
-        len(loads),
-        side.pids(),
-        meanwhile,
-    )
+    with driven(lambda n, file: command(replace(loads[n], samples=file)), len(loads), side.pids()) as driver:
+        return driver.measure(meanwhile=meanwhile)
 
 
 def stall_result(

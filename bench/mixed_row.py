@@ -15,10 +15,11 @@ from typing import NamedTuple
 from bench import percentiles
 from bench.bench import Bench
 from bench.driving import Run
-from bench.holdfast_side import Holdfast, elections
+from bench.holdfast_side import Holdfast
 from bench.load import TIMEOUT_S, Load
 from bench.result import RowResult, measure
 from bench.spread import shown
+from bench.turns import elections
 
 ROW = "mixed-36k"
 KEYS = 100_000

@@ -20,10 +20,11 @@ from bench import percentiles
 from bench.bench import Bench
 from bench.driving import Generator
 from bench.flood import Asked
-from bench.holdfast_side import Holdfast, elections
+from bench.holdfast_side import Holdfast
 from bench.load_curves import Points
 from bench.processes import peak_rss_bytes, rss_bytes
 from bench.scale_record import Figures
+from bench.turns import elections
 
 Said = Mapping[str, Any]
 PROBES_A_SECOND = 50.0

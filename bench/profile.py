@@ -35,7 +35,7 @@ def profile(name: str, pid: int, file: Path) -> None:
 def main(rows: list[str]) -> None:
     with tempfile.TemporaryDirectory() as folder, Bench(Path(folder)).ours() as side:
         for row in rows:
-            load = replace(PAIRINGS[row].load(Bench(Path(folder), seconds=600)), endpoints=side.endpoints)
+            load = replace(PAIRINGS[row].load, endpoints=side.endpoints, seconds=600, fill=True)
             with driving.warm(lambda *_, load=load: driving.command(load), 1) as ([generator], _):
                 print(row)
                 generator.go()

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from bench import percentiles
 from bench.bench import Bench
 from bench.driving import Run
-from bench.etcd_side import Etcd
-from bench.go_driver import Asked, PeerAbsentError
-from bench.holdfast_side import Holdfast
+from bench.go_driver import Asked
 from bench.load import Load
 from bench.result import RowResult, cpu_medians, measure
+from bench.turns import Entry, Row, Runs
 
 MANY = 256
 BATCHERS = 16
@@ -31,67 +31,42 @@ class Pairing:
     asked: Asked
     by_latency: bool = False
 
-    def load(self, bench: Bench, *, fill: bool = True) -> Load:
-        return Load(
-            self.kind,
-            "",
-            callers=self.asked.callers,
-            seconds=bench.seconds,
-            warmup=bench.warmup,
-            batch=self.asked.batch,
-            fill=fill,
-        )
+    @property
+    def load(self) -> Load:
+        return Load(self.kind, "", callers=self.asked.callers, batch=self.asked.batch)
 
 
+SESSIONS = "sget-256"
 PAIRINGS = {
-    "put-1": Pairing("put", Asked("etcd-put", 1, 1, to_all=False), by_latency=True),
-    "put-256": Pairing("put", Asked("etcd-put", MANY, CONNS, to_all=False)),
     "lget-1": Pairing("lget", Asked("etcd-lget", 1, 1, to_all=False), by_latency=True),
     "lget-256": Pairing("lget", Asked("etcd-lget", MANY, CONNS, to_all=False)),
+    SESSIONS: Pairing("sget", Asked("etcd-sget", MANY, CONNS, to_all=True)),
+    "put-1": Pairing("put", Asked("etcd-put", 1, 1, to_all=False), by_latency=True),
+    "put-256": Pairing("put", Asked("etcd-put", MANY, CONNS, to_all=False)),
     "batch-put-100": Pairing("batch", Asked("etcd-txn", BATCHERS, CONNS, to_all=False, batch=BATCH)),
 }
-SESSION_PEER = Asked("etcd-sget", MANY, CONNS, to_all=True)
+"""Reads come first, so that the snapshots that writes cause do not disturb them."""
 
 
-def against_etcd(bench: Bench, row: str) -> RowResult:
-    """Alternating rounds on fresh clusters."""
+def against_etcd(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
+    """The rows of a round share its clusters."""
+    found, skipped = bench.beside("etcd", {row: entries(row) for row in PAIRINGS if row in rows})
+    return [(sessions if row == SESSIONS else paired)(row, found[row], skipped) for row in rows]
+
+
+def entries(row: str) -> Row:
+    """Session gets are also compared with linearizable ones on the same cluster."""
     pairing = PAIRINGS[row]
-    return _result(row, pairing, *_in_turn(bench, row, pairing))
+    both = {"Holdfast": Entry("Holdfast", pairing.load), "etcd": Entry("etcd", pairing.asked)}
+    return {"linearizable": Entry("Holdfast", PAIRINGS["lget-256"].load), **both} if row == SESSIONS else both
 
 
-def _in_turn(bench: Bench, row: str, pairing: Pairing) -> tuple[list[Run], list[Run], str]:
-    """The runs of both sides, and the reason if etcd's are missing."""
-
-    def ours(side: Holdfast) -> Run:
-        return report_round(bench, "Holdfast", side.run(pairing.load(bench)))
-
-    def theirs(side: Etcd) -> Run:
-        term = side.term()
-        run = report_round(bench, "etcd", side.call(pairing.asked, bench.seconds, bench.warmup))
-        if side.term() != term:
-            bench.say(f"etcd changed its leader during {row}")
-        return run
-
-    try:
-        return (*bench.in_turn(ours, theirs), "")
-    except PeerAbsentError as problem:
-        with bench.ours() as side:
-            return [ours(side)], [], str(problem)
-
-
-def report_round(bench: Bench, who: str, run: Run) -> Run:
-    """Prints the result of one round."""
-    errors = f", {run.errors} ERRORS ({run.said[0]['last_error']})" if run.errors else ""
-    shown = ", ".join(f"{name} {ms:.2f}" for name, ms in run.points.items() if name in ("p50", "p99", "max"))
-    bench.say(f"{who}: {run.rate:,.0f}/s, ms {shown}{errors}")
-    return run
-
-
-def _result(row: str, pairing: Pairing, mine: list[Run], others: list[Run], skipped: str) -> RowResult:
+def paired(row: str, runs: Runs, skipped: str) -> RowResult:
+    mine, others = runs["Holdfast"], runs["etcd"]
     rate = measure(row, "rate", "operations/s", [r.rate for r in mine], [r.rate for r in others], "etcd")
     p50 = measure(row, "p50", "ms", [r.ms(50) for r in mine], [r.ms(50) for r in others], "etcd")
     p99 = measure(row, "p99", "ms", [r.ms(99) for r in mine], [r.ms(99) for r in others], "etcd")
-    measures = [p50, rate, p99] if pairing.by_latency else [rate, p50, p99]
+    measures = [p50, rate, p99] if PAIRINGS[row].by_latency else [rate, p50, p99]
     if row == "put-256":
         against = "p99 against its p50"
         measures.append(
@@ -121,36 +96,18 @@ def latencies(sides: dict[str, list[Run]]) -> dict[str, dict[str, float]]:
 
 
 def notes(runs: list[Run], who: str) -> list[str]:
-    errors = sum(run.errors for run in runs)
-    return [f"{who}: {errors} requests failed: {runs[-1].said[0]['last_error']}"] if errors else []
+    """What went wrong in these runs."""
+    made = []
+    if failed := [run for run in runs if run.errors]:
+        made.append(f"{who}: {sum(run.errors for run in failed)} requests failed: {failed[-1].last_error}")
+    if elections := sum(run.elections for run in runs):
+        made.append(f"{who}: {elections} elections disturbed the measurement")
+    return made
 
 
-def session_load(bench: Bench) -> Load:
-    """The load of `sget-256`, on a cluster that has its keys already."""
-    return Load("sget", "", callers=MANY, seconds=bench.seconds, warmup=bench.warmup)
-
-
-def sessions(bench: Bench) -> RowResult:
+def sessions(row: str, runs: Runs, skipped: str) -> RowResult:
     """Session gets, compared with linearizable gets on the same cluster and etcd's serializable ones."""
-    row = "sget-256"
-    load = session_load(bench)
-
-    def ours(side: Holdfast) -> tuple[Run, Run]:
-        linearizable = report_round(bench, "linearizable", side.run(PAIRINGS["lget-256"].load(bench)))
-        return linearizable, report_round(bench, "session", side.run(load))
-
-    def theirs(side: Etcd) -> Run:
-        return report_round(bench, "etcd serializable", side.call(SESSION_PEER, bench.seconds, bench.warmup))
-
-    skipped = ""
-    others: list[Run] = []
-    try:
-        pairs, others = bench.in_turn(ours, theirs)
-    except PeerAbsentError as problem:
-        skipped = str(problem)
-        with bench.ours() as side:
-            pairs = [ours(side)]
-    linearizable, session = [a for a, _ in pairs], [b for _, b in pairs]
+    session, linearizable, others = runs["Holdfast"], runs["linearizable"], runs["etcd"]
     mine, peer = "our lget-256", "etcd, serializable"
     leaders = "leader's CPU against our lget-256"
     measures = [

@@ -11,9 +11,11 @@ import io
 import shutil
 import socket
 import subprocess
+from array import array
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
+from typing import NamedTuple
 
 from holdfast_chaos.cluster.layout import free_ports
 
@@ -21,11 +23,15 @@ from bench import go_driver
 from bench.driving import Run
 from bench.go_driver import Asked, PeerAbsentError
 from bench.load import KEYS, VALUE_BYTES
+from bench.turns import Driver
 from tests.integration.process_cluster import eventually
 
 NODES = 3
 REQUESTS_A_SECOND = 60_000
 """redis-benchmark takes a number of requests, not a duration. Two cores handle about this many per second."""
+FILL_S = 2.0
+"""Its keys are random, so it must write many more than there are."""
+SET_WAIT = "redis-set-wait"
 
 
 class Redis:
@@ -52,22 +58,44 @@ class Redis:
         except OSError:
             return False
 
-    def benchmark(self, callers: int, seconds: float) -> dict[str, float]:
-        """The requests per second that redis-benchmark reports: {"SET": ..., "GET": ...}."""
+    def processes(self) -> list[int]:
+        return [process.pid for process in self._processes]
+
+    def terms(self) -> dict[str, float]:
+        """None: nothing elects another primary."""
+        return {}
+
+    def driven(self, load: Asked, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
+        """Starts goload for SET with WAIT 1, and otherwise redis-benchmark."""
+        if load.load == SET_WAIT:
+            return go_driver.driven(load, [f"127.0.0.1:{self._ports[0]}"], self.pids(), warmup=warmup)
+        if fill:
+            OwnBenchmark(self._ports[0], "SET", load.callers).measure(FILL_S)
+        benchmark = OwnBenchmark(self._ports[0], load.load, load.callers)
+        benchmark.measure(warmup)
+        return nullcontext(benchmark)
+
+
+class OwnBenchmark(NamedTuple):
+    """redis-benchmark, which is started for each measurement and gives only a rate."""
+
+    port: int
+    command: str
+    callers: int
+
+    def processes(self) -> list[int]:
+        return []
+
+    def measure(self, seconds: float) -> Run:
+        requests = max(self.callers, int(REQUESTS_A_SECOND * seconds))
         asked = subprocess.run(
             [
-                "redis-benchmark", "-p", str(self._ports[0]), "-t", "set,get", "-c", str(callers),
-                "-d", str(VALUE_BYTES), "-r", str(KEYS), "-n", str(int(REQUESTS_A_SECOND * seconds)), "--csv",
+                "redis-benchmark", "-p", str(self.port), "-t", self.command, "-c", str(self.callers),
+                "-d", str(VALUE_BYTES), "-r", str(KEYS), "-n", str(requests), "--csv",
             ],
             check=True, capture_output=True, text=True,
         )  # fmt: skip
-        return rates(asked.stdout)
-
-    def set_wait(self, callers: int, seconds: float, warmup: float) -> Run:
-        """Runs SET and WAIT 1 on the same connection, with goload."""
-        asked = Asked("redis-set-wait", callers, conns=callers, to_all=False)
-        addresses = [f"127.0.0.1:{self._ports[0]}"]
-        return go_driver.run(asked, addresses, self.pids(), seconds=seconds, warmup=warmup)
+        return Run(requests, 0, requests / rates(asked.stdout)[self.command], array("d"), {}, [])
 
 
 def rates(table: str) -> dict[str, float]:

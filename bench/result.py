@@ -10,11 +10,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from bench import spread
-from bench.spread import Spread
+from bench.spread import Ratio, Spread
 from bench.targets import TARGETS, Target
 
 HEADLINE = ("what", "unit", "ours", "min", "max", "peer_name", "peer", "ratio", "target", "met")
 """The fields that every row has in the JSON file, even if it could not run."""
+CLOSE = ", but the target is within the noise"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +27,7 @@ class Measure:
     ours: Spread
     peer_name: str = ""
     peer: Spread | None = None
-    ratio: Spread | None = None
+    ratio: Ratio | None = None
     target: Target | None = None
 
     @property
@@ -34,7 +35,13 @@ class Measure:
         """Whether the target was met; None: there is no target, or its peer is missing."""
         if self.target is None:
             return None
-        return self.target.met_by(self.ours.median, None if self.ratio is None else self.ratio.median)
+        return self.target.met_by(self.ours.median, None if self.ratio is None else self.ratio.mean)
+
+    @property
+    def is_close(self) -> bool:
+        """Whether the distance between the ratio and its target is within the noise."""
+        target, ratio = self.target, self.ratio
+        return bool(target and target.of_ratio and ratio and ratio.noise and ratio.may_be(target.bound))
 
     def as_json(self) -> dict[str, Any]:
         peer, ratio = self.peer, self.ratio
@@ -48,7 +55,8 @@ class Measure:
             "peer": peer and peer.median,
             "peer_min": peer and peer.least,
             "peer_max": peer and peer.greatest,
-            "ratio": ratio and ratio.median,
+            "ratio": ratio and ratio.mean,
+            "ratio_noise": ratio and ratio.noise,
             "ratio_min": ratio and ratio.least,
             "ratio_max": ratio and ratio.greatest,
             "target": str(self.target) if self.target else None,
@@ -125,7 +133,7 @@ class RowResult:
                 text += f"; ratio {each.ratio}"
             if each.target is not None:
                 said = {True: "met", False: "missed", None: "not shown"}[each.met]
-                text += f"  [{each.target}: {said}]"
+                text += f"  [{each.target}: {said}{CLOSE * each.is_close}]"
             made.append(text)
         for side, points in self.latency.items():
             made.append(f"  {side}, ms: " + ", ".join(f"{k} {spread.shown(v)}" for k, v in points.items()))

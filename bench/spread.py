@@ -1,14 +1,19 @@
-"""The median of several rounds with minimum and maximum, and ratios of two such series.
+"""The median of several rounds with minimum and maximum, and the ratio of two such series with its noise.
 
-The speed of the machine changes within minutes. So a ratio is computed for each pair of consecutive rounds,
-and then the median is taken: changes that affect both rounds of a pair cancel out.
+The speed of the machine changes within seconds. So a ratio is computed for each round, in which both sides
+took turns: changes that affect both cancel out. The noise is the 95 % confidence interval of the geometric
+mean of these ratios, by Student's t. With that mean, it does not matter which side is divided by which.
 """
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections.abc import Sequence
 from typing import NamedTuple
+
+T_95 = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262)
+"""Student's t for 2, 3, ... 10 rounds."""
 
 
 class Spread(NamedTuple):
@@ -29,9 +34,46 @@ def of(rounds: Sequence[float]) -> Spread:
     return Spread(statistics.median(rounds), min(rounds), max(rounds))
 
 
-def of_ratios(ours: Sequence[float], theirs: Sequence[float]) -> Spread:
-    """Ours / theirs, pair by pair. Rounds without a partner, and divisions by zero, are left out."""
-    return of([mine / other for mine, other in zip(ours, theirs, strict=False) if other])
+class Ratio(NamedTuple):
+    """noise: the factor by which the true ratio may be greater or less than the mean; None: unknown."""
+
+    mean: float
+    noise: float | None
+
+    @property
+    def least(self) -> float:
+        return self.mean / (self.noise or 1)
+
+    @property
+    def greatest(self) -> float:
+        return self.mean * (self.noise or 1)
+
+    def may_be(self, value: float) -> bool:
+        """Whether the difference from a value is within the noise. Any is, if the noise is unknown."""
+        return self.noise is None or self.least <= value <= self.greatest
+
+    def with_noise(self) -> str:
+        mean = f"{self.mean:#.4g}"
+        return f"{mean} ± ?" if self.noise is None else f"{mean} ± {100 * (self.noise - 1):.1f} %"
+
+    def __str__(self) -> str:
+        if self.noise is None:
+            return f"{self.mean:.3g}, noise unknown"
+        return self.with_noise() + (", within the noise" if self.may_be(1) else "")
+
+
+def of_ratios(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
+    """Ours / theirs, round by round. Rounds without a partner, and divisions by zero, are left out."""
+    ratios = [mine / other for mine, other in zip(ours, theirs, strict=False) if other]
+    if len(ratios) == 1 or min(ratios) <= 0:
+        return Ratio(statistics.mean(ratios), None)
+    error = statistics.stdev(map(math.log, ratios)) / math.sqrt(len(ratios))
+    return Ratio(statistics.geometric_mean(ratios), math.exp(t_95(len(ratios)) * error))
+
+
+def t_95(rounds: int) -> float:
+    """Beyond the table an approximation, which is at most 0.5 % too great."""
+    return T_95[rounds - 2] if rounds - 2 < len(T_95) else 1.96 + 2.7 / (rounds - 1)
 
 
 def shown(figure: float) -> str:

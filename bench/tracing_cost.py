@@ -1,22 +1,20 @@
-"""What slow operations and traces cost: `python -m bench.tracing_cost`. Needs Go, as the unary rows do.
+"""What traces cost: `python -m bench.tracing_cost`. Needs Go, as the unary rows do.
 
-It compares the CPU time per operation of three sides, each a node and a program that calls it:
+It compares the CPU time per operation of two sides, each a node and a program that calls it:
 
-- before: a commit without either.
 - off: this checkout with its defaults. It lists slow operations.
 - sampled: with a collector. One call in 1,000 is sampled, and all others are in spans that are not.
 
 The machine's speed changes within seconds, so the sides take turns of about 60 ms on one core. Two equal
 processes differ by a percent or two, so each round starts new ones, and the error is that between rounds.
 The result is an upper bound. Followers would add work, but none for traces. And spans are sent every five
-seconds, of which a side works only a third.
+seconds, of which a side works only half.
 """
 
 from __future__ import annotations
 
 import argparse
 import itertools
-import math
 import os
 import statistics
 import sys
@@ -29,9 +27,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from holdfast_chaos.cluster import releases
-
-from bench import go_driver, holdfast_side
+from bench import go_driver, holdfast_side, spread
 from bench.bench import exit_on_sigterm
 from bench.driving import Generator, GeneratorFailedError
 from bench.processes import cpu_seconds
@@ -48,9 +44,7 @@ ROWS = {
 """The kind of call, the callers, and the calls of each in one turn."""
 UNARY_TURN_S = 0.08
 TURNS = 12
-"""Of each side and row in a round: twice each order of the sides."""
-T_95 = (12.7, 4.3, 3.2, 2.8, 2.6, 2.4, 2.4, 2.3)
-"""Student's t for 2, 3, ... rounds."""
+"""Of each side and row in a round: six times each order of the sides."""
 
 
 class Cost(NamedTuple):
@@ -81,8 +75,8 @@ class Side:
         if kind in ("unary", "fill"):
             asked = go_driver.Asked("holdfast-lget", callers, conns=4, to_all=False)
             flags = {"traced": "true", "sampled_one_in": self._one_in, "fill": kind == "fill"}
-            run = go_driver.run(asked, [self._address], {}, seconds=UNARY_TURN_S, warmup=0, **flags)
-            return run.operations
+            with go_driver.driven(asked, [self._address], {}, warmup=0, **flags) as driver:
+                return driver.measure(UNARY_TURN_S).operations
         process = self._program.process
         print(kind, callers, calls, file=process.stdin, flush=True)
         if not process.stdout or not process.stdout.readline():
@@ -136,29 +130,22 @@ def one_round(
         return {row: costs(sides, row, turns) for row in ROWS}
 
 
-def percent(ratios: list[float]) -> str:
-    """The mean, with its 95 % confidence interval."""
-    text = f"{100 * (statistics.mean(ratios) - 1):+.1f}"
-    if len(ratios) < 2:
-        return text
-    t = T_95[min(len(ratios) - 2, len(T_95) - 1)]
-    return f"{text} ± {100 * t * statistics.stdev(ratios) / math.sqrt(len(ratios)):.1f}"
-
-
 def report(rounds: dict[str, list[dict[str, Cost]]], now: str, other: str) -> None:
-    print(f"\n{f'{now} / {other}, %':20}{'together':>14}{'node':>14}{'SDK':>14}{'us':>8}")
+    print(f"\n{f'{now} / {other}':20}{'together':>18}{'node':>18}{'SDK':>18}{'us':>8}")
     for row, found in rounds.items():
         figures = [sum, lambda cost: cost.node, lambda cost: cost.sdk]
         if row.startswith("unary"):  # the program is idle
             figures = [figures[1], figures[1]]
-        cells = [percent([of(each[now]) / of(each[other]) for each in found]) for of in figures]
+        cells = [
+            spread.of_ratios(*([of(each[side]) for each in found] for side in (now, other))).with_noise()
+            for of in figures
+        ]
         us = 1e6 * statistics.mean(figures[0](each[other]) for each in found)
-        print(f"{row:20}{''.join(cell.rjust(14) for cell in cells):42}{us:8.1f}")
+        print(f"{row:20}{''.join(cell.rjust(18) for cell in cells):54}{us:8.1f}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.tracing_cost", description=__doc__)
-    parser.add_argument("--before", default="e062f805", metavar="COMMIT")
     parser.add_argument("--seconds", type=float, default=165, help="no round starts that would end later")
     parser.add_argument("--turns", type=int, default=TURNS)
     options = parser.parse_args()
@@ -168,7 +155,6 @@ def main() -> None:
     rounds: dict[str, list[dict[str, Cost]]] = defaultdict(list)
     with tempfile.TemporaryDirectory() as folder, collecting() as collector:
         environments = {
-            "before": releases.extract(options.before, Path(folder, "before")),
             "off": {},
             "sampled": {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.http_url},
         }
@@ -180,7 +166,6 @@ def main() -> None:
             print(
                 f"round {len(rounds[row])}: {took_s:.0f} s, {len(collector.spans())} spans so far", flush=True
             )
-    report(rounds, "off", "before")
     report(rounds, "sampled", "off")
 
 

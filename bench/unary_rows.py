@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from contextlib import ExitStack
 from typing import NamedTuple
 
-from bench import go_driver
+from bench import go_driver, turns
 from bench.bench import Bench
 from bench.cuts import cuts
 from bench.driving import Run
-from bench.etcd_side import Etcd
-from bench.go_driver import Asked, PeerAbsentError
-from bench.holdfast_side import Holdfast
+from bench.go_driver import Asked
 from bench.load import TIMEOUT_S, Load
-from bench.rate_rows import CONNS, MANY, latencies, notes, prefixed, report_round
+from bench.rate_rows import CONNS, MANY, latencies, notes, prefixed
 from bench.result import Measure, RowResult, cpu_medians, measure
+from bench.turns import Entry
 
 SERVERS = 3
 SHARDS = 16
-PLAIN_SHARE = 1 / 12
-"""Of a secured run: the duration of the plain runs before and after it."""
 
 
 class Calls(NamedTuple):
@@ -30,9 +27,9 @@ class Calls(NamedTuple):
     callers: int
     to_all: bool = False
 
-    def asked(self, side: Holdfast | Etcd) -> Asked:
+    def asked(self, system: str) -> Asked:
         return Asked(
-            load=f"{side.name.lower()}-{self.kind}",
+            load=f"{system.lower()}-{self.kind}",
             callers=self.callers,
             conns=CONNS // SERVERS if self.to_all else CONNS,
             to_all=self.to_all,
@@ -76,26 +73,14 @@ def measures(row: str, mine: Sequence[Run], others: Sequence[Run], peer: str) ->
 
 
 def against_etcd(bench: Bench, rows: Sequence[str], shards: int = 1) -> list[RowResult]:
-    """Alternating rounds. Each measures all the rows on one fresh cluster."""
-    calls, splits = PAIRED | SHARDED, cuts(shards, Load("put", ""))
-
-    def one_round(side: Holdfast | Etcd) -> dict[str, Run]:
-        runs: dict[str, Run] = {}
-        for row in rows:
-            run = side.call(calls[row].asked(side), bench.seconds, bench.warmup, fill=not runs)
-            runs[row] = report_round(bench, f"{row}, {side.name}", run)
-        return runs
-
+    """The rows of a round share its clusters."""
     go_driver.built()
-    skipped = ""
-    try:
-        ours, theirs = bench.in_turn(one_round, one_round, splits)
-    except PeerAbsentError as problem:
-        with bench.ours(splits=splits) as side:
-            ours, theirs, skipped = [one_round(side)], [], str(problem)
-    return [
-        paired(row, [runs[row] for runs in ours], [runs[row] for runs in theirs], skipped) for row in rows
-    ]
+    calls = PAIRED | SHARDED
+    entries = {
+        row: {name: Entry(name, calls[row].asked(name)) for name in ("Holdfast", "etcd")} for row in rows
+    }
+    found, skipped = bench.beside("etcd", entries, cuts(shards, Load("put", "")))
+    return [paired(row, runs["Holdfast"], runs["etcd"], skipped) for row, runs in found.items()]
 
 
 def paired(row: str, mine: list[Run], others: list[Run], skipped: str = "") -> RowResult:
@@ -110,28 +95,34 @@ def paired(row: str, mine: list[Run], others: list[Run], skipped: str = "") -> R
 
 
 def secured(bench: Bench, row: str) -> RowResult:
-    """One long run with TLS, a token, trace ids and request ids, between two short ones without them.
+    """Calls with TLS, a token, trace ids and request ids, against calls without them.
 
-    It has no pause, because the table of repeats would empty meanwhile.
+    One long run without a pause first fills the table of repeats. All rounds then use these two clusters,
+    because the table of a fresh one would be empty.
     """
     go_driver.built()
-    with bench.ours() as plain, bench.secured() as (side, credentials):
-        asked = SECURED[row].asked(side)
-        short = partial(plain.call, asked, max(1.0, PLAIN_SHARE * bench.secured_seconds), bench.warmup)
-        before = report_round(bench, "plain", short())
-        run = side.call(
-            asked, bench.secured_seconds, bench.warmup, traced=True, request_ids=True, **credentials
-        )
-        report_round(bench, "secured", run)
-        after = report_round(bench, "plain", short(fill=False))
+    asked = SECURED[row].asked("Holdfast")
+    with ExitStack() as stack:
+        plain = stack.enter_context(bench.ours())
+        stack.enter_context(turns.frozen(plain.processes()))
+        side, credentials = stack.enter_context(bench.secured())
+        guarded = asked._replace(flags=(("traced", True), ("request_ids", True), *credentials.items()))
+        with side.driven(guarded, bench.warmup, fill=True) as driver:
+            long = turns.reported("secured, without a pause", driver.measure(bench.secured_seconds))
+        stack.enter_context(turns.frozen(side.processes()))
+        sides, empty = {"secured": side, "plain": plain}, {"plain"}
+        entries = {"secured": Entry("secured", guarded), "plain": Entry("plain", asked)}
+        rounds = [turns.one_round(bench.schedule, sides, entries, n, empty) for n in range(bench.rounds)]
+    runs = {name: [turns.reported(name, each[name]) for each in rounds] for name in entries}
     return RowResult(
         row,
-        measures(row, [run, run], [before, after], "plain"),
-        cpu=run.cpu_us,
-        latency=latencies({"secured": [run], "plain": [before, after]}),
+        measures(row, runs["secured"], runs["plain"], "plain"),
+        cpu=cpu_medians([run.cpu_us for run in runs["secured"]]),
+        latency=latencies({**runs, "secured, without a pause": [long]}),
         notes=[
-            f"{run.seconds:.0f} s with TLS, a token, trace ids and request ids; plain: before and after it",
-            *notes([run], "secured"),
-            *notes([before, after], "plain"),
+            "with TLS, a token, trace ids and request ids",
+            f"before the turns, {long.seconds:.0f} s without a pause gave {long.rate:.0f} calls/s",
+            *notes([long, *runs["secured"]], "secured"),
+            *notes(runs["plain"], "plain"),
         ],
     )

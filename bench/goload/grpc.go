@@ -14,7 +14,9 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -31,7 +33,7 @@ var (
 // security is plaintext or mutual TLS. No session is resumed, so each connection makes a full handshake.
 func security() grpc.DialOption {
 	if *caFile == "" {
-		return grpc.WithInsecure()
+		return grpc.WithTransportCredentials(insecure.NewCredentials())
 	}
 	trusted := x509.NewCertPool()
 	pem, err := os.ReadFile(*caFile)
@@ -44,12 +46,23 @@ func security() grpc.DialOption {
 	return grpc.WithTransportCredentials(credentials.NewTLS(config))
 }
 
-// dial returns at once, unless the options have grpc.WithBlock.
+// dial returns at once: the first call connects.
 func dial(address string, options ...grpc.DialOption) *grpc.ClientConn {
+	conn, err := grpc.NewClient("passthrough:///"+address, append(options, grpc.WithNoProxy())...)
+	check("preparing a connection to "+address, err)
+	return conn
+}
+
+// connected waits until a connection is ready, so that no measured call pays for the handshake.
+func connected(conn *grpc.ClientConn) *grpc.ClientConn {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	conn, err := grpc.DialContext(ctx, address, append(options, grpc.WithNoProxy())...)
-	check("connecting to "+address, err)
+	conn.Connect()
+	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
+		if !conn.WaitForStateChange(ctx, state) {
+			check("connecting to "+conn.Target(), ctx.Err())
+		}
+	}
 	return conn
 }
 
@@ -58,7 +71,7 @@ func pool() [][]*grpc.ClientConn {
 	rows, secured := make([][]*grpc.ClientConn, *conns), security()
 	for row := range rows {
 		for _, address := range addresses() {
-			rows[row] = append(rows[row], dial(address, secured, grpc.WithBlock()))
+			rows[row] = append(rows[row], connected(dial(address, secured)))
 		}
 	}
 	return rows

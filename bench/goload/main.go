@@ -1,12 +1,14 @@
 // Goload is the compiled client of the benchmarks: unary calls to Holdfast and etcd, commands to Redis, and devices.
 // In Python, the client would take as much CPU as the servers.
 //
-// It works like tools/bench/generator.py: closed loop, the same keys in the same order, and the same protocol.
+// It works like bench/generator.py: closed loop, the same keys in the same order, and the same protocol.
 // On stdout it prints one JSON object a line:
 //
 //	{"event":"warm"}          the keys exist and the warm-up is over; it now waits for a line on stdin
 //	{"event":"measured",...}  the time is over
 //	{"event":"written"}       the latencies are in the file -samples, as little-endian float64 seconds
+//
+// Each further line on stdin starts another measurement. A line has its seconds, or is empty for those of -seconds.
 package main
 
 import (
@@ -16,9 +18,11 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"log"
 	"os"
 	"runtime/debug"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -76,9 +80,10 @@ func measure(callOf calls) {
 		all[caller] = callOf(caller)
 	}
 	run(all, *warmup)
-	waitForStart()
-	began := time.Now()
-	report(run(all, *seconds), began, nil)
+	for asked := waitForStart(); ; asked = nextSeconds() {
+		began := time.Now()
+		report(run(all, asked), began, nil)
+	}
 }
 
 // together runs count goroutines and waits for them.
@@ -126,10 +131,26 @@ func loop(caller int, do call, end time.Time) (made outcome) {
 	return made
 }
 
-func waitForStart() {
-	say(map[string]interface{}{"event": "warm"})
-	_, err := bufio.NewReader(os.Stdin).ReadString('\n')
+var stdin = bufio.NewReader(os.Stdin)
+
+// waitForStart returns the seconds of the first measurement.
+func waitForStart() float64 {
+	say(map[string]any{"event": "warm"})
+	return nextSeconds()
+}
+
+func nextSeconds() float64 {
+	line, err := stdin.ReadString('\n')
+	if err == io.EOF { // no further measurement is wanted
+		os.Exit(0)
+	}
 	check("waiting for a line on stdin", err)
+	if line == "\n" {
+		return *seconds
+	}
+	asked, err := strconv.ParseFloat(strings.TrimSpace(line), 64)
+	check("reading the seconds from stdin", err)
+	return asked
 }
 
 // report prints the result and writes the samples.
@@ -142,7 +163,7 @@ func report(outcomes []outcome, began time.Time, counts map[string]int) {
 			last = made.last.Error()
 		}
 	}
-	say(map[string]interface{}{
+	say(map[string]any{
 		"event": "measured", "operations": succeeded * *batch, "errors": failed, "last_error": last,
 		"seconds": time.Since(began).Seconds(), "counts": counts,
 	})
@@ -151,10 +172,10 @@ func report(outcomes []outcome, began time.Time, counts map[string]int) {
 		check("encoding the samples", binary.Write(&encoded, binary.LittleEndian, made.took))
 	}
 	check("writing the samples", os.WriteFile(*samples, encoded.Bytes(), 0o600))
-	say(map[string]interface{}{"event": "written"})
+	say(map[string]any{"event": "written"})
 }
 
-func say(event map[string]interface{}) { check("printing", json.NewEncoder(os.Stdout).Encode(event)) }
+func say(event map[string]any) { check("printing", json.NewEncoder(os.Stdout).Encode(event)) }
 
 func check(doing string, err error) {
 	if err != nil {

@@ -45,6 +45,6 @@ func field(message []byte, path ...protowire.Number) []byte {
 // raw is the codec that passes messages through as bytes.
 type raw struct{}
 
-func (raw) Marshal(v interface{}) ([]byte, error)      { return v.([]byte), nil }
-func (raw) Unmarshal(data []byte, v interface{}) error { *v.(*[]byte) = data; return nil }
-func (raw) Name() string                               { return "proto" }
+func (raw) Marshal(v any) ([]byte, error)      { return v.([]byte), nil }
+func (raw) Unmarshal(data []byte, v any) error { *v.(*[]byte) = data; return nil }
+func (raw) Name() string                       { return "proto" }

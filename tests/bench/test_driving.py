@@ -6,7 +6,7 @@ from array import array
 
 import pytest
 
-from bench.driving import GeneratorFailedError, joined, ours, parsed
+from bench.driving import GeneratorFailedError, added, joined, ours, parsed
 from bench.load import Load, shares
 
 MEASURED = (
@@ -37,6 +37,23 @@ def test_generators_are_combined_to_one_run():
 
     assert (run.operations, run.errors, run.rate) == (2000, 2, 500.0)
     assert run.cpu_us == {"leader": pytest.approx(50.0)}
+    assert run.ms(50) == 1.0
+
+
+def test_turns_are_added_to_one_run():
+    """Times add up, and CPU time is weighted by operations. An error of an early turn is not lost."""
+    first = parsed(MEASURED, "measured")
+    second = {**first, "operations": 500, "errors": 0, "last_error": "", "seconds": 1.0}
+
+    run = added(
+        [
+            joined([first], array("d", [0.003]), {"leader": 0.1}),
+            joined([second], array("d", [0.001]), {"leader": 0.3}),
+        ]
+    )
+
+    assert (run.rate, run.errors, run.last_error) == (500.0, 1, "etcdserver: too many requests")
+    assert run.cpu_us == {"leader": pytest.approx(200.0)}
     assert run.ms(50) == 1.0
 
 

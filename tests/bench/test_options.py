@@ -56,8 +56,8 @@ def test_a_failed_row_does_not_stop_the_others(tmp_path, monkeypatch):
     def fails(_):
         raise RuntimeError("no leader")
 
-    monkeypatch.setitem(SINGLE, "put-1", fails)
+    monkeypatch.setitem(SINGLE, "idle-64", fails)
 
-    (result,) = attempted(bench_of(options_of([]), tmp_path), ["put-1"])
+    (result,) = attempted(bench_of(options_of([]), tmp_path), ["idle-64"])
 
     assert result.verdict == "NOT SHOWN: it failed: no leader"

@@ -16,7 +16,7 @@ FACTS = {
     "commit": "abc",
     "versions": {"python": "3.11", "grpcio": "1", "etcd": "3.4.23", "redis": ""},
     "machine": {"cores": 2, "processor": "x & y", "filesystem": "ext4", "kernel": "6", "load_before": 0.1},
-    "how": {"rounds": 3, "seconds": 4.0, "warmup": 1.0, "generators": 1, "load_after": 2.0},
+    "how": {"rounds": 3, "turns": 2, "seconds": 1.0, "warmup": 1.0, "generators": 1, "load_after": 2.0},
 }
 LATENCY = {"Holdfast": {"p50": 1.0, "p99": 4.0, "max": 9.0}, "etcd": {"p50": 9.0, "p99": 30.0, "max": 50.0}}
 
@@ -26,7 +26,7 @@ def results() -> list[RowResult]:
         RowResult(
             "put-256",
             [
-                measure("put-256", "rate", "operations/s", [60.0, 70.0], [10.0, 10.0], "etcd"),
+                measure("put-256", "rate", "operations/s", [64.0, 66.0], [10.0, 10.0], "etcd"),
                 measure("put-256", "p99 against its p50", "ms", [4.0], [9.0], "etcd"),
             ],
             latency=LATENCY,
@@ -69,7 +69,7 @@ def test_the_three_files_agree(tmp_path):
     picture = (tmp_path / "bench.svg").read_text()
 
     assert [row["row"] for row in document["rows"]] == ["put-256", "idle-64", "lget-256", "lget-1"]
-    assert "| put-256 | rate | 65 (60..70) operations/s | etcd: 10 | 6.5 (6..7) | >= 4x | met |" in page
+    assert "| put-256 | rate | 65 (64..66) operations/s | etcd: 10 | 6.499 ± 21.6 % | >= 4x | met |" in page
     assert "**NOT SHOWN: etcd is not installed**" in page
     assert "| lget-1 | p50 | 2 ms |  |  | <= 1.2x | **not shown** |" in page
     ET.fromstring(picture)
@@ -82,11 +82,11 @@ def test_bars_show_how_many_times_better_we_are():
     bars = {bar.label: bar for bar in charts.ratio_bars(results())}
 
     assert {label: (bar.ratio, bar.target) for label, bar in bars.items()} == {
-        "put-256: rate": (6.5, 4),
+        "put-256: rate": (pytest.approx(6.499, abs=0.001), 4),
         "put-256: p99 to its p50": (9 / 4, 1),
         "idle-64: CPU": (3 / 2, 1),
     }
-    assert bars["put-256: rate"][2:4] == (6.0, 7.0)
+    assert bars["put-256: rate"][2:4] == pytest.approx((6.499 / 1.216, 6.499 * 1.216), abs=0.01)
 
 
 @pytest.mark.parametrize("ours", [0.001, 1000.0])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 
 import pytest
 
@@ -16,14 +17,38 @@ def test_a_spread_has_median_minimum_and_maximum():
     assert spread.of([10.0, 1.0, 3.0]) == (3.0, 1.0, 10.0)
 
 
-def test_ratios_are_computed_pair_by_pair():
-    """A machine that slows down between two pairs changes both figures, but not the ratio."""
-    assert spread.of_ratios([60.0, 30.0], [10.0, 5.0]) == (6.0, 6.0, 6.0)
+def test_ratios_are_computed_round_by_round():
+    """A machine that slows down between two rounds changes both figures, but not the ratio."""
+    assert spread.of_ratios([60.0, 30.0], [10.0, 5.0]) == pytest.approx((6.0, 1.0))
 
 
 def test_a_round_without_a_partner_has_no_ratio():
-    """An interrupted run keeps its complete pairs."""
-    assert spread.of_ratios([60.0, 30.0], [10.0]) == (6.0, 6.0, 6.0)
+    """An interrupted run keeps its complete rounds. The noise of one is unknown, not zero."""
+    assert str(spread.of_ratios([60.0, 30.0], [10.0])) == "6, noise unknown"
+
+
+@pytest.mark.parametrize("rounds", [2, 5, 11, 30])
+def test_the_noise_covers_the_true_ratio_in_95_of_100_comparisons(rounds):
+    """With rounds that scatter by 5 %."""
+    dice = random.Random(1)
+
+    def ratio():
+        return spread.of_ratios([2 * dice.lognormvariate(0, 0.05) for _ in range(rounds)], [1.0] * rounds)
+
+    assert 930 <= sum(ratio().may_be(2) for _ in range(1000)) <= 970
+
+
+def test_a_difference_within_the_noise_is_called_so():
+    """The difference from the other side, and that from the target."""
+    assert str(spread.of_ratios([1.0, 1.02, 1.04], [1.0] * 3)) == "1.020 ± 5.0 %, within the noise"
+    assert str(spread.of_ratios([1.10, 1.12, 1.14], [1.0] * 3)) == "1.120 ± 4.5 %"
+
+    close, clear = (
+        row(measure("put-256", "rate", "operations/s", [least, least + 1], [10.0, 10.0], "etcd")).lines()[1]
+        for least in (40.0, 80.0)
+    )
+    assert close.endswith("[>= 4x: met, but the target is within the noise]")
+    assert clear.endswith("[>= 4x: met]")
 
 
 def test_a_rate_is_compared_by_its_ratio():

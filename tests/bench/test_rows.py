@@ -8,8 +8,8 @@ import pytest
 
 from bench import unary_rows
 from bench.driving import Run
-from bench.holdfast_side import elections
 from bench.mixed_row import Trial
+from bench.turns import elections
 
 
 def run(operations: int, seconds: float, errors: int = 0, **said: object) -> Run:
@@ -41,7 +41,7 @@ def test_a_unary_row_counts_the_cpu_of_all_servers_and_not_that_of_the_client():
 
     result = unary_rows.paired("unary-get-256", [ours], [etcd])
 
-    ratios = [(each.what, each.ratio.median) for each in result.measures]
+    ratios = [(each.what, each.ratio.mean) for each in result.measures]
     assert ratios == [("rate", 3), ("servers' CPU", 0.5), ("p50", 0.5), ("p99", 0.5)]
     assert result.verdict == "missed"
 

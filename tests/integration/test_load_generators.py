@@ -66,13 +66,13 @@ def test_an_open_loop_accounts_for_every_request(cluster: ProcessCluster) -> Non
     assert len(tally.samples) - tally.reasons.total() in {0, 1}
 
 
-@pytest.mark.skipif(not releases.exists("b4bf8ea"), reason="this checkout lacks the commit b4bf8ea")
+@pytest.mark.skipif(not releases.exists(releases.LATEST), reason=releases.why_missing(releases.LATEST))
 def test_the_earlier_side_of_a_comparison_uses_the_sdk_of_its_commit(tmp_path) -> None:
-    """Otherwise this checkout would be compared with itself."""
-    bench = Bench(tmp_path, rounds=1, seconds=0.2, warmup=0.0)
+    """Otherwise this checkout would be compared with itself. No call fails after a thaw."""
+    bench = Bench(tmp_path, rounds=1, turns=2, turn_seconds=0.2, warmup=0.0)
 
-    ((now, before),) = earlier.measured(bench, "b4bf8ea", ["sget-256"])["sget-256"]
+    (now,), (before,) = earlier.measured(bench, releases.LATEST, ["sget-256"])["sget-256"].values()
 
-    assert now.said[0]["sdk"] == holdfast.__file__
+    assert [said["sdk"] for said in now.said] == [holdfast.__file__] * 2
     assert before.said[0]["sdk"].startswith(str(tmp_path))
     assert (now.errors, before.errors) == (0, 0)

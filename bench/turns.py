@@ -1,0 +1,174 @@
+"""Compares loads in short turns, so that a change of the machine's speed hits all of them alike.
+
+A round starts a fresh cluster for each side. For each row, every entry gets its generators, which stay
+connected, and the entries take turns in the order A B, B A, A B, ... The turns of an entry are added up to
+one run, so a round gives one ratio. Rounds are independent of each other, and their ratios give the noise
+(spread.py). Turns of one round would give too little: two processes of one program differ by a percent or
+two.
+
+Invariants:
+
+- Only the entry whose turn it is runs. All other servers and generators are frozen (SIGSTOP).
+- No call is under way in a frozen generator, so no deadline passes.
+- A thaw is followed by a lead-in that is not measured. Overdue timers fire in it, and leaders confirm their
+  majority again. Work that a timer starts every second or less often is therefore mostly not counted.
+- A whole cluster freezes at once, which Holdfast and etcd take for a late timer and not for a dead leader. If
+  a leader changes all the same, the generators may call a follower: the row is measured again.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import replace
+from typing import Any, NamedTuple, Protocol
+
+from bench.driving import Run, added
+
+LEAD_IN_S = 0.2
+ATTEMPTS = 3
+"""Of a row in a round. After them its elections are reported with its figures: the load may cause them."""
+
+
+class Driver(Protocol):
+    """Generators that are warm."""
+
+    def processes(self) -> list[int]: ...
+
+    def measure(self, seconds: float) -> Run: ...
+
+
+class Side(Protocol):
+    """A running cluster. processes: those of its servers. terms: the term of each Raft group."""
+
+    def processes(self) -> list[int]: ...
+
+    def terms(self) -> dict[str, float]: ...
+
+    def driven(self, load: Any, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]: ...
+
+
+class Entry(NamedTuple):
+    """A load on the side of that name."""
+
+    side: str
+    load: Any
+
+
+Row = Mapping[str, Entry]
+"""The entries that take turns, by name."""
+Start = Callable[[], AbstractContextManager[Side]]
+Runs = dict[str, list[Run]]
+"""For each entry, its run of each round."""
+
+
+class Schedule(NamedTuple):
+    """turns: of each entry in a round. seconds: of a turn. warmup: seconds before an entry's first turn."""
+
+    rounds: int
+    turns: int
+    seconds: float
+    warmup: float
+
+
+def compared(schedule: Schedule, starts: Mapping[str, Start], rows: Mapping[str, Row]) -> dict[str, Runs]:
+    """The runs of each row; none for a side that is not in `starts`. A side's first entry puts its keys."""
+    found: dict[str, Runs] = {row: {name: [] for name in entries} for row, entries in rows.items()}
+    for number in range(schedule.rounds):
+        print(f"    round {number + 1} of {schedule.rounds}", flush=True)
+        with ExitStack() as stack:
+            sides = {}
+            for name in in_order([*starts], number):
+                sides[name] = side = stack.enter_context(starts[name]())
+                stack.enter_context(frozen(side.processes()))
+            empty = set(sides)
+            for row, entries in rows.items():
+                present = {name: entry for name, entry in entries.items() if entry.side in sides}
+                for name, run in one_round(schedule, sides, present, number, empty).items():
+                    found[row][name].append(reported(f"{row}, {name}", run))
+    return found
+
+
+def one_round(
+    schedule: Schedule, sides: Mapping[str, Side], row: Row, number: int, empty: set[str]
+) -> dict[str, Run]:
+    """One run of each entry, on frozen sides. empty: the sides without keys; those filled are removed."""
+    names = in_order([*row], number)
+    for attempt in range(1, ATTEMPTS + 1):
+        runs = _attempt(schedule, sides, {name: row[name] for name in names}, empty)
+        disturbed = [name for name, run in runs.items() if run.elections]
+        if not disturbed or attempt == ATTEMPTS:
+            break
+        print(f"    a leader changed under {', '.join(disturbed)}: measuring again", flush=True)
+    return {name: runs[name] for name in row}
+
+
+def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set[str]) -> dict[str, Run]:
+    terms, drivers, runs = {}, {}, defaultdict(list)
+    with ExitStack() as stack:
+        for name, (side_name, load) in row.items():
+            side = sides[side_name]
+            with thawed(side.processes()):
+                terms[name] = side.terms()
+                drivers[name] = stack.enter_context(
+                    side.driven(load, schedule.warmup, fill=side_name in empty)
+                )
+                stack.enter_context(frozen(drivers[name].processes()))
+            empty.discard(side_name)
+        for turn in range(schedule.turns):
+            for name in in_order([*row], turn):
+                side, driver = sides[row[name].side], drivers[name]
+                # Generators run only while their servers do, or they would give up their connections.
+                with thawed(side.processes()), thawed(driver.processes()):
+                    driver.measure(min(LEAD_IN_S, schedule.seconds))
+                    run = driver.measure(schedule.seconds)
+                    if turn == schedule.turns - 1:
+                        run = replace(run, elections=elections(terms[name], side.terms()))
+                runs[name].append(run)
+    return {name: added(runs[name]) for name in row}
+
+
+def in_order(names: Sequence[str], number: int) -> Sequence[str]:
+    """Reversed every other time, so that a steady change of the machine's speed cancels out."""
+    return names[::-1] if number % 2 else names
+
+
+def elections(before: Mapping[str, float], after: Mapping[str, float]) -> int:
+    """The number of terms that began between two calls of `Side.terms`."""
+    return int(sum(after[group] - before.get(group, 0.0) for group in after))
+
+
+def frozen(pids: Iterable[int]) -> AbstractContextManager[None]:
+    """Stops processes. They continue at the end, because a stopped process does not handle SIGTERM."""
+    return _between([*pids], signal.SIGSTOP, signal.SIGCONT)
+
+
+def thawed(pids: Iterable[int]) -> AbstractContextManager[None]:
+    """Lets frozen processes run."""
+    return _between([*pids], signal.SIGCONT, signal.SIGSTOP)
+
+
+@contextmanager
+def _between(pids: Sequence[int], first: signal.Signals, last: signal.Signals) -> Iterator[None]:
+    try:
+        for pid in pids:
+            os.kill(pid, first)
+        yield
+    finally:
+        for pid in pids:
+            with suppress(ProcessLookupError):  # a generator that has failed
+                os.kill(pid, last)
+
+
+def reported(who: str, run: Run) -> Run:
+    """Prints the result of one round."""
+    errors = f", {run.errors} ERRORS ({run.last_error})" if run.errors else ""
+    changes = f", {run.elections} ELECTIONS" if run.elections else ""
+    shown = "".join(
+        f", {name} {ms:.2f} ms" for name, ms in run.points.items() if name in ("p50", "p99", "max")
+    )
+    print(f"    {who}: {run.rate:,.0f}/s{shown}{errors}{changes}", flush=True)
+    return run
