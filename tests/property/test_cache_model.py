@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 from holdfast.types import EventKind
@@ -29,10 +30,16 @@ RANGES = st.sampled_from(
 )
 
 
+@cache
+def one_of(*values: Any) -> st.SearchStrategy[Any]:
+    """Made once, because hypothesis needs longer to check a new strategy than to draw from it."""
+    return st.sampled_from(values)
+
+
 @st.composite
 def puts(draw: Any) -> pb.Put:
     message = pb.Put(value=draw(VALUES), ttl_ms=draw(TTLS), return_previous=draw(st.booleans()))
-    condition = draw(st.sampled_from(["", "", "", "absent", "present", "revision"]))
+    condition = draw(one_of("", "", "", "absent", "present", "revision"))
     if condition == "revision":
         message.if_revision = draw(st.integers(0, 8))
     elif condition:
@@ -43,15 +50,15 @@ def puts(draw: Any) -> pb.Put:
 @st.composite
 def increments(draw: Any) -> pb.Increment:
     return pb.Increment(
-        by=draw(st.sampled_from([1, -3, 2**63 - 1])), initial=draw(st.sampled_from([0, 5])),
-        minimum=draw(st.sampled_from([None, 0])), ttl_ms=draw(TTLS),
+        by=draw(one_of(1, -3, 2**63 - 1)), initial=draw(one_of(0, 5)),
+        minimum=draw(one_of(None, 0)), ttl_ms=draw(TTLS),
     )  # fmt: skip
 
 
 @st.composite
 def steps(draw: Any) -> pb.TxnOperation:
     step = pb.TxnOperation(key=draw(KEYS))
-    kind = draw(st.sampled_from(["get", "put", "put", "delete", "increment", "touch"]))
+    kind = draw(one_of("get", "put", "put", "delete", "increment", "touch"))
     if kind == "put":
         step.put.CopyFrom(draw(puts()))
     elif kind == "increment":
@@ -65,11 +72,16 @@ def steps(draw: Any) -> pb.TxnOperation:
     return step
 
 
+COMPARES = st.lists(st.builds(pb.Compare, key=KEYS, exists=st.booleans()), max_size=2)
+THEN, OTHERWISE = st.lists(steps(), min_size=1, max_size=4), st.lists(steps(), max_size=4)
+
+
+@cache
 @st.composite
 def operations(draw: Any, stamp: int) -> bytes:
     message = pb.Operation(sequence=draw(st.integers(1, 12)))
-    message.not_after_ms = stamp + draw(st.sampled_from([60_000, 60_000, 60_000, 100, 10, 0, -1, 700_000]))
-    kind = draw(st.sampled_from(["put", "put", "put", "delete", "range", "cas", "increment", "touch", "txn"]))
+    message.not_after_ms = stamp + draw(one_of(60_000, 60_000, 60_000, 100, 10, 0, -1, 700_000))
+    kind = draw(one_of("put", "put", "put", "delete", "range", "cas", "increment", "touch", "txn"))
     if kind not in ("range", "txn"):
         message.key = draw(KEYS)
     if kind == "put":
@@ -87,10 +99,7 @@ def operations(draw: Any, stamp: int) -> bytes:
     elif kind == "touch":
         message.touch.CopyFrom(pb.Touch(ttl_ms=draw(TTLS)))
     else:
-        compares = draw(st.lists(st.builds(pb.Compare, key=KEYS, exists=st.booleans()), max_size=2))
-        lists = st.lists(steps(), max_size=4)
-        then = draw(st.lists(steps(), min_size=1, max_size=4))
-        message.txn.CopyFrom(pb.Txn(compares=compares, then=then, otherwise=draw(lists)))
+        message.txn.CopyFrom(pb.Txn(compares=draw(COMPARES), then=draw(THEN), otherwise=draw(OTHERWISE)))
     return message.SerializeToString()
 
 
@@ -114,8 +123,8 @@ def entries(draw: Any) -> list[bytes]:
     """A log whose stamps mostly increase and sometimes decrease."""
     stamp, log, sent = 1000, [], []
     for _ in range(draw(st.integers(1, 14))):
-        stamp += draw(st.sampled_from([0, 0, 1, 20, 100, 100_000, -50]))
-        kind = draw(st.sampled_from(["batch"] * 6 + ["expire", "evict", "touch", "policy"]))
+        stamp += draw(one_of(0, 0, 1, 20, 100, 100_000, -50))
+        kind = draw(one_of(*["batch"] * 6, "expire", "evict", "touch", "policy"))
         if kind == "batch":
             runs = []
             for _ in range(draw(st.integers(1, 2))):
@@ -123,12 +132,12 @@ def entries(draw: Any) -> list[bytes]:
                 if sent and draw(st.booleans()):
                     data.append(draw(st.sampled_from(sent)))  # a repeat, of any session
                 sent += data
-                runs.append(Run(draw(SESSIONS), draw(st.sampled_from([0, 0, 0, 3])), data))
+                runs.append(Run(draw(SESSIONS), draw(one_of(0, 0, 0, 3)), data))
             log.append(commands.encode_batch(stamp, runs))
         elif kind == "expire":
-            log.append(commands.encode_expire(stamp, draw(st.sampled_from([1, 1000]))))
+            log.append(commands.encode_expire(stamp, draw(one_of(1, 1000))))
         elif kind == "evict":
-            log.append(commands.encode_evict(stamp, draw(st.sampled_from([1, 1000]))))
+            log.append(commands.encode_evict(stamp, draw(one_of(1, 1000))))
         elif kind == "touch":
             log.append(commands.encode_touch(stamp, draw(st.lists(KEYS, max_size=4))))
         else:
