@@ -7,6 +7,7 @@ the virtual environment are left out.
 from __future__ import annotations
 
 import ast
+import gc
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -65,7 +66,9 @@ def text_files() -> tuple[Path, ...]:
 @cache
 def syntax(path: Path) -> ast.Module:
     """The file's syntax tree."""
-    return ast.parse(path.read_text(encoding="utf-8"), str(path))
+    tree = ast.parse(path.read_text(encoding="utf-8"), str(path))
+    gc.freeze()  # the trees stay, and every later collection would scan their million nodes
+    return tree
 
 
 @cache
@@ -85,11 +88,19 @@ def module_name(path: Path) -> str:
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
+def _statements(node: ast.AST) -> Iterator[ast.AST]:
+    """At any depth. They are a tenth of all nodes."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for inner in getattr(node, field, ()):
+            yield inner
+            yield from _statements(inner)
+
+
 @cache
 def imports(path: Path) -> frozenset[str]:
     """The dotted names of all imports of a file. `from a import b` counts as a and a.b."""
     found: set[str] = set()
-    for node in nodes(path):
+    for node in _statements(syntax(path)):
         if isinstance(node, ast.Import):
             found.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
