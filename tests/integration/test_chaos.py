@@ -16,7 +16,6 @@ from holdfast_chaos.verdict import Verdict
 FAULTS = ("kill-leader", "reshape", "isolate-leader")
 
 
-@pytest.mark.slow
 def test_a_short_run_with_a_kill_splits_and_a_partition_is_valid(tmp_path: Path) -> None:
     """All faults happen and are repaired, and all promises to callers with generated stubs are kept.
 
@@ -51,9 +50,10 @@ def test_a_short_run_with_a_kill_splits_and_a_partition_is_valid(tmp_path: Path)
     assert "What each fault cost" in page(outcome.record, outcome.results)
 
 
+@pytest.mark.slow
 def test_no_client_is_silently_wrong_after_a_recovery_under_load(tmp_path: Path) -> None:
     """Three nodes lose two, and the survivor lags. The rules about times would measure this machine."""
-    line = asyncio.run(run_seed(3, tmp_path))
+    line = asyncio.run(run_seed(3, tmp_path, is_patient=True))
 
-    assert line["broken"].keys() <= {"slow", "gap"}, line
+    assert line["verdict"] == "valid", line
     assert line["rebuilt"] >= 4, line

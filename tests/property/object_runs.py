@@ -41,7 +41,7 @@ OBJECTS: dict[str, tuple[str, Any, Change, Callable[[random.Random, int], Any]]]
 }
 
 
-def run(chance: random.Random, workload: str, count: int) -> list[Operation]:
+def run(chance: random.Random, workload: str, count: int, *, ends_with_read: bool = False) -> list[Operation]:
     """A run in which some writes have an unknown outcome and some are refused."""
     write, held, change, argument = OBJECTS[workload]
     found: list[Operation] = []
@@ -61,6 +61,9 @@ def run(chance: random.Random, workload: str, count: int) -> list[Operation]:
         if fate == "refused":
             reply = reply._replace(type=Type.FAIL, error="BUSY")
         found.append(Operation(invoke, None if fate == "open" else reply))
+    if ends_with_read:
+        invoke = Event(count, Type.INVOKE, "read", moment + 6, "k", None, level="LINEARIZABLE")
+        found.append(Operation(invoke, Event(count, Type.OK, "read", moment + 7, "k", held)))
     return found
 
 

@@ -27,11 +27,12 @@ def judged(workload: str, operations: list[Operation]) -> CheckResult:
 
 
 @given(st.integers(0, 2**32), st.sampled_from(sorted(OBJECTS)))
-def test_a_correct_run_is_never_invalid(seed, workload):
+def test_a_correct_run_is_valid(seed, workload):
     """It includes overlapping, refused and unknown writes."""
     chance = random.Random(seed)
+    operations = run(chance, workload, chance.randint(1, 60), ends_with_read=True)
 
-    assert judged(workload, run(chance, workload, chance.randint(1, 60))).verdict is not Verdict.INVALID
+    assert judged(workload, operations).verdict is Verdict.VALID
 
 
 @pytest.mark.parametrize("workload", sorted(OBJECTS))

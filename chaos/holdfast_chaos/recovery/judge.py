@@ -155,11 +155,12 @@ def _of_locks(seen: Observed) -> Iterator[tuple[str, str]]:
         yield "lease", f"the holder of {grant.lock} has not learned that its lease is lost"
 
 
-def result(seen: Observed) -> dict[str, Any]:
-    """The verdict and the figures of a result line."""
+def result(seen: Observed, *, is_patient: bool = False) -> dict[str, Any]:
+    """The verdict and the figures of a result line. is_patient: without the rules about times."""
     broken: dict[str, list[str]] = {}
     for rule, message in findings(seen):
-        broken.setdefault(rule, []).append(message)
+        if not (is_patient and rule in ("slow", "gap")):
+            broken.setdefault(rule, []).append(message)
     acked = seen.acknowledged().values()
     is_void = seen.serves_s is None or sum(at < seen.killed_ms for at in acked) < WRITES_MIN
     empty = sum(each["on_node"] is None for each in seen.ranges)

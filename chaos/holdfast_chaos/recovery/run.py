@@ -53,7 +53,9 @@ def choices_of(seed: int) -> Choices:
     return Choices(nodes, lag, rng.random() < 0.3, rng.random() < 0.3)
 
 
-async def run_seed(seed: int, folder: Path, program: tuple[str, ...] = PLAIN_NODE) -> dict[str, Any]:
+async def run_seed(
+    seed: int, folder: Path, program: tuple[str, ...] = PLAIN_NODE, *, is_patient: bool = False
+) -> dict[str, Any]:
     """Returns the result line. The nodes' files and the operator's log stay in `folder`."""
     choices, seen = choices_of(seed), Observed()
     async with Cluster(folder, nodes=choices.nodes, splits=SLOTS[8::8], program=program) as cluster:
@@ -64,7 +66,7 @@ async def run_seed(seed: int, folder: Path, program: tuple[str, ...] = PLAIN_NOD
                 await run.perform(Users(cluster.endpoints, seen, random.Random(f"users {seed}")))
         except (HoldfastError, *CALL_ERRORS) as problem:
             seen.failures.append(f"{run.step}: {problem!r}")
-    return {"seed": seed, **choices._asdict(), **run.facts, **result(seen)}
+    return {"seed": seed, **choices._asdict(), **run.facts, **result(seen, is_patient=is_patient)}
 
 
 class _Run:
