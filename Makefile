@@ -11,36 +11,45 @@ JOBS ?= $(shell $(PY) -c 'import os; print(min(16, 2 * len(os.sched_getaffinity(
 PYTEST = $(PY) -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 # The tests start thousands of processes, and each would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
+# Two hashes before its text put a verb into `make`; a hash and a colon only into `make help-all`.
+VERBS = sed -n 's/^\([a-z-]*\):.* $(1) /  make \1	/p' Makefile | expand -t 27
 .DEFAULT_GOAL := help
 
-help:    ## list the verbs
-	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile | expand -t 22
+help:
+	@$(call VERBS,##)
+	@echo '`make help-all` lists the other verbs too.'
+help-all:
+	@$(call VERBS,#[#:])
 setup: .venv/.ready ## create .venv and install the project with everything the tests need
 run: .venv/.server ## start a 3-node cluster on this machine (state in ./.holdfast, Ctrl-C stops it)
 	@exec .venv/bin/holdfast dev --data ./.holdfast $(ARGS)
 demo: .venv/.server ## the same with a fleet of simulated devices; open the address that it prints (DEVICES=1000)
 	@exec .venv/bin/holdfast dev --data ./.holdfast --fleet $(DEVICES) $(ARGS)
-test: setup ## every test, on all cores: unit, property, simulation, integration with real processes
+test-unit: setup .venv/.compiled ## while you work: the unit tests of the product
+	$(PYTEST) -m "not slow" tests/unit $(ARGS)
+test: setup .venv/.compiled ## in 5 minutes, with only Python: those, real clusters, the simulator and a short chaos run
+	$(PYTEST) -m "not slow" $(ARGS)
+test-all: setup .venv/.compiled ## every test: also earlier releases, the console, other languages and all chaos runs
 	$(PYTEST) $(ARGS)
-test-unit: setup ## the unit tests, on all cores
-	$(PYTEST) tests/unit $(ARGS)
-test-lowest: setup ## some of the tests, with the lowest versions that pyproject.toml permits, and with protobuf 6
+test-slow: setup .venv/.compiled #: the tests that `make test` leaves out
+	$(PYTEST) -m slow $(ARGS)
+test-lowest: setup #: some of the tests, with the lowest versions that pyproject.toml permits, and with protobuf 6
 	.ci/lowest
-coverage: setup $(SAFETY) ## branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
+coverage: setup $(SAFETY) #: branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)
 	$(PY) -m coverage report
 	$(PY) -m coverage report --fail-under=100 $(SAFETY)
 check: lint types lint-proto ## what must hold before a commit: lint, types, layers, protos, repository rules
 	$(PYTEST) tests/repo
-lint: setup ## ruff, Biome for the console, and the layers of ARCHITECTURE.md
+lint: setup #: ruff, Biome for the console, and the layers of ARCHITECTURE.md
 	.venv/bin/ruff check .
 	.venv/bin/ruff format --check .
 	.venv/bin/lint-imports --no-cache --no-logo
 	.ci/npm-tool biome check --error-on-warnings
-lint-proto: setup ## buf, and whether the committed stubs are those of proto/
+lint-proto: setup #: buf, and whether the committed stubs are those of proto/
 	$(PY) tests/repo/stubs.py
 	.ci/buf lint
-types: setup ## mypy --strict
+types: setup #: mypy --strict
 	.venv/bin/mypy
 format: setup ## let ruff and Biome rewrite what they can
 	.venv/bin/ruff check --fix-only .
@@ -51,56 +60,56 @@ proto: setup ## make the committed stubs from proto/
 docs: setup ## make the tables of docs/reference from the code, and the Grafana dashboards from their source
 	$(PY) tests/repo/reference.py --write
 	$(PY) -m tests.repo.dashboards
-vendor: ## fetch the libraries of the console again, in the versions that .ci/vendor names
+vendor: #: fetch the libraries of the console again, in the versions that .ci/vendor names
 	.ci/vendor
-pictures: setup ## the console on a real cluster, as PNGs in .cache/pictures: VIEWS="overview nodes?id=2" (ARGS=--help)
+pictures: setup #: the console on a real cluster, as PNGs in .cache/pictures: VIEWS="overview nodes?id=2" (ARGS=--help)
 	$(PY) -m tests.console.pictures $(foreach view,$(VIEWS),'$(view)') $(ARGS)
-readme-picture: setup ## take docs/images/console.png again, of `holdfast dev --fleet`
+readme-picture: setup #: take docs/images/console.png again, of `holdfast dev --fleet`
 	$(PY) -m tests.console.readme_picture
-sim: setup ## simulated clusters under seeded faults: SEEDS=3000 or FIRST:END, PROFILE=, REPLICAS=1|3|5, RESULTS=file
+sim: setup #: simulated clusters under seeded faults: SEEDS=3000 or FIRST:END, PROFILE=, REPLICAS=1|3|5, RESULTS=file
 	$(PY) -m tests.sim run --seeds $(or $(SEEDS),300) $(if $(PROFILE),--profile $(PROFILE)) \
 	  $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(RESULTS),--results $(RESULTS))
-sim-planted: setup ## find every planted bug by the simulator (ARGS=--recorded: at its recorded seed, a minute)
+sim-planted: setup #: find every planted bug by the simulator (ARGS=--recorded: at its recorded seed, a minute)
 	$(PY) -m tests.planted.search $(ARGS)
-chaos: setup ## break a real 3-node cluster, every nemesis that has room, in turn: CHAOS_SECONDS=600, SEED=, OUT=a new folder
+chaos: setup #: break a real 3-node cluster, every nemesis that has room, in turn: CHAOS_SECONDS=600, SEED=, OUT=a new folder
 	$(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) --rate-min $(or $(CHAOS_RATE),50) \
 	  --rate 1200 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-hosts: setup ## three hosts, TLS, 1000 operations/s: a kill, new certificates, a new CA, a move; no call may fail (root)
+chaos-hosts: setup #: three hosts, TLS, 1000 operations/s: a kill, new certificates, a new CA, a move; no call may fail (root)
 	$(PY) -m holdfast_chaos run --hosts --nemesis kill-leader,rotate-certificate,replace-ca,move-node --in-order \
 	  --no-errors --deadline 5 --workload session --rate 1200 --rate-min 1000 --clients 4 --hands 60 \
 	  $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-upgrade: setup ## the latest release, or RELEASE=0.2.0, to this checkout, back, forward, finalized, under load; no call may fail
+chaos-upgrade: setup #: the latest release, or RELEASE=0.2.0, to this checkout, back, forward, finalized, under load; no call may fail
 	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
 	  --in-order --no-errors --deadline 5 --workload counter --rate 300 $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-cache: setup ## Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
+chaos-cache: setup #: Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
-chaos-fleet: setup ## device documents under the same faults and moves, on four nodes: CHAOS_SECONDS=90
+chaos-fleet: setup #: device documents under the same faults and moves, on four nodes: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
-chaos-unary: setup ## unary calls of stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
+chaos-unary: setup #: unary calls of stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --hands 8 $(SERVICE_CHAOS)
-chaos-recover: setup ## destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in
+chaos-recover: setup #: destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in
 	$(PY) -m holdfast_chaos recover --seeds $(or $(SEEDS),50) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-write-behind: setup ## kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
+chaos-write-behind: setup #: kill and pause workers, nodes and PostgreSQL under a write-behind job: FAULTS=100, about 5 min
 	$(PY) -m holdfast_chaos write-behind --faults $(or $(FAULTS),100) $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-rollout: setup ## a bad setting for 10 000 devices stops by itself; a good one reaches 100 000 under kills
+chaos-rollout: setup #: a bad setting for 10 000 devices stops by itself; a good one reaches 100 000 under kills
 	$(PY) -m holdfast_chaos rollout $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-chaos-mqtt: setup ## 1000 MQTT devices: the time to a delta, then restarts of broker, bridge and nodes (needs Mosquitto)
+chaos-mqtt: setup #: 1000 MQTT devices: the time to a delta, then restarts of broker, bridge and nodes (needs Mosquitto)
 	$(PY) -m holdfast_chaos mqtt $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
-conformance: setup ## six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
+conformance: setup #: six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
-fuzz-http: setup ## validate the OpenAPI file, and let schemathesis try it on a real node: EXAMPLES=100 of each method, SEED=
+fuzz-http: setup #: validate the OpenAPI file, and let schemathesis try it on a real node: EXAMPLES=100 of each method, SEED=
 	$(PY) -m tests.fuzz.http_api --examples $(or $(EXAMPLES),100) $(if $(SEED),--seed $(SEED)) $(ARGS)
-example: setup ## an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
+example: setup #: an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
 	$(PY) -m examples.settings_service $(ARGS)
-example-write-behind: setup ## the same service takes writes while its database is stopped, and a worker stores them later
+example-write-behind: setup #: the same service takes writes while its database is stopped, and a worker stores them later
 	$(PY) -m examples.settings_service.write_behind $(ARGS)
-example-regions: setup ## two regions 50 ms apart, of which one is lost: the runbook, with its figures (root; ARGS=--help)
+example-regions: setup #: two regions 50 ms apart, of which one is lost: the runbook, with its figures (root; ARGS=--help)
 	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
-outages: setup ## Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 8 min (ARGS=--help)
+outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 8 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
-bench: setup ## measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=COMMIT (ROWS=unary,put-256,...; ARGS=--help)
+bench: setup #: measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=a version or commit (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
-bench-scale: setup ## curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
+bench-scale: setup #: curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
 
 .venv/.server: pyproject.toml .ci/venv
@@ -109,7 +118,11 @@ bench-scale: setup ## curves: shards, keys, values, callers, watchers, connectio
 .venv/.ready: pyproject.toml .ci/venv
 	@PYTHON="$(PYTHON)" .ci/venv dev
 	@touch .venv/.server $@
+# In a new checkout, each worker would compile the same tests and libraries. Errors show in the run that follows.
+.venv/.compiled: | .venv/.ready
+	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
+	@touch $@
 
-.PHONY: help vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
+.PHONY: help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example outages conformance fuzz-http \
   chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions

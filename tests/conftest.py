@@ -1,6 +1,9 @@
-"""What every test shares: its environment, the order of files, and the rule for skips.
+"""What every test shares: its environment, its tier, the order of files, and the rules for skips.
 
 Fixtures live beside the tests that use them.
+
+The mark `slow` divides the tests: `make test` runs those without it, and `make test-slow` the others. A test
+gets it by `pytest.mark.slow`, by its folder, or by a `skipif`, since `make test` needs nothing but Python.
 
 Property tests run without a per-example deadline, because a test asserts no times. HYPOTHESIS_PROFILE=deep
 runs twenty times the examples.
@@ -12,6 +15,8 @@ import gc
 import os
 import re
 import signal
+from functools import cache
+from pathlib import Path
 
 import pytest
 from holdfast._process import fork_guard
@@ -19,6 +24,12 @@ from hypothesis import HealthCheck, settings
 
 from tests import warm
 
+SLOW_FOLDERS = [
+    Path(__file__).parent / name for name in ("bench", "console", "planted", "release", "unit/holdfast_chaos")
+]
+SLOW_FILE = re.compile(rb"(?m)^pytestmark = .*pytest\.mark\.(slow|skipif)\b")
+FIRST_FOLDERS = ("release", "sim", "console", "integration", "property")
+QUICK = "not slow"
 GC_OBJECTS = 10_000  # as in a node: with Python's 700, collections take a tenth of a simulation
 
 os.environ["HOLDFAST_CONFIG"] = os.devnull  # the contexts of whoever runs the tests
@@ -62,19 +73,41 @@ def pytest_collection():
         gc.enable()
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spares each worker of `make test` the import of folders and files whose tests are all slow."""
+    if config.option.markexpr != QUICK:
+        return None
+    if collection_path.match("test_*.py"):
+        return bool(SLOW_FILE.search(collection_path.read_bytes())) or None
+    return collection_path in SLOW_FOLDERS or None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("skipif") or is_in_slow_folder(item.path):
+        item.add_marker("slow")
+
+
+@cache
+def is_in_slow_folder(path: Path) -> bool:
+    return any(map(path.is_relative_to, SLOW_FOLDERS))
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Puts files with slow tests first, so that no worker starts one when the others are nearly done."""
-    slow = {item.path for item in items if item.get_closest_marker("slow")}
-    items.sort(key=lambda item: item.path not in slow)
+    """Puts the long files first and the unit tests last, so that all workers end at about the same time."""
+    ranks = {name: rank for rank, name in enumerate(FIRST_FOLDERS)}
+    items.sort(key=lambda item: ranks.get(item.path.parent.name, len(ranks)))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item):
     report = yield
     allowed = item.config.getoption("--skip-only")
-    if allowed is not None and report.skipped and not hasattr(report, "wasxfail"):
+    if report.skipped and not hasattr(report, "wasxfail"):
         _, _, reason = report.longrepr
-        if not re.search(allowed, reason):
+        if not item.get_closest_marker("slow"):
+            report.outcome = "failed"
+            report.longrepr = f"{reason}\n`make test` skips nothing. Mark a test that needs a tool as slow."
+        elif allowed is not None and not re.search(allowed, reason):
             report.outcome = "failed"
             report.longrepr = f"{reason}\nThis run allows only skips that match {allowed!r}."
     return report

@@ -206,6 +206,7 @@ def test_a_cache_with_rights_to_its_keys_works_beside_a_consumer_that_stores(clu
         eventually(lambda: told("other") == (b"",), "the news of the other consumer")
 
 
+@pytest.mark.slow
 def test_a_node_alone_keeps_its_rights_and_says_so(tmp_path):
     """Also after a restart. Without its copy it serves nobody, and without TLS it does not start."""
     with secured(tmp_path) as cluster:

@@ -12,6 +12,8 @@ import pytest
 from tests.integration.command_line import Done, Holdfast, end, end_by_force
 from tests.integration.process_cluster import ProcessCluster, eventually, running
 
+pytestmark = pytest.mark.slow
+
 OK, ERROR, USAGE, REFUSED, UNKNOWN = range(5)
 QUICK = ("--warmup", "0", "--keys", "200")
 

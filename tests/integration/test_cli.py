@@ -378,6 +378,7 @@ context add other --endpoints 127.0.0.1:1
 """
 
 
+@pytest.mark.slow
 def test_commands_that_use_the_system_work_on_windows(holdfast: Holdfast, tmp_path: Path) -> None:
     """Those with files, signals or processes. Windows is imitated."""
     holdfast.environment |= imitation("win32", tmp_path) | {"HOLDFAST_CONFIG": f"{tmp_path}/config.toml"}

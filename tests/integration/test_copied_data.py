@@ -14,6 +14,8 @@ import pytest
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running
 from tests.integration.relocation import copy, new_places
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:

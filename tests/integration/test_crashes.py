@@ -39,6 +39,7 @@ def test_a_killed_leader_loses_no_acknowledged_write(tmp_path: Path) -> None:
         with_client(cluster, act)
 
 
+@pytest.mark.slow
 def test_killing_all_nodes_loses_no_acknowledged_write(tmp_path: Path) -> None:
     """After kill -9 of all nodes at the same time and a restart, every acknowledged write is readable."""
     with running(tmp_path) as cluster:
@@ -50,7 +51,7 @@ def test_killing_all_nodes_loses_no_acknowledged_write(tmp_path: Path) -> None:
         with_client(cluster, act)
 
 
-@pytest.mark.parametrize("torn", [False, True])
+@pytest.mark.parametrize("torn", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_a_power_loss_loses_no_acknowledged_write(tmp_path: Path, torn: bool) -> None:
     """A node syncs before it acknowledges.
 
@@ -67,6 +68,7 @@ def test_a_power_loss_loses_no_acknowledged_write(tmp_path: Path, torn: bool) ->
         with_client(cluster, act)
 
 
+@pytest.mark.slow
 def test_the_power_loss_test_can_fail(tmp_path: Path) -> None:
     """With disks that report a successful sync but keep nothing, the check finds lost writes."""
     with running(tmp_path, module=FORGETFUL) as cluster:

@@ -15,6 +15,8 @@ from holdfast_cli.tools.dev import mosquitto
 
 from tests.integration.dev_cluster import CLI, HTTP_ABOVE, START_WITHIN_S, dev, free_base_port
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_cluster_keeps_its_data_over_a_restart(tmp_path):
     """A value from one node is read on another, and again after Ctrl-C and a second start."""

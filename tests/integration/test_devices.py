@@ -136,6 +136,7 @@ def test_bad_text_is_refused(stubs, devices, text):
     assert devices.get("bad") is None
 
 
+@pytest.mark.slow
 def test_the_guides_work(cluster, stubs):
     """Their commands and their program. The schema then holds on every node."""
     if not shutil.which("curl"):
@@ -226,6 +227,7 @@ def test_bytes_that_are_put_back_are_a_copy(cluster, devices):
     assert devices.sync("put back").version == found.version + 1
 
 
+@pytest.mark.slow
 def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
     """Every device ends with the settings of its document."""
     with ThreadPoolExecutor() as pool:
@@ -378,6 +380,7 @@ def program(language, home, address):
     return [sys.executable, programs.EXAMPLES / "device/device.py", address, "lamp-python"]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("language", ["c", "go", "python"])
 def test_an_example_device_takes_and_reports_its_settings(guarded, tmp_path, language):
@@ -420,6 +423,7 @@ def test_the_python_device_gets_its_settings_after_a_refusal(monkeypatch, reason
     assert len(clients) == connections
 
 
+@pytest.mark.slow
 def test_no_device_misses_a_change_under_faults(tmp_path):
     """With concurrent updates, on four nodes."""
     assert proofs_of_valid_run(
@@ -427,6 +431,7 @@ def test_no_device_misses_a_change_under_faults(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_the_checker_finds_forgotten_deletions(tmp_path):
     """`python -m tests.planted.device_bugs` tries all planted bugs."""
     assert "wrong document" in device_bugs.broken_rules("no-deletions", tmp_path / "run")

@@ -7,9 +7,12 @@ import signal
 import time
 
 import holdfast
+import pytest
 
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import eventually, running, verified
+
+pytestmark = pytest.mark.slow
 
 COMPARED = re.compile(r'^holdfast_replicas_compared_timestamp_seconds{shard="(\d+)"} (.+)$', re.MULTILINE)
 DIFFERS = re.compile(r'^holdfast_replica_differs_at_index{node="(\d+)",shard="(\d+)"}', re.MULTILINE)

@@ -313,6 +313,7 @@ for direct in True, False:
 """
 
 
+@pytest.mark.slow
 def test_a_signal_handler_may_write_during_a_write(cluster):
     """Neither fails, and nothing hangs."""
     subprocess.run([sys.executable, "-c", SIGNALLED, cluster.endpoints], check=True, timeout=100)

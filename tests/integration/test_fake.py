@@ -1,6 +1,6 @@
 """The fake of `holdfast.testing` gives the same results, errors, revisions and events as a real node.
 
-More seeds: FAKE_SEEDS=100 make test ARGS=tests/integration/test_fake.py
+More seeds: FAKE_SEEDS=100 make test-all ARGS=tests/integration/test_fake.py
 """
 
 from __future__ import annotations

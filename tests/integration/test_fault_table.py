@@ -26,6 +26,8 @@ from tests.integration.http_channel import HttpChannel
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running
 
+pytestmark = pytest.mark.slow
+
 OK = "ok"
 NO_QUORUM, BUSY, DISK_FULL = "NO_QUORUM refused", "BUSY refused", "DISK_FULL refused"
 

@@ -12,6 +12,8 @@ from tests.certificates import variables
 from tests.integration.secured_cluster import secured
 from tests.unit.holdfast.test_blocking import served
 
+pytestmark = pytest.mark.slow
+
 
 def test_only_the_child_counts_a_fork():
     """The parent's count stays the same."""

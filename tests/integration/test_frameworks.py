@@ -21,6 +21,8 @@ from examples.settings_service import postgres
 from tests.integration.process_cluster import ROOT, eventually, running
 from tests.integration.secured_cluster import command
 
+pytestmark = pytest.mark.slow
+
 PAGE = (ROOT / "docs/guide/frameworks.md").read_text()
 BLOCKS = re.findall(r"(?s)```python\n(.*?)```", PAGE)
 # What the Celery recipe calls. It tells the test its product, and returns when the test hangs up.
@@ -255,7 +257,6 @@ def test_the_test_with_the_fake_passes(tmp_path):
         assert "1 passed" in program.run("-m", "pytest", "test_api.py")
 
 
-@pytest.mark.slow
 def test_the_example_services_answer_during_an_outage(tmp_path):
     """No request fails while the cluster and a worker are killed. The figures depend on the machine."""
     if not postgres.IS_INSTALLED:

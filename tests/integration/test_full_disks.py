@@ -21,6 +21,8 @@ from holdfast.errors import Reason
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import NodeProcess, eventually, running, with_client
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 VALUE = 256 * 1024
 SMALL_SEGMENTS = "[wal]\nsegment_bytes = 8388608\n"

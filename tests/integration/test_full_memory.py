@@ -12,6 +12,8 @@ from holdfast.errors import OutOfSpaceError
 
 from tests.integration.process_cluster import ProcessCluster, eventually, with_client
 
+pytestmark = pytest.mark.slow
+
 VALUE = bytes(1 << 20)
 CACHE = '[[namespaces]]\nname = "cache"\n'
 

@@ -13,6 +13,8 @@ import pytest
 from tests.integration.process_cluster import running
 from tests.repo.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 GUIDE = (ROOT / "docs/guide/http.md").read_text()
 COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 

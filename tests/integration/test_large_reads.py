@@ -12,6 +12,8 @@ from holdfast import Step
 
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, running
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 KEYS = [f"large/{n}" for n in range(20)]
 

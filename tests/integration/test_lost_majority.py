@@ -16,6 +16,8 @@ from holdfast_cli.backup.store import Folder
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 
+pytestmark = pytest.mark.slow
+
 
 def use_patterns(client):
     with BlockingLock(client, "ann/lock").hold(), BlockingSemaphore(client, "ann/exports", permits=2).hold():

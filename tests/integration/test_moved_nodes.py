@@ -16,6 +16,8 @@ from tests.integration.direct import Node, error_of
 from tests.integration.process_cluster import ProcessCluster, eventually, running, verified
 from tests.integration.relocation import move, new_places
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:

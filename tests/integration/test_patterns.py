@@ -55,7 +55,7 @@ def server():
         yield started
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
 def url(request, tmp_path):
     if request.param == "postgresql":
         return request.getfixturevalue("server").url
@@ -63,6 +63,7 @@ def url(request, tmp_path):
     return found
 
 
+@pytest.mark.slow
 def test_a_database_that_is_down_or_read_only(client, server):
     """Cached rows are served; other reads and writes get their typed errors; all recovers."""
     db = Devices(server.url)

@@ -23,6 +23,8 @@ from tests.integration.process_cluster import (
 )
 from tests.integration.steady_writes import under_way
 
+pytestmark = pytest.mark.slow
+
 REPLACE, DRAIN, BALANCE = 5, 6, 4
 
 

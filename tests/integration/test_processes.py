@@ -16,6 +16,8 @@ from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import eventually
 from tests.one_node import config_of
 
+pytestmark = pytest.mark.slow
+
 
 def is_open(port):
     with socket.socket() as probe:

@@ -11,6 +11,8 @@ from holdfast_chaos.reporting.report import page
 from tests.integration.browser import asked, chromium, picture
 from tests.unit.holdfast_chaos.records import Script
 
+pytestmark = pytest.mark.slow
+
 LAID_OUT = """
   const drawings = [...document.querySelectorAll("svg")].map(svg => {
     const box = svg.getBoundingClientRect();
@@ -51,7 +53,6 @@ def violation(tmp_path: Path) -> Path:
     return path
 
 
-@pytest.mark.slow
 def test_a_report_can_be_read_in_a_browser(violation: Path) -> None:
     """The verdict is visible. Every drawing has its size and shapes, and no text outside its frame."""
     found = asked(violation, LAID_OUT)
@@ -65,7 +66,6 @@ def test_a_report_can_be_read_in_a_browser(violation: Path) -> None:
         assert drawing["shapes"] > 3, drawing["label"]
 
 
-@pytest.mark.slow
 def test_a_report_fits_a_narrow_window_and_uses_no_network(violation: Path) -> None:
     """Wide drawings scroll in their frame instead of widening the page."""
     found = asked(violation, LAID_OUT, window=(620, 1000))
@@ -74,7 +74,6 @@ def test_a_report_fits_a_narrow_window_and_uses_no_network(violation: Path) -> N
     assert found["asked"] == 0
 
 
-@pytest.mark.slow
 def test_a_report_has_a_picture(violation: Path, tmp_path: Path) -> None:
     """The picture in docs/testing.md is made in the same way."""
     target = tmp_path / "report.png"

@@ -18,6 +18,8 @@ from holdfast_cli.server.requirements import MODULES
 from tests.integration.other_systems import imitation
 from tests.repo.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 COMMAND = "from holdfast_cli import main; main()"
 IMPORTS = """
 import holdfast, holdfast_cli, importlib, pkgutil

@@ -110,6 +110,7 @@ def test_impossible_plans_are_refused_with_the_reason(placement: Placement) -> N
     assert placement.shards() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "nodes"), [("split", 3), ("merge", 3), ("move", 4)])
 def test_a_plan_survives_a_crash_of_any_node(tmp_path: Path, kind: str, nodes: int) -> None:
     """After kill -9 at a random moment, the plan continues or is cancelled, and no write is lost."""

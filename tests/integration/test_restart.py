@@ -7,9 +7,12 @@ import signal
 from pathlib import Path
 
 import holdfast
+import pytest
 from holdfast import Level
 
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running, with_client
+
+pytestmark = pytest.mark.slow
 
 KEYS = 20
 

@@ -15,6 +15,8 @@ from holdfast_chaos.cluster.layout import free_ports
 from tests.integration.dev_cluster import free_base_port
 from tests.integration.process_cluster import eventually
 
+pytestmark = pytest.mark.slow
+
 STOP_WITHIN_S = 20
 
 

@@ -29,7 +29,7 @@ def server():
         yield started
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
 def engine(request, tmp_path):
     """Each transaction reads from one snapshot."""
     if request.param == "postgresql":
@@ -168,6 +168,7 @@ def test_a_session_of_the_caller_is_not_used_in_the_background(client, place):
     assert set(threads) == {threading.current_thread()}
 
 
+@pytest.mark.slow
 def test_an_uncommitted_row_of_pg8000_is_not_stored(server, client):
     """Its state is read from a private attribute."""
     place = sql.make_url(server.url).query
@@ -188,6 +189,7 @@ def test_an_uncommitted_row_of_pg8000_is_not_stored(server, client):
         assert (amount(), amount(), amount.counts["cluster"]) == (10, 10, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 @pytest.mark.parametrize(
     ("before", "is_stored"),

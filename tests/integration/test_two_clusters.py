@@ -6,10 +6,13 @@ import shutil
 import signal
 
 import holdfast
+import pytest
 from holdfast import Level
 
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import eventually, running
+
+pytestmark = pytest.mark.slow
 
 REPORT = "two clusters are named 'test'"
 

@@ -18,6 +18,8 @@ from holdfast.patterns import Cached
 from examples.settings_service import postgres
 from tests.unit.holdfast_cli.console import Console
 
+pytestmark = pytest.mark.slow
+
 DRIVERS = ["psycopg", "psycopg2", "pg8000", "asyncpg"]
 MOMENT = datetime(2024, 2, 29, 10, 0, 0, 5, UTC)
 COLUMNS = {

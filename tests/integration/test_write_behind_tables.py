@@ -23,6 +23,8 @@ from holdfast_worker.write_behind.table import Table
 
 from examples.settings_service.postgres import IS_INSTALLED, Postgres
 
+pytestmark = pytest.mark.slow
+
 both = pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
 postgresql = pytest.mark.parametrize("database", ["postgresql"], indirect=True)
 sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)

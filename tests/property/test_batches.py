@@ -31,6 +31,7 @@ def test_the_calls_of_one_turn_give_what_they_give_one_by_one() -> None:
     assert endings["OK"] > endings.total() / 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [bug.name for bug in BATCH_BUGS])
 def test_the_same_runs_find_a_planted_bug(name: str) -> None:
     """So the comparison can fail."""

@@ -114,6 +114,7 @@ def test_a_part_does_what_the_model_of_its_range_does(
         assert (state.digest(), state.scan()) == (digest, reads)
 
 
+@pytest.mark.slow
 @given(LOGS, LOGS, CUTS, st.integers(0, 8))
 @SLOW
 def test_trimming_of_a_part_depends_only_on_the_log(
@@ -149,6 +150,7 @@ def small(make: Callable[[], State]) -> State:
         return make()
 
 
+@pytest.mark.slow
 @given(LOGS, LOGS, CUTS, st.booleans())
 @SLOW
 def test_targets_do_not_depend_on_the_layout_of_their_source(
@@ -187,6 +189,7 @@ def test_targets_do_not_depend_on_the_layout_of_their_source(
         assert counts[:2] == counts[2:]
 
 
+@pytest.mark.slow
 @given(LOGS, LOGS, LOGS, CUTS)
 @SLOW
 def test_joined_parts_have_the_keys_of_both(

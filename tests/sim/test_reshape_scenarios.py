@@ -98,6 +98,7 @@ def test_without_failures_a_reshape_passes_all_steps(kind: Kind) -> None:
     assert set(STEPS[kind]) <= set(scenario.heard)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "step"), ALL_STEPS)
 def test_a_reshape_ends_whichever_node_fails_at_any_step(kind: Kind, step: str) -> None:
     """Each participating node is killed or loses its power, immediately or a moment later."""

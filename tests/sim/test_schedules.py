@@ -14,6 +14,7 @@ from tests.sim.crash_points import crash_points
 from tests.sim.plan import Plan, as_words, from_words, make_plan
 from tests.sim.schedule import ACKNOWLEDGED_MIN, FAULTS_MIN, STEPS_MIN
 from tests.sim.shrink import shrink
+from tests.sim.test_first_seeds import FIRST_SEEDS
 
 SEEDS = 300
 # The schedules of the first test take minutes on a slow machine.
@@ -22,8 +23,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 @pytest.fixture(scope="module")
 def total() -> Result:
-    """The totals of the first seeds."""
-    chunks = [Chunk(first, 25, None, None) for first in range(0, SEEDS, 25)]
+    """The totals of the seeds after those of test_first_seeds.py."""
+    chunks = [Chunk(first, 25, None, None) for first in range(FIRST_SEEDS, SEEDS, 25)]
     campaign = Campaign(chunks, results=None)
     for _ in campaign.run(jobs=2):
         pass
@@ -31,7 +32,7 @@ def total() -> Result:
 
 
 def test_no_schedule_breaks_a_rule(total: Result) -> None:
-    """300 seeds of all profiles, with 1, 3 and 5 replicas. The rules are in violation.py."""
+    """All profiles, with 1, 3 and 5 replicas. The rules are in violation.py."""
     assert not total.failures, total.failures
 
 

@@ -1,0 +1,27 @@
+"""The schedules of `make test`. The slow tests of each profile run other seeds, and demand every event."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.campaign import Chunk, run_chunk
+
+FIRST_SEEDS = 50
+BEYOND_THE_SLOW_TESTS = 1000
+
+
+@pytest.mark.parametrize(
+    "chunk",
+    [
+        Chunk(0, FIRST_SEEDS, None, None),
+        Chunk(BEYOND_THE_SLOW_TESTS, 4, "reshape", None),
+        Chunk(BEYOND_THE_SLOW_TESTS, 2, "eviction", None),
+        Chunk(BEYOND_THE_SLOW_TESTS, 2, "queues", None),
+    ],
+    ids=lambda chunk: chunk.profile or "faults",
+)
+def test_every_schedule_does_enough_and_breaks_no_rule(chunk: Chunk) -> None:
+    """The rules are in violation.py."""
+    total = run_chunk(chunk)
+
+    assert (total.schedules, total.failures, total.void) == (chunk.count, [], [])
