@@ -22,7 +22,7 @@ from tests.integration.direct import Node
 from tests.integration.example_programs import LANGUAGES, ROOT, Missing, Programs, go, go_examples, run
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running
 
-pytestmark = pytest.mark.timeout(600)  # the first build of a language takes most of it
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # the first build of a language takes most of it
 
 GUIDE = ROOT / "docs/guide/other-languages.md"
 GUIDE_PORTS = {"7400": 1, "7401": 2, "7402": 3}

@@ -18,6 +18,8 @@ from bench.load import Load
 from bench.tally import Tally, tallied
 from tests.integration.process_cluster import ProcessCluster, running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
