@@ -28,7 +28,8 @@ def describe() -> Described:
     from holdfast._shared.documents import home
     from holdfast_node import feature_levels
     from holdfast_node.cache.encoding import commands, snapshot
-    from holdfast_node.cache.keyspace import bucket, change_queue, keyspace
+    from holdfast_node.cache.keyspace import bucket, keyspace
+    from holdfast_node.cache.queues import change_queue
     from holdfast_node.node import data_directory
     from holdfast_node.placement import commands as placement_commands
     from holdfast_node.placement import image

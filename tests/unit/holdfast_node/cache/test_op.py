@@ -10,12 +10,14 @@ from holdfast_node.cache.encoding.operations import decode_operation
 
 @pytest.mark.parametrize(("module", "fields"), [(op, op.Op._fields), (results, results.OpResult._fields)])
 def test_a_named_position_is_that_of_its_field(module, fields):
+    """A new field must not leave a position behind that names another one."""
     positions = {name: at for name, at in vars(module).items() if name.endswith("_AT")}
 
     assert {fields[at].removesuffix("_ms").upper() + "_AT": at for at in positions.values()} == positions
 
 
 def test_a_take_is_a_read_of_its_own_kind():
+    """What only queues read is in `feature`."""
     take = pb.Take(consumer=7, refused=True, copy_number=2, page_bytes=500)
 
     found = decode_operation(pb.Operation(sequence=1, take=take).SerializeToString())
@@ -25,6 +27,7 @@ def test_a_take_is_a_read_of_its_own_kind():
 
 
 def test_a_confirm_is_a_write_of_its_own_kind():
+    """What only queues read is in `feature`."""
     confirm = pb.Confirm(consumer=7, revision=40, refusals=[{"key": b"k", "reason": "too long"}])
 
     found = decode_operation(pb.Operation(sequence=1, not_after_ms=5, confirm=confirm).SerializeToString())
