@@ -18,6 +18,8 @@ from hypothesis import strategies as st
 from tests.property import register_runs
 from tests.property.object_runs import ACCOUNTS, BALANCE, OBJECTS, is_explained, mutated, run
 
+pytestmark = pytest.mark.slow
+
 
 def judged(workload: str, operations: list[Operation]) -> CheckResult:
     if workload == "bank":

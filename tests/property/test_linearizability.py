@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 
 from tests.property.register_runs import is_explained, mutated, run, without_versions
 
+pytestmark = pytest.mark.slow
+
 OPERATIONS_MAX = 8
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import pytest
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import Refusal
@@ -13,6 +14,8 @@ from holdfast_node.placement.plan import Kind, Part, Phase, Shape
 from holdfast_node.placement.state import PlacementState
 
 from tests.placement_world import cluster
+
+pytestmark = pytest.mark.slow
 
 NODES = (1, 2, 3, 4, 5)
 RIPE = {Phase.PREPARE: Phase.SEAL, Phase.CANCELLING: Phase.CANCELLED, Phase.RETIRE: Phase.DONE}

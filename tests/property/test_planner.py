@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+import pytest
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.content import Answer
@@ -211,6 +212,7 @@ def check_state(state: PlacementState) -> None:
     assert len(living) == len(set(living))
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
 def test_the_map_stays_complete_under_any_commands(data):

@@ -271,6 +271,7 @@ def travel(journey: Journey, steps: list[tuple]) -> None:
             journey.failed_sync()
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.integers(0, 2**32), st.booleans())
 def test_long_runs_lose_nothing(seed, scarce):

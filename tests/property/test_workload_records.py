@@ -10,6 +10,8 @@ from holdfast_chaos.verdict import Verdict, overall
 
 from tests.property.workload_runs import run
 
+pytestmark = pytest.mark.slow
+
 WORKLOADS = sorted(set(GENERATORS) - {"cache", "fleet", "watch"})
 
 

@@ -140,6 +140,7 @@ def test_a_source_replica_that_lags_during_the_whole_reshape_catches_up(kind: Ki
     assert lagging
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(Kind))
 def test_a_seal_and_an_abort_race_and_the_first_applied_wins(kind: Kind) -> None:
     """The log of the last source decides how the plan ends, and clients get the matching map."""
@@ -182,6 +183,7 @@ def two_come(state: PlacementState, desk: AdminPlanner, _: random.Random) -> Sha
     return desk.move(state.placement.group, (4, 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wish", [one_goes, two_come])
 @pytest.mark.parametrize("step", STEPS[Kind.MOVE])
 def test_the_placement_group_moves_or_stays_whichever_node_fails_at_any_step(step: str, wish: Wish) -> None:

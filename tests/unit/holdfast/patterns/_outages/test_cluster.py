@@ -231,6 +231,7 @@ async def old_reads(seed, monkeypatch):
     )
 
 
+@pytest.mark.slow
 def test_no_schedule_serves_a_row_from_before_a_failed_invalidation(monkeypatch):
     """The same schedules find a client that does not bypass such keys."""
     assert not any(asyncio.run(old_reads(seed, monkeypatch)) for seed in range(60))
