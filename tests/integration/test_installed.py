@@ -1,6 +1,6 @@
 """The installed package does its main job outside the checkout: from a git URL and a wheel, with each Python.
 
-Packages come from pip's cache or the registry. Another Python is used if `python3.X` or pyenv has it.
+Packages come from a cache or the registry. Another Python is used if `python3.X` or pyenv has it.
 """
 
 from __future__ import annotations
@@ -59,9 +59,13 @@ class Environment:
         """Runs pip for this environment."""
         run(sys.executable, "-m", "pip", "--python", self.python, "-q", *arguments, cwd=self.folder)
 
-    def install(self, package: str) -> None:
+    def install(self, package: str, *, by_uv: bool = False) -> None:
         """Installs a package with what it needs. Compiles only modules that are used, and only once."""
-        self.pip("install", "--no-compile", package)
+        if by_uv:  # it needs much less CPU time than pip
+            words = ("-m", "uv", "pip", "install", "--python", self.python, package)
+            run(sys.executable, *words, cwd=self.folder)
+        else:
+            self.pip("install", "--no-compile", package)
         run(self.python, "-c", "import holdfast_node.process.server", cwd=self.folder)
 
     def does_the_job(self) -> None:
@@ -143,5 +147,5 @@ def test_the_wheel_runs_a_cluster_with_other_pythons(version: str, tmp_path: Pat
     if python is None:
         pytest.skip(f"not tried with Python {version}: neither python{version} nor pyenv has it here")
     environment = Environment(tmp_path, python)
-    environment.install(f"{wheel}[server]")
+    environment.install(f"{wheel}[server]", by_uv=True)
     environment.does_the_job()
