@@ -20,6 +20,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from importlib import import_module
 from pathlib import Path
 
@@ -31,7 +32,7 @@ WORKER = (*COMMAND, "holdfast_worker.worker", "sqlalchemy", "prometheus_client",
 is_enabled = False
 
 # A fork cannot follow a change of these, because the interpreter or a library reads them when it loads.
-_READ_AT_START = ("PYTHON", "GRPC_", "PROTOCOL_BUFFERS_", "LANG", "LC_", "LD_", "MALLOC_", "TZ")
+_READ_AT_START = ("PYTHON", "GRPC_", "PROTOCOL_BUFFERS_", "LANG", "LC_", "LD_", "MALLOC_")
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
 _ENVIRONMENT = dict(os.environ)
 _servers: dict[tuple[tuple[str, ...], int], _Server] = {}
@@ -156,6 +157,7 @@ def _become(request: bytes, streams: list[int]) -> None:
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
+    time.tzset()  # Django's settings put TZ into the tests' environment
     sys.path.insert(0, folder)
     sys.argv[:] = [kind, *arguments]
     gc.enable()
