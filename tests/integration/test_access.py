@@ -82,6 +82,7 @@ def test_a_token_file_is_replaced_without_a_failed_call(cluster, tmp_path):
         assert watch.next().value == b"v"
 
 
+@pytest.mark.slow
 def test_changes_of_roles_do_not_disturb_clients(cluster):
     """Not even those whose own role changes. The map keeps its epoch."""
     token = cluster.user("steady", "read write -n default --prefix w/")

@@ -341,6 +341,7 @@ def test_a_data_directory_in_use_prevents_the_start(cluster: ProcessCluster) -> 
     assert str(node.config.parent / "data") in said
 
 
+@pytest.mark.slow
 def test_a_data_directory_of_another_node_is_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
     """It is refused with both names, and is not changed.
 
@@ -363,6 +364,7 @@ def test_a_data_directory_of_another_node_is_refused(cluster: ProcessCluster, tm
     eventually(node.is_ready, "node 3 back")
 
 
+@pytest.mark.slow
 def test_a_damaged_wal_prevents_the_start(cluster: ProcessCluster, node: Node) -> None:
     """The node prints the segment, the offset and what to do.
 

@@ -51,7 +51,8 @@ def test_killing_all_nodes_loses_no_acknowledged_write(tmp_path: Path) -> None:
         with_client(cluster, act)
 
 
-@pytest.mark.parametrize("torn", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.slow
+@pytest.mark.parametrize("torn", [False, True])
 def test_a_power_loss_loses_no_acknowledged_write(tmp_path: Path, torn: bool) -> None:
     """A node syncs before it acknowledges.
 

@@ -190,6 +190,7 @@ def test_signal_handlers_may_raise_and_may_use_the_client(client, raised):
         signal.signal(signal.SIGPROF, before)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("threads", "fault"), [(1, signal.SIGKILL), (1, signal.SIGSTOP), (8, signal.SIGKILL)]
 )

@@ -64,6 +64,7 @@ def finalizing(node):
         yield PlacementStub(channel).FinalizeUpgrade.future(pb.FinalizeUpgradeRequest(), timeout=60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", [1, 3], ids=["at the leader", "forwarded"])
 def test_the_next_leader_finishes_the_same_call(cluster, placement, asked):
     """The leader changes while it waits for a node to store the level."""

@@ -399,6 +399,7 @@ def test_splits_and_merges_lose_no_key(
     eventually(placement.everywhere_the_same, "all nodes have the same map and its replicas")
 
 
+@pytest.mark.slow
 def test_restarted_and_new_nodes_know_how_keys_are_hashed(
     cluster: ProcessCluster, placement: Placement
 ) -> None:
@@ -425,6 +426,7 @@ def test_restarted_and_new_nodes_know_how_keys_are_hashed(
     verified(cluster)
 
 
+@pytest.mark.slow
 def test_a_client_follows_a_namespace_that_is_recreated(cluster: ProcessCluster, command: Holdfast) -> None:
     """Deleted and created again, first hashed, then ordered."""
 

@@ -16,6 +16,8 @@ from tests.integration.command_line import Holdfast
 from tests.integration.direct import Node
 from tests.integration.process_cluster import ProcessCluster, eventually, running, with_client
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(tmp_path):

@@ -89,6 +89,7 @@ def test_a_node_that_lost_its_disk_is_a_new_node(cluster: ProcessCluster) -> Non
     placement.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "says"),
     [
@@ -111,6 +112,7 @@ def test_a_node_that_cannot_join_prints_the_reason(
     assert not place.exists()
 
 
+@pytest.mark.slow
 def test_joining_a_missing_cluster_is_an_error(tmp_path: Path) -> None:
     """The node prints that no node answers at the address, and exits."""
     nobody, own, http = free_ports(3)

@@ -18,6 +18,8 @@ from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import eventually, running
 from tests.unit.holdfast_cli.namespace.sampled_cache import KEY_BYTES, SampledCache, zipf
 
+pytestmark = pytest.mark.slow
+
 BUDGET = 1 << 20
 # With keys of 10 bytes, these count as 1 KiB and 8 KiB.
 VALUE, PAGE = bytes(1024 - 74), bytes(8192 - 74)

@@ -19,6 +19,8 @@ from tests.certificates import variables
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import SecuredCluster, all_connected
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):

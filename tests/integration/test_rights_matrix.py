@@ -200,6 +200,7 @@ def routed(reason):
     return "OK" if reason in (0, Reason.NOT_LEADER, Reason.WRONG_SHARD) else Reason(reason).name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", MAY)
 def test_operations_on_keys(cluster, caller):
     """Nothing leaks, and nothing allowed is refused."""

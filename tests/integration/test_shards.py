@@ -135,6 +135,7 @@ def test_each_shard_has_its_own_leader(cluster: ProcessCluster) -> None:
     verified(cluster)
 
 
+@pytest.mark.slow
 def test_a_replica_behind_the_log_catches_up_by_a_snapshot(tmp_path: Path) -> None:
     """It receives a snapshot, reaches the same state, serves it, and can restart from it.
 

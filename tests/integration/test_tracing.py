@@ -263,6 +263,7 @@ def test_the_standard_variables_apply_and_a_stop_sends_what_is_left(tmp_path, co
     assert "cache" in [headers.get("x-team") for headers, _ in collector.requests]
 
 
+@pytest.mark.slow
 def test_a_collector_that_never_answers_holds_up_neither_calls_nor_the_stop(tmp_path):
     """The exporter would wait for ten minutes."""
     with socket.create_server(("127.0.0.1", 0)) as silent:

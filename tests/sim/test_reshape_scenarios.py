@@ -111,6 +111,7 @@ def test_a_reshape_ends_whichever_node_fails_at_any_step(kind: Kind, step: str) 
         assert plan.phase is Phase.DONE or step in ("prepare", "copying", "seal", "half-sealed"), (who, plan)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "delay"), list(itertools.product(Kind, (0.0, 0.0005, 0.003, 0.01))))
 def test_all_nodes_lose_power_right_after_the_seal_and_nothing_is_lost(kind: Kind, delay: float) -> None:
     """Whether or not a majority has the Seal, the targets have all data of the sources."""
