@@ -214,6 +214,14 @@ def print_result(options: Options, document: object, *sentences: str | None) -> 
     remark(options, *sentences)
 
 
+def print_line(options: Options, document: object, text: str) -> None:
+    """Prints a JSON document, or the line that is the result for a person. An empty line is left out."""
+    if options.is_json:
+        print_json(document)
+    elif text:
+        click.echo(text)
+
+
 def print_change(options: Options, fields: Fields, explanation: str, text: str, *, dry_run: bool) -> None:
     """Prints the changed thing as JSON, or the server's sentence about the change; without one, `text`."""
     document = {**fields, "explanation": explanation, "dry_run": dry_run}

@@ -20,7 +20,7 @@ from holdfast_cli.output import (
     count_text,
     json_fields,
     json_line,
-    print_json,
+    print_line,
     print_rows,
     remark,
     time_text,
@@ -130,10 +130,9 @@ def _create_signed(
         rows = ({"device": name, "id": token_id, "secret": signer.token(name)} for name in names)
         sys.stdout.buffer.writelines(f"{json_line(row)}\n".encode() for row in rows)
         sys.stdout.buffer.flush()
-    elif options.is_json:
-        print_json(found | {"device": names[0], "secret": signer.token(names[0])})
     else:
-        click.echo(signer.token(names[0]))
+        secret = signer.token(names[0])
+        print_line(options, found | {"device": names[0], "secret": secret}, secret)
     until = time_text(found["expires_ms"]) or "never"
     remark(options, f"signed {count_text(len(names), 'token')}. All with the id {token_id} expire {until}")
     warn_of_nodes_behind(options, found)

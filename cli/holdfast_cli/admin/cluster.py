@@ -52,7 +52,7 @@ def register(root: click.Group) -> None:
     group = noun(root, "cluster", "Shows and checks the whole cluster.", EXAMPLES)
     verb(group, "status", _STATUS)(status)
     verb(group, "health", cluster_health.EXAMPLES)(cluster_health.health)
-    cluster_check.register(group)
+    verb(group, "check", cluster_check.EXAMPLES)(cluster_check.check)
     verb(group, "upgrade", cluster_upgrade.EXAMPLES)(cluster_upgrade.cluster_upgrade)
     verb(group, "slow", cluster_slow.EXAMPLES)(cluster_slow.slow)
 

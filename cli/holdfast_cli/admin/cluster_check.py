@@ -24,16 +24,9 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import comparison as replicas
 from holdfast_cli.calls import ask
-from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note, verb
+from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import (
-    Columns,
-    Fields,
-    namespace_text,
-    print_rows,
-    remark,
-    warn,
-)
+from holdfast_cli.output import Columns, Fields, namespace_text, print_rows, remark, warn
 from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
@@ -56,11 +49,6 @@ _COLUMNS: Columns[Fields] = {
     "SHARD": "shard", "NAMESPACE": "namespace", "REPLICAS": "replicas", "INDEX": "applied_index",
     "NODES": ("digests", list), "RESULT": lambda row: "problem" if row["complaints"] else "ok",
 }  # fmt: skip
-
-
-def register(group: click.Group) -> None:
-    """Registers the command."""
-    verb(group, "check", EXAMPLES)(check)
 
 
 def comparison_problems(shard: Shard, comparison: Comparison) -> Iterable[str]:

@@ -25,7 +25,7 @@ from holdfast_cli.output import (
     Columns,
     Fields,
     count_text,
-    print_json,
+    print_line,
     print_result,
     print_rows,
     remark,
@@ -192,10 +192,7 @@ def verify(options: Options, backup: str, key_file: str | None) -> None:
     create.verify(folder, manifest)
     found = _fields(inventory.Backup(folder, manifest.summary(folder.key))) | {"warnings": manifest.warnings}
     _warn(*manifest.warnings)
-    if options.is_json:
-        print_json(found)
-    else:
-        click.echo(f"{folder.shown} is whole: {_summary(found)}")
+    print_line(options, found, f"{folder.shown} is whole: {_summary(found)}")
 
 
 @click.argument("backup", required=False)

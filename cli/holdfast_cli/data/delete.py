@@ -15,7 +15,7 @@ from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.data.client import Freshness, ask_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, note_pattern, note_previous
 from holdfast_cli.data.scan import PAGE_KEYS, pages
-from holdfast_cli.output import bytes_field, count_text, parse_bytes, print_json
+from holdfast_cli.output import DRY_RUN, bytes_field, count_text, parse_bytes, print_line, remark
 
 if TYPE_CHECKING:
     from holdfast.client import Client
@@ -167,15 +167,9 @@ async def _count(client: Client, bounds: dict[str, Any]) -> int:
 
 
 def _print_deleted(options: Options, fields: dict[str, Any]) -> None:
-    if options.is_json:
-        print_json(fields)
-    else:
-        click.echo(f"deleted {fields['deleted']}")
+    print_line(options, fields, f"deleted {fields['deleted']}")
 
 
 def _print_dry_run(options: Options, found: int) -> None:
-    if options.is_json:
-        print_json({"would_delete": found, "dry_run": True})
-    else:
-        click.echo(f"would delete {count_text(found, 'key')}")
-        note("dry run: nothing was changed")
+    print_line(options, {"would_delete": found, "dry_run": True}, f"would delete {count_text(found, 'key')}")
+    remark(options, DRY_RUN)

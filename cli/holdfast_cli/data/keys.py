@@ -10,7 +10,7 @@ import click
 from holdfast_cli.commands import EXIT_ERROR, Options, note, verb
 from holdfast_cli.data.client import ask_cluster, client_options, wait_option, wait_until_stored
 from holdfast_cli.data.options import IF_REVISION, PREVIOUS, TTL, note_previous, value_arguments, value_of
-from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_json
+from holdfast_cli.output import bytes_field, bytes_text, parse_bytes, print_line
 from holdfast_cli.parameters import TTL_MS
 
 if TYPE_CHECKING:
@@ -93,20 +93,15 @@ def put(
         return done
 
     result = ask_cluster(options, namespace, session_file, work, writes=True)
-    if options.is_json:
-        before = bytes_field("previous", result.previous) if previous else {}
-        print_json({**bytes_field("key", raw), "revision": result.revision, **before})
-        return
-    click.echo(f"revision {result.revision}")
-    if previous:
+    before = bytes_field("previous", result.previous) if previous else {}
+    fields = {**bytes_field("key", raw), "revision": result.revision, **before}
+    print_line(options, fields, f"revision {result.revision}")
+    if previous and not options.is_json:
         note_previous(result.previous)
 
 
 def _print_revision(options: Options, key: bytes, revision: int) -> None:
-    if options.is_json:
-        print_json({**bytes_field("key", key), "revision": revision})
-    else:
-        click.echo(f"revision {revision}")
+    print_line(options, {**bytes_field("key", key), "revision": revision}, f"revision {revision}")
 
 
 @click.argument("key")
@@ -158,10 +153,8 @@ def increment(
         ),
         writes=True,
     )  # fmt: skip
-    if options.is_json:
-        print_json({**bytes_field("key", raw), "value": result.value, "revision": result.revision})
-    else:
-        click.echo(str(result.value))
+    fields = {**bytes_field("key", raw), "value": result.value, "revision": result.revision}
+    print_line(options, fields, str(result.value))
 
 
 @click.argument("key")

@@ -23,7 +23,7 @@ from holdfast_cli.output import (
     count_text,
     json_line,
     parse_bytes,
-    print_json,
+    print_line,
     served_fields,
 )
 
@@ -96,10 +96,8 @@ def scan(
     found = ask_cluster(options, namespace, session_file, print_keys)
     if not count_only:
         note(count_text(found, "key"))
-    elif options.is_json:
-        print_json({"count": found})
     else:
-        click.echo(str(found))
+        print_line(options, {"count": found}, str(found))
     if not found:
         note_pattern(prefix)
 

@@ -27,7 +27,17 @@ from holdfast_cli.data.client import ask_cluster, wait_option, wait_until_stored
 from holdfast_cli.devices import assignments, changes, finding, habits, showing
 from holdfast_cli.devices import transfer_commands as transfer
 from holdfast_cli.lazy import cache_pb2
-from holdfast_cli.output import Columns, Fields, json_fields, print_json, print_rows, print_table, time_text
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    json_fields,
+    print_json,
+    print_result,
+    print_rows,
+    print_table,
+    remark,
+    time_text,
+)
 from holdfast_cli.parameters import LABEL
 
 if TYPE_CHECKING:
@@ -341,8 +351,7 @@ def sync(
     print_json(
         {"patch": found.patch, "point": found.point, "full": found.full} if options.is_json else found.patch
     )
-    if not options.is_json:
-        note(f"{'all settings' if found.full else 'changes only'}; next time: --since {found.point}")
+    remark(options, f"{'all settings' if found.full else 'changes only'}; next time: --since {found.point}")
 
 
 @click.argument("device")
@@ -391,10 +400,7 @@ def delete(options: Options, device: str, if_revision: int | None, wait: bool, n
     _existing(found, device, namespace)
     if wait:
         ask_cluster(options, namespace, None, lambda client: wait_until_stored(client, device, 0))
-    if options.is_json:
-        print_json({"device": device, "deleted": True})
-    else:
-        note(f"device {device!r} is deleted")
+    print_result(options, {"device": device, "deleted": True}, f"device {device!r} is deleted")
 
 
 @click.option("--file", type=_FILE, help="Set the schema in this file; -: stdin.")
@@ -421,7 +427,4 @@ def schema(options: Options, file: Path | None, remove: bool, namespace: str) ->
         return f"the schema of {namespace} is {'removed' if remove else 'set'}"
 
     done = _ask(options, namespace, work, writes=True)
-    if options.is_json:
-        print_json(rules)
-    else:
-        note(done)
+    print_result(options, rules, done)

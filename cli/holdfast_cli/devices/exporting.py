@@ -29,7 +29,7 @@ from holdfast_cli.data.client import ask_cluster
 from holdfast_cli.files.devices.cells import cell_of
 from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, OWN_FEATURE, shown
 from holdfast_cli.files.load_progress import LoadProgress
-from holdfast_cli.output import count_text, json_line, print_json
+from holdfast_cli.output import count_text, json_line, print_json, remark
 from holdfast_cli.safe_files import replacing
 
 COLUMNS_MAX: Final = 16_384  # of a spreadsheet
@@ -86,8 +86,7 @@ def export(
     note_age(ages_ms)
     if options.is_json and file is not None:
         print_json({"devices": count})
-    elif not options.is_json:
-        note(f"exported {count_text(count, 'device')}")
+    remark(options, f"exported {count_text(count, 'device')}")
 
 
 @contextmanager

@@ -12,11 +12,11 @@ from holdfast_cli.commands import CommandError, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.namespace import figures, simulation
 from holdfast_cli.namespace.settings import eviction_name, find
-from holdfast_cli.output import Fields, age_text, print_json, print_table, size_text
+from holdfast_cli.output import Fields, age_text, print_json, print_table, size_text, warn
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast.v1.placement_pb2 import GetReadSampleResponse, Namespace
+    from holdfast.v1.placement_pb2 import Namespace
 
     from holdfast_cli.namespace.simulation import Prediction
 
@@ -43,7 +43,9 @@ def advise(options: Options, name: str) -> None:
     The nodes keep a sample of the latest reads and writes, without keys or values. This command replays it
     with the namespace's eviction policy. It changes nothing, and takes a few seconds.
     """
-    namespace, samples, unanswered = ask(options, lambda admin: _fetch(admin, name))
+    namespace, warning = ask(options, lambda admin: find(admin, name))
+    warn(options, warning)
+    samples, unanswered = ask(options, lambda admin: _samples(admin, name))
     room_bytes, setting, size = _bound(namespace)
     evicts = namespace.eviction != namespace.EVICTION_NOEVICT
     used = None if namespace.uncounted_shards or not room_bytes else min(1.0, namespace.bytes / room_bytes)
@@ -73,11 +75,8 @@ def advise(options: Options, name: str) -> None:
     figures.note_unanswered(unanswered)
 
 
-async def _fetch(admin: Connection, name: str) -> tuple[Namespace, list[GetReadSampleResponse], list[Fields]]:
-    """The namespace, the samples of the nodes, and the nodes that gave none."""
-    namespace, warning = await find(admin, name)
-    if warning:
-        note(f"warning: {warning}")
+async def _samples(admin: Connection, name: str) -> tuple[list[pb.GetReadSampleResponse], list[Fields]]:
+    """The samples of the nodes, and the nodes that gave none."""
     samples, unanswered, last_failure = [], [], None
     for node in (await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))).nodes:
         problem = node.problem
@@ -93,7 +92,7 @@ async def _fetch(admin: Connection, name: str) -> tuple[Namespace, list[GetReadS
             unanswered.append({"node": node.node, "problem": problem})
     if not samples:
         raise last_failure or CommandError(f"no node gave its sample: {unanswered[0]['problem']}")
-    return namespace, samples, unanswered
+    return samples, unanswered
 
 
 def _bound(namespace: Namespace) -> tuple[float, str, int]:

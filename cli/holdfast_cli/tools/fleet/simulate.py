@@ -26,7 +26,7 @@ from holdfast_cli.data.client import open_client
 from holdfast_cli.devices import assignments
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import print_json
+from holdfast_cli.output import print_line
 from holdfast_cli.parameters import SECONDS
 from holdfast_cli.tools.fleet import fleet, mqtt_fleet
 
@@ -140,10 +140,8 @@ def simulate_devices(
             raise
         note("stopped; with --duration, the devices are checked at the end")
         return
-    if options.is_json:
-        print_json({**figures, "wrong": len(wrong)})
-    else:
-        click.echo(_line({**figures, "wrong": len(wrong)}))
+    result = {**figures, "wrong": len(wrong)}
+    print_line(options, result, _line(result))
     if wrong:
         note(f"these differ from their documents: {wrong[:10]}")
         click.get_current_context().exit(1)
