@@ -20,9 +20,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from holdfast._bulk import many, ranges
-from holdfast._bulk.item_iterator import ItemIterator
 from holdfast._bulk.many import reading
-from holdfast._bulk.ranges import Backend
+from holdfast._bulk.ranges import Backend, ItemIterator
 from holdfast._process.home_loop import HomeLoop, running_loop
 from holdfast._session.call import WRITE
 from holdfast._shared.protocol import wire

@@ -169,7 +169,6 @@ STOPS_AT = {
         "holdfast_node.access.*",
         "holdfast_node.cache.encoding.columns",
         "holdfast_node.cache.encoding.commands",
-        "holdfast_node.cache.mirror.decoding",
         "holdfast_node.cache.encoding.operations",
         "holdfast_node.cache.mirror.steps",
         "holdfast_node.cache.policy",

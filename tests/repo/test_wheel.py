@@ -27,7 +27,7 @@ ENVIRONMENT = {
     "holdfast_node/__main__.py": "hands it to config.load, which knows the settings below and no others",
     "holdfast_node/tracing/otlp.py": "the standard OTEL_* variables, which turn tracing on",
     "holdfast_cli/tools/dev/supervisor.py": "passes it on to the nodes that `holdfast dev` starts",
-    "holdfast_cli/shell/history.py": "XDG_STATE_HOME, where the history of the prompt is kept",
+    "holdfast_cli/shell/prompt.py": "XDG_STATE_HOME, where the history of the prompt is kept",
     "holdfast_cli/commands.py": "keeps the log lines of gRPC out of a command's messages",
     "holdfast_cli/context_file.py": "where the contexts of the command line are",
     "holdfast_worker/config.py": "the secrets that a destination names by url_env, password_env or token_env",

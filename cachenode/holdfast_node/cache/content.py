@@ -9,7 +9,7 @@ from __future__ import annotations
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.mirror.mirror_state import NO_MIRROR_STATE, MirroredKeyspace
 from holdfast_node.cache.policy import Mirror, Policy
-from holdfast_node.cache.queues.keyspace import QueuedKeyspace
+from holdfast_node.cache.queues.change_queue import QueuedKeyspace
 from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 

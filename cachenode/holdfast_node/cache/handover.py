@@ -1,12 +1,16 @@
-"""Creates the state with which the targets of a plan start: a part of a sealed state, or several joined.
+"""Creates the state with which a new shard starts: from sealed states, from a backup or from a survivor.
 
-A target continues where its source stopped: same revision, stamp, feature level, policy and session records.
-With several sources the greatest revision, stamp and level count. The deadlines of the other sources move by
-the difference, so that their keys and session records keep their remaining time. A slice of the
-namespace's limits is divided in proportion to the keys, or added up: the sum of all slices never grows here.
+The target of a plan gets a part of a sealed state, or several joined. It continues where its source stopped:
+same revision, stamp, feature level, policy and session records. With several sources the greatest revision,
+stamp and level count. The deadlines of the other sources move by the difference, so that their keys and
+session records keep their remaining time. A slice of the namespace's limits is divided in proportion to the
+keys, or added up: the sum of all slices never grows here.
 
 The dicts of keys and session records are shared and copied on write. A hand-over therefore takes time for the
 number of buckets, sessions and events, not of keys.
+
+The keys of a backup (feature level 2) or of a survivor all get one new revision, above any that a client has
+seen, and the history starts after it. So an old compare-and-set fails, and an old watch point is COMPACTED.
 
 Invariant: the source does not change, and a target made from it later is the same.
 state.py checks that the source is sealed.
@@ -14,16 +18,22 @@ state.py checks that the source is sealed.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from operator import attrgetter
 
 from holdfast.keys import KeyRange
 
 from holdfast_node.cache.content import Content
+from holdfast_node.cache.encoding.commands import RestoredKeys
+from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.mirror.mirror_state import MirrorState
+from holdfast_node.cache.op import INT64_MAX
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.sessions import Sessions
+
+STEP_KEYS = 2048
 
 
 def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
@@ -89,3 +99,43 @@ def _join_mirrors(whole: Content, spaces: Sequence[Content]) -> None:
     whole.mirrored = MirrorState.joined(states)
     if any(mirror.ends_watches(space.policy.mirror) for space in spaces):
         whole.restart_history()
+
+
+def restore(space: Content, keys: RestoredKeys) -> None:
+    """Each key gets the time to live that it had left. One that had none left is skipped."""
+    if keys.revision > space.revision:
+        space.history = History()
+        space.revision = space.history.oldest_revision = keys.revision
+    for place, record in zip(keys.places, keys.records, strict=True):
+        _, _, deadline_ms = HEADER.unpack_from(record)
+        if deadline_ms:
+            if deadline_ms <= keys.stamp_ms:
+                continue
+            deadline_ms = min(space.stamp_ms + deadline_ms - keys.stamp_ms, INT64_MAX)
+        space.buckets.set(
+            place, HEADER.pack(record[0] & 3, keys.revision, deadline_ms) + record[HEADER_BYTES:]
+        )
+    for queue in space.queues.values():
+        queue.copy_again(space.revision)
+        queue.first_revision = space.revision
+    # The slice grows with the keys, or they would be evicted although their namespace has room.
+    sizes = map(max, space.policy.slice, space.used())
+    space.policy = space.policy.with_slice(sizes, max(space.policy.budget_bytes, space.buckets.byte_count))
+
+
+def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: int) -> Iterator[None]:
+    """Fills an empty keyspace with the keys of [start, end). `old` must not change meanwhile.
+
+    The clock continues, so keys expire when they would have.
+    """
+    new.stamp_ms, new.level = old.stamp_ms, old.level
+    new.revision = new.history.oldest_revision = revision
+    new.mirrored = old.mirrored.cut(KeyRange(start, end))
+    for number, queue in old.queues.items():  # a write may be all that is left of an evicted key
+        new.queues[number] = queue.cut(KeyRange(start, end))
+        new.queues[number].copy_again(revision)
+        new.queues[number].first_revision = revision
+    packed, items = revision.to_bytes(8, "little"), old.buckets.items(start, end)
+    while some := list(islice(items, STEP_KEYS)):
+        new.buckets.append([key for key, _ in some], [record[:1] + packed + record[9:] for _, record in some])
+        yield

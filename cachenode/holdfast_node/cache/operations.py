@@ -42,6 +42,7 @@ from holdfast_node.cache.op import (
     TXN,
     Compare,
     Op,
+    Transaction,
 )
 from holdfast_node.cache.op import PUT as PUT_OP
 from holdfast_node.cache.policy import Size
@@ -229,13 +230,16 @@ def _holds(compare: Compare, record: bytes | None) -> bool:
     return compare.revision == present
 
 
+def branch(space: Keyspace, txn: Transaction) -> tuple[Op, ...]:
+    """The steps that the compares of a transaction choose now."""
+    holds = all(_holds(compare, space.buckets.get(compare.key)) for compare in txn.compares)
+    return txn.then if holds else txn.otherwise
+
+
 def expected_steps(space: Keyspace, op: Op) -> tuple[Op, ...]:
     """The steps that a write would take now, by its conditions: itself, a branch of a Txn, or none."""
     record_of = space.buckets.get
-    steps: tuple[Op, ...] = (op,)
-    if op.txn is not None:
-        compares, then, otherwise = op.txn
-        steps = then if all(_holds(compare, record_of(compare.key)) for compare in compares) else otherwise
+    steps = (op,) if op.txn is None else branch(space, op.txn)
     firsts = {step.key: step for step in reversed(steps)}  # later steps find another record
     return () if any(_condition(step, record_of(key)) for key, step in firsts.items()) else steps
 

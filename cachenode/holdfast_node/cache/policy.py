@@ -10,8 +10,10 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import types_pb2
 
+from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import (
     BUDGET_BYTES_DEFAULT,
     CONSUMERS_MAX,
@@ -20,6 +22,9 @@ from holdfast_node.limits import (
     HISTORY_EVENTS_MAX,
     QUEUE_BYTES_DEFAULT,
 )
+
+RETRY_AFTER_MS = 5000
+"""About the time in which the planner moves a replica away."""
 
 
 class Eviction(IntEnum):
@@ -205,3 +210,44 @@ class Policy(NamedTuple):
         if any(each.starts_over and (each.stores or not each.copies) for each in self.consumers):
             return "a consumer that stores, or does not copy, would lose changes if it started over"
         return ""
+
+
+class MemoryBound(NamedTuple):
+    """What the memory of its nodes allows a shard, besides its policy. process/memory_keeper.py decides it.
+
+    Attributes:
+        budget_bytes, history_bytes: as in Policy; None: no bound.
+        is_paused: writes wait, because a node has no memory for more entries until it has taken a snapshot.
+        why: the budget is bounded, for callers.
+        queue_bytes: for each queue of changes; None: no bound.
+    """
+
+    budget_bytes: int | None = None
+    history_bytes: int | None = None
+    is_paused: bool = False
+    why: str = ""
+    queue_bytes: int | None = None
+
+    def refusal(self) -> HoldfastError:
+        """For writes that do not fit the bounded budget."""
+        return error(Reason.OUT_OF_SPACE, self.why, retry_after_ms=RETRY_AFTER_MS)
+
+    def explained(self, refusal: OpResult) -> OpResult:
+        """The refusal with its true cause: the state knows only its budget."""
+        if refusal.error == Reason.OUT_OF_SPACE and not refusal.field:  # a field names a namespace's limit
+            return refusal._replace(message=self.why, retry_after_ms=RETRY_AFTER_MS)
+        return refusal
+
+
+UNBOUNDED = MemoryBound()
+
+
+def wanted_policy(policy: Policy, bound: MemoryBound, sizes: Size) -> Policy:
+    """What a shard's state should have: its namespace's policy, within the bound and with this slice."""
+    if bound.budget_bytes and bound.budget_bytes < policy.budget_bytes:
+        policy = policy._replace(budget_bytes=bound.budget_bytes)
+    if bound.history_bytes and bound.history_bytes < policy.history_bytes:
+        policy = policy._replace(history_bytes=bound.history_bytes)
+    if policy.consumers or policy.queue_bytes_max:
+        policy = policy._replace(queue_bytes_max=(bound.queue_bytes or 0) if policy.consumers else 0)
+    return policy if policy.limit == NO_SIZE else policy.with_slice(sizes, policy.budget_bytes)

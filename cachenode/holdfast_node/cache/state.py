@@ -35,7 +35,7 @@ from holdfast.types import Level
 from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
-from holdfast_node.cache import growth, handover, operations, plain_puts, restore
+from holdfast_node.cache import estimates, handover, operations, plain_puts
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding import commands
@@ -44,9 +44,8 @@ from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
 from holdfast_node.cache.keyspace.buckets import Buckets
-from holdfast_node.cache.keyspace.history import Event, RemainingEvents, event_of
-from holdfast_node.cache.keyspace.inherited_events import Change, Piece
-from holdfast_node.cache.mirror import age
+from holdfast_node.cache.keyspace.history import Change, Event, Piece, RemainingEvents, event_of
+from holdfast_node.cache.mirror import mirror_state
 from holdfast_node.cache.mirror import steps as mirror_steps
 from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, TAKE, Columns, Op
@@ -144,13 +143,17 @@ class State:
         """The shard's slice of each limit of its namespace; without a limit, what is used."""
         return self._space.granted()
 
-    def growth(self, ops: Sequence[Op]) -> growth.Growth:
+    def growth(self, ops: Sequence[Op]) -> estimates.Growth:
         """What these writes would add if they were applied now."""
-        return growth.of(self._space, ops)
+        return estimates.growth(self._space, ops)
+
+    def answer_bytes(self, op: Op) -> int:
+        """Bytes of the values that a write would return if it were applied now."""
+        return estimates.answer_bytes(self._space, op)
 
     def refuses_all(self, ops: Sequence[Op]) -> bool:
         """Whether it is certain that none of these writes would fit if they were applied now."""
-        return not self.policy.eviction.evicts and growth.none_fits(self._space, ops)
+        return not self.policy.eviction.evicts and estimates.none_fits(self._space, ops)
 
     @property
     def memory_bytes(self) -> int:
@@ -195,9 +198,9 @@ class State:
         """How far the pages of a mirror have come."""
         return self._space.mirrored
 
-    def served_as(self, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> age.Served:
+    def served_as(self, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> mirror_state.Served:
         """What the namespace's part in a mirror makes of a read of this shard, whose range is `span`."""
-        return age.served_as(self._space, span, now_ms, level, bound_ms)
+        return mirror_state.served_as(self._space, span, now_ms, level, bound_ms)
 
     def refuses_writes_at(self, stamp_ms: int) -> bool:
         """Whether another cluster takes the namespace's writes at this time, or may do so."""
@@ -250,12 +253,6 @@ class State:
         deadline_ms = self._space.deadlines.earliest() if self.sealed is None else None
         mirror = self._space.policy.mirror
         return None if mirror.role and mirror.is_copy else deadline_ms  # the role saves most shards the call
-
-    def expired_count(self, stamp_ms: int) -> int:
-        """How many keys are due at a stamp, counted up to the limit of one expire entry."""
-        if self.sealed is not None:
-            return 0
-        return len(self._space.deadlines.due(stamp_ms, limits.EXPIRE_KEYS_MAX))
 
     def middle_key(self) -> bytes | None:
         """A key that divides the bytes into halves, or the keys if there is only one bucket.
@@ -341,7 +338,7 @@ class State:
         elif opened.kind in _SEAL_COMMANDS:
             results = self._apply_seal_command(opened, position)
         elif opened.restored is not None:
-            restore.apply(space, opened.restored)
+            handover.restore(space, opened.restored)
             results = [[OpResult(number=self.key_count)]]
         else:
             self._apply_own(opened)
@@ -594,7 +591,7 @@ class State:
         """
         new = State(self.policy)
         new._sessions = self._sessions.shared_copy()
-        return new, restore.copy_steps(self._space, new._space, start, end, revision)
+        return new, handover.copy_steps(self._space, new._space, start, end, revision)
 
     def free(self, count: int) -> bool:
         """Drops about `count` keys, events or records of a state that is no longer used. True: some are left.

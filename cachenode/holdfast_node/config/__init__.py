@@ -4,7 +4,7 @@ An unknown key is an error that suggests the most similar key, so a typo never s
 reports all problems that it finds, each with its line.
 
 - settings.py: all keys with their types, defaults and limits.
-- sources.py: `load`, from file (toml_file.py, toml_mistakes.py), environment and flags.
+- sources.py: `load`, from file (toml_mistakes.py), environment and flags.
 - node_config.py: `from_mapping`, the validation (names.py, values.py, addresses.py).
 - first_map.py: the shards of a new cluster.
 """
@@ -18,8 +18,6 @@ from holdfast_node.config.node_config import (
     SHARDS_MAX,
     AuditConfig,
     Config,
-    NamespaceConfig,
-    NodeEntry,
     from_mapping,
 )
 from holdfast_node.config.problems import ConfigError
@@ -34,8 +32,6 @@ __all__ = [
     "AuditConfig",
     "Config",
     "ConfigError",
-    "NamespaceConfig",
-    "NodeEntry",
     "check_grpc_address",
     "environment_name",
     "first_map",

@@ -74,8 +74,12 @@ class Replica(Protocol):
     @property
     def group(self) -> RaftGroup: ...
     @property
-    def state(self) -> State: ...
-    def request_turn(self) -> None: ...
+    def state(self) -> State:
+        """The present state. Installing a snapshot replaces the object, so do not keep it."""
+        ...
+
+    def request_turn(self) -> None:
+        """Asks the driver to call `turn` soon."""
 
 
 class Tasks(Protocol):

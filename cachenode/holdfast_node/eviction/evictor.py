@@ -24,7 +24,7 @@ from typing import NamedTuple
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Victims
 from holdfast_node.cache.keyspace.bucket import HEADER, RECORD_OVERHEAD, counted_bytes
-from holdfast_node.cache.keyspace.inherited_events import Change
+from holdfast_node.cache.keyspace.history import Change
 from holdfast_node.cache.op import COMPARE_AND_SET, GET, INCREMENT, NO_REVISION, PUT, TOUCH, Op
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.policies import POLICIES

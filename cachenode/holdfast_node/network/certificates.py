@@ -7,26 +7,29 @@ where it was made and never replaces files that work.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import logging
+import secrets
+import socket
 import ssl
 import time
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
+import grpc
 from holdfast._shared.network import failures, x509
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError, Pem
 from holdfast._shared.network.settings import Tls
 from holdfast_raft.transport.handshake_codec import Hello
-from holdfast_raft.transport.tls import Chain
+from holdfast_raft.transport.tls import Chain, TlsSession
 
 from holdfast_node.access.gate import NODE
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, Trust, host_of, identify
 from holdfast_node.config import Config, ConfigError
-from holdfast_node.network import trial_handshakes
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +40,7 @@ REFUSAL_LOG_S = 60
 """Each cause of refused handshakes is logged once in this time."""
 _UNREADABLE = "is not encoded in DER, or a resumed session has outlived it: connect again, or get another one"
 _fields_of_ca = lru_cache(maxsize=64)(x509.fields_of)
+TRIAL_S: Final = 10.0
 
 
 class _Loaded(NamedTuple):
@@ -90,7 +94,7 @@ class NodeCertificates:
             context.options |= ssl.OP_NO_TICKET
         trust = Trust(self.settings.node_names, _ends(pem.ca), _ends(pem.client_ca or pem.ca))
         try:
-            chain = trial_handshakes.by_openssl(credentials.client_context, for_peers, host)
+            chain = try_openssl(credentials.client_context, for_peers, host)
         except ssl.SSLError as problem:
             raise CredentialsError("cert", failures.explain(problem, name)) from None
         own = _read(trust, chain)
@@ -101,17 +105,17 @@ class NodeCertificates:
             ends["client_ca"] = max(trust.client_cas.values(), default=0)
             if ends["client_ca"] < time.time():
                 raise CredentialsError("client_ca", f"{files.paths['client_ca']} has expired: renew it")
-        self._try_grpc(name, pem, for_clients, host)
+        self.try_grpc(name, pem, for_clients, host)
         since, first = x509.fields_of(chain.encoded[0]).valid_from, min(ends, key=ends.__getitem__)
         self._loaded = _Loaded(
             credentials, for_peers, for_http, for_clients, trust, own, since, ends[first], files.paths[first]
         )
 
-    def _try_grpc(self, name: str, pem: Pem, serving: ssl.SSLContext, host: str) -> None:
+    def try_grpc(self, name: str, pem: Pem, serving: ssl.SSLContext, host: str) -> None:
         """Raises CredentialsError. Rejected files come here twice a second, so the result is kept."""
         try:
             if self._tried[0] != pem:
-                self._tried = pem, trial_handshakes.by_grpc(pem, serving, host)
+                self._tried = pem, try_grpc(pem, serving, host)
         except OSError as problem:
             raise CredentialsError("cert", f"{name} could not be tried with gRPC: {problem}") from None
         if cause := self._tried[1]:
@@ -142,7 +146,7 @@ class NodeCertificates:
     def _is_trusted_by(self, before: _Loaded) -> bool:
         host = host_of(self._config.advertise)
         try:
-            trial_handshakes.by_openssl(before.credentials.client_context, self.http_context(), host)
+            try_openssl(before.credentials.client_context, self.http_context(), host)
         except ssl.SSLError:
             return False
         return True
@@ -268,3 +272,40 @@ def _end_above(anchor: x509.Fields, pem: Pem) -> float:
 
 def _date(seconds: float) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
+
+
+def try_openssl(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> Chain:
+    """Verifies the certificate in both roles, in memory. Raises ssl.SSLError."""
+    wire = bytearray()
+    dialling, accepting = TlsSession(client, wire.extend, host), TlsSession(server, wire.extend)
+    while accepting.chain is None:
+        for side in (dialling, accepting):
+            data, wire[:] = bytes(wire), b""
+            side.receive(data, bytearray())
+    return accepting.chain
+
+
+def try_grpc(pem: Pem, server: ssl.SSLContext, host: str) -> str:
+    """Why grpcio cannot connect with these files; empty if it can. Blocks. Raises OSError if unsure.
+
+    The ports use OpenSSL, but calls use grpcio, whose BoringSSL rejects some chains that OpenSSL accepts.
+    """
+    name = f"holdfast-{secrets.token_hex(8)}"
+    credentials = grpc.ssl_channel_credentials(pem.ca, pem.key, pem.cert)
+    options = [("grpc.ssl_target_name_override", host), ("grpc.enable_http_proxy", 0)]
+    with (
+        socket.socket(socket.AF_UNIX) as listening,
+        grpc.secure_channel(f"unix-abstract:{name}", credentials, options) as channel,
+    ):
+        listening.bind(f"\0{name}")
+        listening.listen()
+        listening.settimeout(TRIAL_S)
+        call = channel.unary_unary("/trial", bytes, bytes).future(b"", timeout=TRIAL_S)
+        with listening.accept()[0] as accepted, contextlib.suppress(ssl.SSLError, ConnectionError):
+            accepted.settimeout(TRIAL_S)
+            with server.wrap_socket(accepted, server_side=True) as secured:
+                if secured.recv(1):  # it checks the host after the handshake, and only then sends
+                    return ""
+        if call.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+            raise TimeoutError("timed out")
+        return str(call.details()).rpartition(f"{name}: ")[2]

@@ -24,7 +24,7 @@ from typing import Final, Protocol
 from holdfast_raft.consensus.log import LogLimits
 
 from holdfast_node import limits
-from holdfast_node.cache.memory_bound import UNBOUNDED, MemoryBound
+from holdfast_node.cache.policy import UNBOUNDED, MemoryBound
 from holdfast_node.cache.state import State
 from holdfast_node.monitoring import heap_trim, memory
 from holdfast_node.node.learner import LearnerStateMachine

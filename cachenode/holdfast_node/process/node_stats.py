@@ -44,8 +44,8 @@ from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.quotas.tenants.tenants import Tenants
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.shard.errors import from_raft
-from holdfast_node.shard.figures import ShardFigures
 from holdfast_node.shard.group_clock import median
+from holdfast_node.shard.shard import ShardFigures
 from holdfast_node.status.differences import Differences
 
 log = logging.getLogger(__name__)

@@ -19,6 +19,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
+from holdfast_node.cache.estimates import too_large
 from holdfast_node.cache.op import KIND_AT, PUT, SEQUENCE_AT, TXN, Op, row_count
 from holdfast_node.cache.results import ERROR_AT, REVISION_AT, TTL_AT, VALUE_AT, OpResult
 from holdfast_node.cache.sessions import value_bytes
@@ -27,7 +28,6 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Reply
 from holdfast_node.requests.unsent import Ticket
-from holdfast_node.shard.answer_size import too_large
 from holdfast_node.shard.hot_keys import row_keys
 from holdfast_node.shard.reads import Read
 from holdfast_node.shard.shard import Shard

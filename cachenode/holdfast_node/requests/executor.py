@@ -15,17 +15,19 @@ Callbacks on the node's loop thread, no asyncio. answers.py encodes the replies.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, MutableSequence, Sequence
 from typing import Any
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.token import Token
 from holdfast.types import Level
+from holdfast.v1 import cache_pb2 as pb
 from holdfast_raft.consensus.proposals import EntryTimes
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.estimates import answers_values, too_large
 from holdfast_node.cache.op import (
     DELETE,
     GET,
@@ -33,6 +35,7 @@ from holdfast_node.cache.op import (
     LEVEL_AT,
     MIRROR_STEP,
     PAGED_KINDS,
+    PUT_MANY,
     QUEUE_KINDS,
     RANGE_AT,
     Op,
@@ -42,7 +45,6 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.shard.answer_size import answer_bytes, answers_values, too_large
 from holdfast_node.shard.reads import Read
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes, Write, WriteDone
@@ -342,7 +344,7 @@ class Executor:
         ops: list[Op] = []
         writes: list[bytes] = []
         for at, (op, encoded) in enumerate(zip(part.ops, part.writes, strict=True)):
-            size = answer_bytes(shard.state, op) if answers_values(op) and shard.is_leader else 0
+            size = shard.state.answer_bytes(op) if answers_values(op) and shard.is_leader else 0
             if size > limits.ANSWER_BYTES_MAX:
                 batch.refuse((op,), messages.invalid("txn", f"cannot be answered: {too_large(size)}"))
                 continue
@@ -397,3 +399,36 @@ class Executor:
                 batch.refuse(ops, problem)
                 return
         shard.read(_LEVELS[level], bound_ms, or_linearizable, ops, token, batch.deadline, done, after, done)
+
+
+def take_apart(
+    context: NodeContext, batch: Batch, data: MutableSequence[bytes], ops: Sequence[object]
+) -> bool:
+    """Takes a PutMany apart if its rows have different fates: a refusal lets later writes overtake them.
+
+    Returns whether it has changed `data`, the bytes of the operations. They must then be decoded again.
+    """
+    namespace, known, has_changed = batch.namespace, context.routing.map, False
+    for at, op in reversed(list(enumerate(ops))):
+        if isinstance(op, Op) and op.kind == PUT_MANY and op.many:
+            is_mixed = known.at(namespace, min(op.many.keys)) is not known.at(namespace, max(op.many.keys))
+            if is_mixed or (
+                context.gate.enabled and batch.caller.lacks(namespace, op, context.key_offset(namespace))
+            ):
+                data[at : at + 1], has_changed = rows_of(data[at]), True
+                if batch.spans and op.sequence in batch.spans:  # they go on with the first row
+                    batch.spans[pb.Operation.FromString(data[at]).sequence] = batch.spans.pop(op.sequence)
+    return has_changed
+
+
+def rows_of(data: bytes) -> list[bytes]:
+    """Each row of a valid PutMany as one of its own."""
+    many = pb.Operation.FromString(data).put_many
+    columns = {field.name: values for field, values in many.ListFields()}
+    return [
+        pb.Operation(
+            sequence=sequence,
+            put_many=pb.PutMany(**{name: values[at : at + 1] for name, values in columns.items()}),
+        ).SerializeToString()
+        for at, sequence in enumerate(many.sequences)
+    ]

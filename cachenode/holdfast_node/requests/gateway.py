@@ -36,6 +36,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operations, restamped
+from holdfast_node.cache.estimates import answers_values
 from holdfast_node.cache.op import INT64_MAX, QUEUE_KINDS, Op
 from holdfast_node.cache.sessions import is_below_mark
 from holdfast_node.feature_levels import QUEUES_LEVEL
@@ -47,7 +48,6 @@ from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.requests.peer_links import PeerLinks
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.requests.request import Answered, Asked, QueuedRequest, Request, RequestBatch
-from holdfast_node.shard.answer_size import answers_values
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing import slow

@@ -6,15 +6,13 @@ from collections.abc import Callable
 from typing import Protocol
 
 from holdfast.errors import HoldfastError
-from holdfast.shardmap import Shard as MapEntry
-from holdfast_raft.platform.clock import Clock
 
-from holdfast_node.cache.memory_bound import MemoryBound
+from holdfast_node.cache.policy import MemoryBound
 from holdfast_node.cache.results import Page
-from holdfast_node.cache.state import State
+from holdfast_node.eviction.driver import Replica
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.quotas.slices.holder import SliceHolder
-from holdfast_node.raft_group import Driver, RaftGroup
+from holdfast_node.raft_group import Driver
 
 FilterPage = Callable[[bytes, Page, int, int], Page]
 """What is left of a scan's page: (its search, the page, the group's time, where a key starts in a place).
@@ -23,13 +21,9 @@ It raises HoldfastError if the search is invalid.
 """
 
 
-class ShardContext(Protocol):
+class ShardContext(Replica, Protocol):
     """The shard, once it has its group: shard.Shard."""
 
-    @property
-    def entry(self) -> MapEntry: ...
-    @property
-    def node(self) -> int: ...
     @property
     def cluster_level(self) -> int: ...
     @property
@@ -37,22 +31,11 @@ class ShardContext(Protocol):
     @property
     def slices(self) -> SliceHolder: ...
     @property
-    def eviction_policy(self) -> str: ...
-    @property
-    def clock(self) -> Clock: ...
-    @property
-    def group(self) -> RaftGroup: ...
-    @property
     def driver(self) -> Driver: ...
     @property
     def traffic(self) -> NamespaceTraffic: ...
     @property
     def filter_page(self) -> FilterPage: ...
-    @property
-    def state(self) -> State:
-        """The present state. Installing a snapshot replaces the object, so do not keep it."""
-        ...
-
     @property
     def moved(self) -> HoldfastError | None:
         """Why a sealed shard refuses operations; None: it serves them."""
@@ -64,8 +47,4 @@ class ShardContext(Protocol):
 
     def latest_ms(self) -> int:
         """As `time_ms`, but never behind the wall clock, as that is after a restart without a leader."""
-        ...
-
-    def request_turn(self) -> None:
-        """Asks the driver to call `turn` soon."""
         ...

@@ -25,8 +25,7 @@ from holdfast_node.cache.encoding.commands import (
     encode_level,
     encode_policy,
 )
-from holdfast_node.cache.memory_bound import wanted_policy
-from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.policy import Policy, wanted_policy
 from holdfast_node.eviction.driver import EVICT, EvictionDriver
 from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.shard.context import ShardContext

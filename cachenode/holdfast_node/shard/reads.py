@@ -19,7 +19,7 @@ Every read goes through these steps. Only step 2 depends on the level.
 
 Invariants:
 - Values are read in `take` only. It checks the seal again, for every level but ANY.
-- A mirror reports its own age in place of the replica's, at every level (cache/mirror/age.py).
+- A mirror reports its own age in place of the replica's, at every level (cache/mirror/mirror_state.py).
 - Every `done` is called exactly once, by the read's deadline. Its errors are always *refused*.
 
 Callbacks on the node's loop thread, no asyncio: the simulator runs the same code.
@@ -39,7 +39,7 @@ from holdfast.types import Level
 from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
 
-from holdfast_node.cache.mirror.age import Served
+from holdfast_node.cache.mirror.mirror_state import Served
 from holdfast_node.cache.op import GET, PAGED_KINDS, Op
 from holdfast_node.cache.results import VALUE_AT, OpResult, Page
 from holdfast_node.shard.context import ShardContext

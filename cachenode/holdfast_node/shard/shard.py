@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
@@ -32,6 +33,7 @@ from holdfast_raft.consensus.proposals import ProposalDone
 from holdfast_raft.errors import Busy
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.state_machine import Builder, UnknownEntry
+from holdfast_raft.status import GroupStatus
 
 from holdfast_node.cache.encoding.commands import (
     ABORT,
@@ -44,9 +46,8 @@ from holdfast_node.cache.encoding.commands import (
 from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.cache.keyspace.bucket import pack_record
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
-from holdfast_node.cache.memory_bound import UNBOUNDED, MemoryBound
 from holdfast_node.cache.op import QUEUE_KINDS, Op, row_count
-from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.policy import UNBOUNDED, MemoryBound, Policy
 from holdfast_node.cache.results import OpResult, QueueFigures
 from holdfast_node.cache.seal import SealCommand, Sealed, Target
 from holdfast_node.cache.state import State
@@ -56,7 +57,6 @@ from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver, RaftGroup
 from holdfast_node.shard.context import FilterPage
 from holdfast_node.shard.errors import CircuitBreaker, stopped
-from holdfast_node.shard.figures import ShardFigures
 from holdfast_node.shard.hot_keys import HotKeys
 from holdfast_node.shard.leader_tasks import LeaderTasks
 from holdfast_node.shard.planned_freezes import PlannedFreezes
@@ -77,6 +77,35 @@ SEAL_COMMANDS = frozenset((SEAL, ABORT, UNSEAL))
 
 def _unaddressed(nodes: Sequence[int]) -> tuple[Replica, ...]:
     return tuple(Replica(node, "") for node in nodes)
+
+
+@dataclass(frozen=True, slots=True)
+class ShardFigures:
+    """One replica's figures at one moment, for metrics, status and health.
+
+    Attributes:
+        stats: the state's counts, see cache.State.stats.
+        staleness_ms: upper bound of the applied state's age; None: not known.
+        queue_operations, queue_bytes: waiting to be proposed.
+        hits, misses: of gets, since this process started.
+        entries: proposed here since this process started.
+        rounds: barrier rounds started here since this process started.
+    """
+
+    entry: MapEntry
+    status: GroupStatus
+    policy: Policy
+    stats: dict[str, int]
+    revision: int
+    stamp_ms: int
+    staleness_ms: int | None
+    watchers: int
+    queue_operations: int
+    queue_bytes: int
+    hits: int
+    misses: int
+    entries: int
+    rounds: int
 
 
 class Shard:

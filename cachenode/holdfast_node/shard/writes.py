@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -38,10 +38,9 @@ from holdfast_raft.errors import RaftError
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
-from holdfast_node.cache.op import CONFIRM, DELETE, KIND_AT, MIRROR_STEP, PUT_MANY, TXN, Op
+from holdfast_node.cache.op import CONFIRM, DELETE, GET, KIND_AT, MIRROR_STEP, PUT_MANY, TOUCH, TXN, Op
 from holdfast_node.cache.results import OpResult, Successes
 from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, QUEUES_LEVEL
-from holdfast_node.quotas.slices import passing
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
@@ -78,6 +77,7 @@ Outcomes = list[OpResult | HoldfastError]
 WriteDone = Callable[[Outcomes | HoldfastError, int], None]
 
 _NOT_PROPOSED = error(Reason.INTERNAL, "an operation was left without an outcome; please report this")
+_ADDS_NOTHING = (DELETE, TOUCH, GET, CONFIRM)
 
 
 def _ignore(_outcome: Outcomes | HoldfastError, _index: int) -> None:
@@ -230,7 +230,7 @@ class Writes:
         return (
             self.queue_bytes + write.size <= QUEUE_BYTES_MAX * RESERVE
             and self.queue_operations + len(write.ops) <= QUEUE_OPERATIONS_MAX * RESERVE
-            and passing.is_upkeep(write.ops)
+            and _is_upkeep(write.ops)
         )
 
     def _append(self, write: Write) -> None:
@@ -318,7 +318,7 @@ class Writes:
         first = []
         for write in reversed(new):
             before = (each.ops for each in queue if each.session == write.session and not each.settled)
-            if passing.is_upkeep(write.ops) and passing.is_independent(write.ops, before):
+            if _is_upkeep(write.ops) and _is_independent(write.ops, before):
                 write.is_admitted = True
                 first.append(write)
             else:
@@ -332,7 +332,7 @@ class Writes:
         if write.is_admitted or write.proposed:
             return True
         if self._shard.memory_bound.is_paused:
-            return passing.is_upkeep(write.ops)
+            return _is_upkeep(write.ops)
         if self._shard.slices.units:
             release = self._shard.slices.admit(write.ops)
             if release is None:
@@ -514,3 +514,24 @@ class Writes:
     def _drop_from_queue(self, write: Write) -> None:
         if self._queue and self._queue[0] is write:
             self._take_first()
+
+
+def _is_upkeep(ops: Sequence[Op]) -> bool:
+    """Whether these writes only delete and renew keys. That makes room, and keeps leases alive."""
+    return all(
+        op.kind in _ADDS_NOTHING if op.txn is None else _is_upkeep(op.txn.then + op.txn.otherwise)
+        for op in ops
+    )
+
+
+def _is_independent(ops: Sequence[Op], earlier: Iterable[Sequence[Op]]) -> bool:
+    """Whether the writes have no key in common with the earlier frames. A range may have any key."""
+    if all(op.kind == CONFIRM for op in ops):  # it changes no key
+        return True
+    keys = {key for op in ops for key in op.keys()}  # noqa: SIM118 - no dict
+    has_range = any(op.range is not None for op in ops)
+    return not any(
+        has_range or op.range is not None or not keys.isdisjoint(op.keys())
+        for frame in earlier
+        for op in frame
+    )

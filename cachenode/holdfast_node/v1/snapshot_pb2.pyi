@@ -200,7 +200,7 @@ class Queue(_message.Message):
     replaced_revision: _builtins.int
     """When a change last replaced one that was set aside."""
     since_ms: _builtins.int
-    """See queue_age.py."""
+    """See QueueAge in change_queue.py."""
     round_ms: _builtins.int
     round_revision: _builtins.int
     reached: _builtins.bytes

@@ -1,4 +1,7 @@
-"""Plain GET, HEAD, PUT and DELETE of a key, as calls of the service Cache. Conditions follow RFC 9110.
+"""Plain GET, HEAD, PUT and DELETE of a key, as calls of the service Cache. Conditions follow RFC 9110, 13.1.
+
+An ETag is the key's revision and a checksum of its value. The revision alone could confirm an outdated copy,
+because a namespace that is created again counts from 1. The revision 0 stands for an absent key.
 
 Invariant: the shard decides every condition of a write, by the revision, so no update is lost.
 """
@@ -7,6 +10,8 @@ from __future__ import annotations
 
 import base64
 import re
+import zlib
+from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote_to_bytes
 
@@ -20,7 +25,6 @@ from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Methods
 from holdfast_node.web.bodies import Bodies
 from holdfast_node.web.calls import HttpCall, detail_of, error_response, uncounted_status
-from holdfast_node.web.conditions import ANY, Conditions, etag_of
 from holdfast_node.web.exchange import Exchange, Request, Response
 from holdfast_node.web.json_mapping import from_base64, integer
 
@@ -29,6 +33,96 @@ _OF_READS: Final = ("level", "bound_ms")
 _PARAMETERS: Final = {"GET": _OF_READS, "HEAD": _OF_READS, "PUT": ("ttl_ms",), "DELETE": ()}
 _LEVELS: Final = ("linearizable", "session", "bounded", "any")
 _REQUEST_ID: Final = re.compile(r"([0-9a-fA-F]{32}):([0-9]{1,19}):([0-9]{1,18})")
+ANY: Final = ["*"]
+_TAG: Final = re.compile(r'(?:W/)?"[^" ]*"')
+_OUR_TAG: Final = re.compile(r'"([1-9][0-9]{0,18})-[0-9a-f]{8}"')
+_NO_SUCH_REVISION: Final = 2**63 - 1
+
+
+def etag_of(revision: int, value: bytes) -> str:
+    """A strong ETag, with its quotes."""
+    return f'"{revision}-{zlib.crc32(value):08x}"'
+
+
+class Conditions:
+    """Those of one request.
+
+    Attributes:
+        wanted, unwanted: the ETags of If-Match and If-None-Match, or ANY. None: there is no such header.
+        has_etags: one of them may be of this key.
+        needs_one_attempt: one operation can express them. Otherwise a write tries the revision that it finds.
+    """
+
+    def __init__(self, headers: Mapping[str, str]) -> None:
+        self.wanted, self.unwanted = _tags(headers, "If-Match"), _tags(headers, "If-None-Match")
+        # If-Match compares strongly, so a weak ETag never matches. If-None-Match compares weakly.
+        self._accepted = _revisions(self.wanted or [])
+        self._rejected = _revisions([tag.removeprefix("W/") for tag in self.unwanted or []])
+        self.has_etags = bool(self._accepted or self._rejected)
+        if self.wanted is None:
+            self.needs_one_attempt = self.unwanted in (None, ANY)
+        else:
+            self.needs_one_attempt = len(self.wanted) <= 1 and self.unwanted is None
+
+    def learn(self, revision: int, etag: str) -> None:
+        """The key has this ETag. Others with this or a later revision are from another life of its namespace.
+
+        Earlier ones stay: they cannot match any more, and a repeated write must be the same operation.
+        """
+        self._accepted, self._rejected = (
+            {tag: named for tag, named in tags.items() if named < revision or tag == etag}
+            for tags in (self._accepted, self._rejected)
+        )
+
+    def is_wanted(self, revision: int) -> bool:
+        """Whether If-Match holds."""
+        if self.wanted == ANY:
+            return revision != 0
+        return self.wanted is None or revision in self._accepted.values()
+
+    def is_unwanted(self, revision: int) -> bool:
+        """Whether If-None-Match fails."""
+        return revision != 0 if self.unwanted == ANY else revision in self._rejected.values()
+
+    def hold(self, revision: int) -> bool:
+        return self.is_wanted(revision) and not self.is_unwanted(revision)
+
+    def first_attempt(self) -> int | None:
+        """The revision that a write requires first. None: any.
+
+        A write that cannot succeed is sent too, because a lack of rights is reported before a condition.
+        """
+        if self.unwanted is None and self.wanted in (None, ANY):
+            return None
+        return next(filter(self.hold, (*self._accepted.values(), 0)), _NO_SUCH_REVISION)
+
+    def why_not(self, revision: int) -> str:
+        """For the caller, if the conditions do not hold for this revision."""
+        if not revision:
+            return "If-Match does not hold: the key does not exist"
+        if self.is_wanted(revision):
+            return f"If-None-Match does not hold: the key exists, with the revision {revision}"
+        if any(tag.startswith("W/") for tag in self.wanted or ()):
+            return "If-Match never matches a weak ETag; a proxy that compresses has added the W/: remove it"
+        return (
+            f"If-Match does not hold: the key has another ETag, with the revision {revision}; read it again"
+        )
+
+
+def _tags(headers: Mapping[str, str], name: str) -> list[str] | None:
+    if (header := headers.get(name.lower())) is None:
+        return None
+    if header == "*":
+        return ANY
+    tags = _TAG.findall(header)
+    if not tags or _TAG.sub("", header).strip(", \t"):  # an empty one is probably an unset shell variable
+        raise invalid(name, f"must be * or a list of ETags, each with its double quotes, is {header!r:.100}")
+    return tags
+
+
+def _revisions(tags: list[str]) -> dict[str, int]:
+    found = {tag: int(ours[1]) for tag in tags if (ours := _OUR_TAG.fullmatch(tag))}
+    return {tag: revision for tag, revision in found.items() if revision < _NO_SUCH_REVISION}
 
 
 async def serve(methods: Methods, exchange: Exchange, path: re.Match[str]) -> Response:

@@ -1,16 +1,28 @@
-"""Decides whether an HTTP request is served, and by what: the files of the console, or the API."""
+"""Decides whether an HTTP request is served, and by what: the files of the console, or the API.
+
+The pages of other sites must not use a node through the browser of somebody who can reach it. Browsers send
+Sec-Fetch-* only to HTTPS and localhost. Elsewhere, Origin marks each request that can change something. A
+read must then prove its origin by Referer, which a page can leave out but not forge. As a second defence, the
+API takes no POST with a content type that a page may send without a preflight.
+"""
 
 from __future__ import annotations
 
+import ipaddress
+import re
 from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.requests.caller import Caller
-from holdfast_node.web import files, guards
+from holdfast_node.web import files
 from holdfast_node.web.api import Api
 from holdfast_node.web.exchange import OFF, Exchange, Request, Response
+
+_AUTHORITY: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
+_FRAMES: Final = ("iframe", "frame", "fencedframe", "embed", "object")
 
 
 class Site:
@@ -28,17 +40,17 @@ class Site:
     def is_on(self) -> bool:
         return self._mode == "on" or (self._mode == "auto" and self._gate.enabled)
 
-    def objection(self, request: Request, caller: Caller) -> guards.Refusal | None:
+    def objection(self, request: Request, caller: Caller) -> Refusal | None:
         """Why the request is not served. Only its head has arrived."""
         if not self.is_on:  # rights were turned off while the connection was open
-            return guards.forbidden(OFF)
-        if found := guards.objection(request, self._is_own):
+            return forbidden(OFF)
+        if found := _objection(request, self._is_own):
             return found
         if self._mode == "auto" and not files.is_public(request):
             try:
                 _check_token(caller, request.path[:200])
             except HoldfastError as problem:
-                return guards.Refusal(401, problem.with_traceback(None))
+                return Refusal(401, problem.with_traceback(None))
         return None
 
     def streams(self, request: Request) -> tuple[bool, bool]:
@@ -53,7 +65,7 @@ class Site:
         """Starts to answer. An exception is a defect: the port logs it, and answers 500."""
         request = exchange.request
         if not self.is_on:  # rights were turned off while the body arrived
-            exchange.refuse(*guards.forbidden(OFF))
+            exchange.refuse(*forbidden(OFF))
         elif not files.is_console(request):
             if self._mode == "auto" and exchange.gives_stream:
                 self._end_with_rights(exchange)
@@ -68,7 +80,7 @@ class Site:
 
         def review() -> None:
             if not self.is_on:
-                stream.refuse(*guards.forbidden(OFF))
+                stream.refuse(*forbidden(OFF))
 
         self._gate.listeners.add(review)
         stream.on_end(lambda: self._gate.listeners.discard(review))
@@ -87,3 +99,71 @@ def _check_token(caller: Caller, act: str) -> None:
         message = 'send `Authorization: Bearer TOKEN`; a certificate counts only with web.mode "on"'
         raise caller.unproven(message, {"act": act})
     caller.grants(act)
+
+
+class Refusal(NamedTuple):
+    """An HTTP status, and the error that explains it."""
+
+    status: int
+    problem: HoldfastError
+
+
+def forbidden(message: str) -> Refusal:
+    """With the status 403."""
+    return Refusal(403, error(Reason.PERMISSION_DENIED, message))
+
+
+def _objection(request: Request, is_own: Callable[[str], bool]) -> Refusal | None:
+    """Why a request is refused. is_own: whether a host name is one of this node."""
+    headers = request.headers
+    host = headers.get("host", "").lower()
+    if host and not _is_allowed(host, is_own):  # a browser always sends one
+        return forbidden(f"{host[:100]!r} is no name of this node: use its address, or add it to web.hosts")
+    if headers.get("sec-fetch-dest") in _FRAMES:
+        return forbidden("nothing of a node is shown in a frame: open it in a tab of its own")
+    if _is_from_other_site(request, host, is_own) and not _is_link_to_console(request):
+        return forbidden(
+            "requests from the pages of other sites are refused: serve the page and the node under one"
+            " address. A proxy must pass on the header Host with its port, and its name must be in web.hosts"
+        )
+    if _is_from_unknown_page(request, host) and not files.is_public(request):
+        return forbidden(
+            "a browser may read this only from a page under the same address, because without HTTPS it does"
+            " not say which site has sent it: use the console, curl or https://"
+        )
+    return None
+
+
+def _is_from_other_site(request: Request, host: str, is_own: Callable[[str], bool]) -> bool:
+    site, origin = request.headers.get("sec-fetch-site"), request.headers.get("origin")
+    if origin is not None and (authority := origin.lower().partition("://")[2] or origin) != host:
+        # A proxy may have changed Host. Then the browser must confirm the origin, and its name must be known.
+        return site != "same-origin" or not _is_allowed(authority, is_own)
+    return site not in (None, "same-origin", "none")
+
+
+def _is_from_unknown_page(request: Request, host: str) -> bool:
+    """PowerShell calls itself Mozilla too, but names no language. A page can remove neither header."""
+    headers = request.headers
+    is_browser = headers.get("user-agent", "").startswith("Mozilla/") and "accept-language" in headers
+    is_marked = "origin" in headers or "sec-fetch-site" in headers
+    is_own_page = headers.get("referer", "").lower().partition("://")[2].startswith(f"{host}/")
+    return is_browser and not (is_marked or is_own_page)
+
+
+def _is_link_to_console(request: Request) -> bool:
+    is_navigation = request.method == "GET" and request.headers.get("sec-fetch-mode") == "navigate"
+    return is_navigation and request.path in files.ENTRANCES
+
+
+def _is_allowed(authority: str, is_own: Callable[[str], bool]) -> bool:
+    """Another site can make its name lead to this node, but not an IP address or localhost."""
+    found = _AUTHORITY.fullmatch(authority)
+    if found is None:
+        return False
+    name = (found[1] or found[2]).removesuffix(".")
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return name == "localhost" or is_own(name)
+    return True

@@ -1,19 +1,93 @@
-"""The prompt of the shell, with history and completion."""
+"""The prompt of the shell, with history and completion.
+
+The history is in a file that only its user can read, because lines contain values. A line with a secret that
+`redact` recognises stays out of it. A line that starts with a space is not kept at all, as in bash.
+"""
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
 
+from holdfast._redaction import redact
 from prompt_toolkit import PromptSession
+from prompt_toolkit.history import History
 from prompt_toolkit.shortcuts import CompleteStyle
 
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.shell.completion import ShellCompleter
-from holdfast_cli.shell.history import FileHistory, default_file
 from holdfast_cli.shell.interpreter import Interpreter
+from holdfast_cli.shell.lines import lines_of
 
 WELCOME = "Commands as after `holdfast`; Tab completes, `help` lists them, Ctrl-D leaves."
+LINES_MAX: Final = 5000
+BYTES_MAX: Final = 4 * 1024 * 1024  # a larger file is cut when a shell starts
+
+
+def default_file() -> Path:
+    """Where the XDG specification puts it."""
+    state = Path(os.environ.get("XDG_STATE_HOME", ""))
+    folder = state if state.is_absolute() else Path("~/.local/state").expanduser()
+    return folder / "holdfast" / "history"
+
+
+class FileHistory(History):
+    """A line of the file for each line that was typed. If the file fails, only the shell remembers."""
+
+    def __init__(self, file: Path) -> None:
+        super().__init__()
+        self._file: Path | None = file
+        try:
+            file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if file.exists() and file.stat().st_size > BYTES_MAX:
+                self._rewrite(file)
+            self._append(file, "")
+        except OSError as problem:
+            self._give_up(problem)
+
+    def load_history_strings(self) -> Iterable[str]:
+        """The latest line first."""
+        if self._file is None:
+            return []
+        lines = self._file.read_text(encoding="utf-8", errors="replace").split("\n")
+        return [line for line in reversed(lines) if line][:LINES_MAX]
+
+    def append_string(self, string: str) -> None:
+        """Called with what was typed or pasted."""
+        for line in lines_of(string):
+            if not line.startswith(" "):
+                super().append_string(line)
+
+    def store_string(self, string: str) -> None:
+        """Adds a line to the file."""
+        if self._file is not None and redact(string) == string:
+            try:
+                self._append(self._file, string.replace("\n", " ") + "\n")
+            except OSError as problem:
+                self._give_up(problem)
+
+    @staticmethod
+    def _append(file: Path, text: str) -> None:
+        handle = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        try:
+            file.chmod(0o600)
+            os.write(handle, text.encode("utf-8", "replace"))
+        finally:
+            os.close(handle)
+
+    def _rewrite(self, file: Path) -> None:
+        kept = list(self.load_history_strings())
+        new = file.with_name(f"{file.name}.{os.getpid()}")
+        self._append(new, "".join(f"{line}\n" for line in reversed(kept)))
+        new.replace(file)
+
+    def _give_up(self, problem: OSError) -> None:
+        note(f"the history is not kept: {problem}")
+        self._file = None
 
 
 class InterruptedLineError(Exception):

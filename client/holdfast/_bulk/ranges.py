@@ -14,18 +14,18 @@ places, so every shard is asked, and each selects the keys that belong to the ra
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Coroutine
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from holdfast._session.call import WRITE, Answer
 from holdfast._shared.protocol import wire
 from holdfast._shared.retry import backoff_ms
-from holdfast.errors import HoldfastError, Reason, RefusedError, error
+from holdfast.errors import HoldfastError, InvalidTypeError, Reason, RefusedError, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast.token import Token
-from holdfast.types import Level, Page
+from holdfast.types import Item, Level, Page
 from holdfast.units import EVERYWHERE, ORDERED
 
 T = TypeVar("T")
@@ -238,3 +238,34 @@ class _RangeProgress:
 def _map_keeps_changing(times: int) -> HoldfastError:
     message = f"the shards of this range changed {times} times during the request: try again"
     return error(Reason.WRONG_SHARD, message)
+
+
+class ItemIterator(AsyncIterator[Item]):
+    """An async generator of items. It explains the mistake when it is used like a list."""
+
+    def __init__(self, items: AsyncGenerator[Item, None]) -> None:
+        self._items = items
+
+    def __aiter__(self) -> AsyncIterator[Item]:  # noqa: PYI034 - saves `async for` one call for each item
+        return self._items
+
+    async def __anext__(self) -> Item:
+        return await anext(self._items)
+
+    async def aclose(self) -> None:
+        """Ends the scan early; used by `contextlib.aclosing`."""
+        await self._items.aclose()
+
+    def __iter__(self) -> NoReturn:
+        message = "write `async for item in client.scan(...)`; with a client of connect_blocking write `for`"
+        raise InvalidTypeError(Reason.INVALID, message)
+
+    def __await__(self) -> NoReturn:
+        message = "write `async for item in client.scan(...)`, or `[item async for item in client.scan(...)]`"
+        raise InvalidTypeError(Reason.INVALID, message)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._items, name)  # the other methods of a generator
+
+    def __repr__(self) -> str:
+        return f"<ItemIterator {self._items!r}>"

@@ -6,6 +6,7 @@ Session, retry queue and streams pass it to each other and update it.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from holdfast._shared.protocol import wire
@@ -21,6 +22,8 @@ Answer = tuple[Any, Served]
 
 
 _start_future = asyncio.Future.__init__  # super() would add a tenth to the cost of a call
+PRECISION_S: Final = 0.01
+_NEVER: Final = float("inf")
 
 
 class Frame:
@@ -152,3 +155,41 @@ class HedgedRead:
     def done(self) -> bool:
         """Always true: no caller waits for this answer."""
         return True
+
+
+class Deadlines:
+    """One timer for tables of calls. Their owner calls `arm` for each deadline before `next_at`."""
+
+    def __init__(self, tables: Sequence[dict[int, Call]], expire: Callable[[Call], None]) -> None:
+        self.next_at = _NEVER
+        self._tables = tables
+        self._expire = expire
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def arm(self, deadline: float) -> None:
+        """Sets the timer."""
+        self.cancel()
+        self.next_at = max(deadline, self._loop.time() + PRECISION_S)
+        self._timer = self._loop.call_at(self.next_at, self._sweep)
+
+    def cancel(self) -> None:
+        """Stops the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self.next_at = None, _NEVER
+
+    def _sweep(self) -> None:
+        """Expires calls past their deadline, removes finished ones, and waits for the next deadline."""
+        self.cancel()
+        now, earliest = self._loop.time(), _NEVER
+        for table in self._tables:
+            for call in list(table.values()):
+                if call.done():
+                    table.pop(call.sequence, None)
+                elif call.deadline <= now:
+                    self._expire(call)
+                elif call.deadline < earliest:
+                    earliest = call.deadline
+        if earliest < _NEVER:
+            self.arm(earliest)

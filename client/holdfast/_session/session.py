@@ -28,10 +28,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from holdfast._process import fork_guard
 from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
 from holdfast._session import unary
-from holdfast._session.call import SESSION, WRITE, Answer, Call, HedgedRead
+from holdfast._session.call import SESSION, WRITE, Answer, Call, Deadlines, HedgedRead
 from holdfast._session.cluster_identity import ClusterIdentity
 from holdfast._session.connection_failures import ConnectionFailures
-from holdfast._session.deadlines import Deadlines
 from holdfast._session.map_refresh import MapRefresh
 from holdfast._session.retry_queue import RetryQueue
 from holdfast._session.router import Router

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from holdfast._session.call import Call
+from holdfast._shared.text import count_text
 from holdfast.errors import HoldfastError, Reason
 from holdfast.shardmap import Shard, ShardMap
 
@@ -98,7 +99,15 @@ class SessionLog:
     def lost(self, node: int, address: str, why: str, operations: int) -> None:
         """A connection that was in use has broken."""
         text = "lost node %d at %s (%s); sending its %s to others"
-        self._write(logging.WARNING, f"lost {address}", text, node, address, _line(why), _number(operations))
+        self._write(
+            logging.WARNING,
+            f"lost {address}",
+            text,
+            node,
+            address,
+            _line(why),
+            count_text(operations, "operation"),
+        )
 
     def new_session(self, why: str) -> None:
         """The session starts over."""
@@ -108,7 +117,9 @@ class SessionLog:
     def leaving(self, node: int, address: str, operations: int) -> None:
         """The node has announced that it shuts down."""
         text = "node %d at %s is shutting down; sending its %s to others"
-        self._write(logging.INFO, f"leaving {address}", text, node, address, _number(operations))
+        self._write(
+            logging.INFO, f"leaving {address}", text, node, address, count_text(operations, "operation")
+        )
 
     def new_map(self, known: ShardMap, fresh: Sequence[Shard]) -> None:
         """The session has received a shard map. fresh: its new shards, unless it is the first map."""
@@ -116,7 +127,7 @@ class SessionLog:
             level = logging.INFO if fresh or not self._epoch else logging.DEBUG
             self._epoch = known.epoch
             nodes = {replica.node for shard in known.shards for replica in shard.replicas}
-            size = f"{_number(len(known.shards), 'shard')} on {_number(len(nodes), 'node')}"
+            size = f"{count_text(len(known.shards), 'shard')} on {count_text(len(nodes), 'node')}"
             new = f"; new: {_list(shard.group for shard in fresh)}" if fresh else ""
             LOGGER.log(level, "shard map %d: %s%s", known.epoch, size, new)
 
@@ -158,7 +169,7 @@ class SessionLog:
         slow = [call for call in unfinished if now - call.started > SLOW_S]
         is_over = not slow and not any(call.attempts for call in unfinished)
         if self._retries and (is_over or self._limit.allows("retries", now)):
-            count, reasons = _number(self._retries.total()), _counts(self._retries)
+            count, reasons = count_text(self._retries.total(), "operation"), _counts(self._retries)
             LOGGER.info("retried %s: %s; last: %s", count, reasons, _line(self._last_retry))
             self._retries.clear()
         if slow:
@@ -167,7 +178,12 @@ class SessionLog:
             if self._limit.allows("slow", now):
                 self._has_warned = True
                 causes = _counts(Counter(map(_cause, slow)))
-                LOGGER.warning("waiting for up to %.1f s: %s; %s", now - first, _number(len(slow)), causes)
+                LOGGER.warning(
+                    "waiting for up to %.1f s: %s; %s",
+                    now - first,
+                    count_text(len(slow), "operation"),
+                    causes,
+                )
         if not is_over:
             self.look_later()
         elif self._has_warned and self._slow_since is not None:
@@ -193,10 +209,6 @@ def _counts(causes: Counter[str]) -> str:
     parts = [f"{cause} ({count})" for cause, count in causes.most_common(LISTED_MAX)]
     more = len(causes) - len(parts)
     return ", ".join(parts) + (f" and {more} more" if more > 0 else "")
-
-
-def _number(count: int, of: str = "operation") -> str:
-    return f"{count} {of}" if count == 1 else f"{count} {of}s"
 
 
 def _list(groups: Iterable[int]) -> str:

@@ -1,7 +1,6 @@
 """Change queues: what `client.changes` is and returns. See docs/guide/changes.md."""
 
-from holdfast.changes._blocking import BlockingChangeQueues
-from holdfast.changes._client import ChangeQueues
+from holdfast.changes._client import BlockingChangeQueues, ChangeQueues
 from holdfast.changes._results import Backlog, Change, ChangePage, Consumer, Refusals, Round
 
 __all__ = [

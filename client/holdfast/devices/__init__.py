@@ -1,8 +1,13 @@
 """Device documents: what `client.devices` is and returns. See docs/guide/devices.md."""
 
 from holdfast._shared.documents.section import Stamp
-from holdfast.devices._blocking import BlockingDevices, BlockingDeviceWatch, BlockingFleetWatch
-from holdfast.devices._client import Devices, DeviceWatch
+from holdfast.devices._client import (
+    BlockingDevices,
+    BlockingDeviceWatch,
+    BlockingFleetWatch,
+    Devices,
+    DeviceWatch,
+)
 from holdfast.devices._fleet_watch import FleetWatch
 from holdfast.devices._results import Changes, Counts, Device, Doubt, FleetChange, Section, Updated
 

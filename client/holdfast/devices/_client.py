@@ -1,4 +1,4 @@
-"""`client.devices`: checks arguments and names results. `_remote.py` or `_fake.py` makes the calls."""
+"""`client.devices`, async and blocking: checks arguments, names results. `_remote.py` or `_fake.py` calls."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, M
 from datetime import timedelta
 from typing import Any, Literal, Protocol, Self
 
+from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.documents import listing, methods, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, text, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision
-from holdfast.devices._fleet_watch import FleetWatch, nodes_part
-from holdfast.devices._responses import Responses
+from holdfast.devices._fleet_watch import FleetWatch, Responses, nodes_part
 from holdfast.devices._results import (
     Changes,
     Counts,
     Device,
     Doubt,
+    FleetChange,
     Updated,
     changes_of,
     counts_of,
@@ -30,7 +31,7 @@ from holdfast.devices._results import (
     doubt_of,
     updated_of,
 )
-from holdfast.errors import InvalidError
+from holdfast.errors import ClientUnusableError, InvalidError
 from holdfast.v1 import devices_pb2 as pb
 
 log = logging.getLogger("holdfast.devices")
@@ -348,3 +349,44 @@ def _version(given: int | None) -> int | None:
 
 def _revision(given: int | None) -> int | None:
     return None if given is None else checked_revision("if_revision", given)
+
+
+class BlockingDeviceWatch(WatchAdapter[Changes]):
+    """Iterates over `Changes`. Close it, or use it in a `with` statement."""
+
+    def __init__(self, client: Adapter[Any], watch: DeviceWatch) -> None:
+        super().__init__(client._thread, watch, client)
+
+
+class BlockingFleetWatch(WatchAdapter[FleetChange]):
+    """Iterates over `FleetChange`. Close it, or use it in a `with` statement."""
+
+    def __init__(self, client: Adapter[Any], watch: FleetWatch) -> None:
+        super().__init__(client._thread, watch, client)
+        self._thread.run(watch.__aenter__())
+
+    @property
+    def point(self) -> str:
+        """As `FleetWatch.point`."""
+        try:
+            return str(self._call(lambda: self._inner.point))
+        except ClientUnusableError:  # its loop has ended
+            return str(self._inner.point)
+
+
+class BlockingDevices(Adapter[Devices]):
+    """The blocking form of `Devices`, with the same methods."""
+
+    def __init__(self, client: Adapter[Any]) -> None:
+        super().__init__(client._thread, client._inner.devices, client)
+
+    update = blocking(Devices.update)
+    get = blocking(Devices.get)
+    sync = blocking(Devices.sync)
+    watch = opening(Devices.watch, BlockingDeviceWatch)
+    watch_fleet = opening(Devices.watch_fleet, BlockingFleetWatch)
+    list = iterating(Devices.list)
+    count = blocking(Devices.count)
+    delete = blocking(Devices.delete)
+    get_schema = blocking(Devices.get_schema)
+    set_schema = blocking(Devices.set_schema)

@@ -1,7 +1,6 @@
 """Rollouts: what `client.rollouts` is and returns. See docs/guide/rollouts.md."""
 
-from holdfast.rollouts._blocking import BlockingRollouts
-from holdfast.rollouts._client import Rollouts
+from holdfast.rollouts._client import BlockingRollouts, Rollouts
 from holdfast.rollouts._results import Rollout, RolloutDevice
 
 __all__ = ["BlockingRollouts", "Rollout", "RolloutDevice", "Rollouts"]

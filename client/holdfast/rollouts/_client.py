@@ -11,6 +11,7 @@ from datetime import timedelta
 from numbers import Integral
 from typing import Any, Final
 
+from holdfast._blocking.adapters import Adapter, blocking, iterating
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared.documents import patches
@@ -227,3 +228,20 @@ def _canary(given: int | str | None) -> dict[str, Any]:
     if isinstance(given, str | Integral) and _COUNT.fullmatch(str(given)):
         return {"canary_devices": int(given)}
     return {"canary_percent": _percent(given, "canary", ", or a number of devices")}
+
+
+class BlockingRollouts(Adapter[Rollouts]):
+    """The blocking form of `Rollouts`, with the same methods."""
+
+    def __init__(self, client: Adapter[Any]) -> None:
+        super().__init__(client._thread, client._inner.rollouts, client)
+
+    start = blocking(Rollouts.start)
+    get = blocking(Rollouts.get)
+    list = blocking(Rollouts.list)
+    pause = blocking(Rollouts.pause)
+    resume = blocking(Rollouts.resume)
+    abort = blocking(Rollouts.abort)
+    undo = blocking(Rollouts.undo)
+    wait = blocking(Rollouts.wait)
+    devices = iterating(Rollouts.devices)

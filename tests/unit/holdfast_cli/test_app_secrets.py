@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 from holdfast_cli.app import root
 from holdfast_cli.commands import CommandError
-from holdfast_cli.shell.history import FileHistory
+from holdfast_cli.shell.prompt import FileHistory
 from holdfast_cli.warm import drivers
 
 SECRET = "5e" * 24

@@ -38,7 +38,7 @@ from holdfast_node.cache.bounds import (
     key_problem,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
-from holdfast_node.cache.mirror.decoding import decode_step
+from holdfast_node.cache.mirror.steps import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
     CACHED,

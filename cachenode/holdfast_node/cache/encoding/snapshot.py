@@ -25,11 +25,10 @@ from holdfast_node import feature_levels
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding.commands import policy_message, policy_of, seal_message, seal_of
 from holdfast_node.cache.keyspace.bucket import FROZEN, HEADER_BYTES, OWN
-from holdfast_node.cache.keyspace.history import ClosedLine, author_of, change_of, with_author
-from holdfast_node.cache.keyspace.inherited_events import Piece
+from holdfast_node.cache.keyspace.history import ClosedLine, Piece, author_of, change_of, with_author
 from holdfast_node.cache.mirror.mirror_state import CopiedRange, MirrorState, Progress
 from holdfast_node.cache.policy import Policy
-from holdfast_node.cache.queues.queue_age import QueueAge
+from holdfast_node.cache.queues.change_queue import QueueAge
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Applied, Session, Sessions, not_kept, value_bytes

@@ -9,11 +9,12 @@ The ended lines are kept as closed lines. Each leads into a later line, at the r
 started.
 
 A target inherits the events of all keys of its source. Those of other keys are filtered out in pieces, one
-with each entry, so that the hand-over does not wait for it (inherited_events.py).
+with each entry: clients would otherwise wait tens of milliseconds for the first write to the new shard.
 
 Invariants:
 - The events of a line are ordered by revision. Whole revisions are dropped, oldest first. So a watch that
   resumes at `oldest_revision` or later misses nothing and never sees half a revision.
+- Readers only ever see events of the shard's own keys.
 - Closed lines are trimmed first, in their order. `next` of a closed line always names a later one.
 - Trimming depends only on the log. Nothing is trimmed until all inherited events have been filtered.
 
@@ -32,7 +33,6 @@ from holdfast.types import EventKind
 from holdfast.units import EVERYWHERE
 
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
-from holdfast_node.cache.keyspace.inherited_events import Change, Inherited, Piece
 from holdfast_node.limits import EVENT_OVERHEAD_BYTES, HISTORY_TRIM_MAX, LINEAGE_GROUPS_MAX, SIFTED_AN_ENTRY
 
 # Plain integers save the look-up of an enum member on every write.
@@ -40,6 +40,51 @@ PUT, DELETED, EXPIRED, EVICTED = map(
     int, (EventKind.PUT, EventKind.DELETED, EventKind.EXPIRED, EventKind.EVICTED)
 )
 TOUCHED = int(EventKind.TOUCHED)
+# An event in the history: the fields of history.Event, then its size as counted against history_bytes. It is
+# a plain tuple because the garbage collector stops tracking those. It tracks named tuples for ever, and there
+# may be a million. The size is stored because computing it again from the three objects takes three times as
+# long as everything else. If the author is kept, it follows with the entry's stamp.
+Change = tuple[int, bytes, int, bytes | None, bytes | None, int, *tuple[tuple[str, int], ...]]
+
+
+class Piece(NamedTuple):
+    """Some events of a line. Only those of `keys` count."""
+
+    events: list[Change]
+    keys: KeyRange = EVERYWHERE
+
+
+class Inherited:
+    """Oldest first: `kept` was filtered and counts for `kept_bytes`; `rest` is not filtered yet."""
+
+    __slots__ = ("_keys", "kept", "kept_bytes", "rest")
+
+    def __init__(self, events: deque[Change], keys: KeyRange) -> None:
+        """events: owned by this object from now on. keys: the range of the new shard."""
+        self._keys = keys
+        self.rest = events
+        self.kept: list[Change] = []
+        self.kept_bytes = 0
+
+    def sift(self, count: int) -> int:
+        """Filters up to `count` events. Returns the part of `count` that is left over."""
+        look = min(count, len(self.rest))
+        events = [self.rest.popleft() for _ in range(look)]
+        found = [event for event in events if event[1] in self._keys]
+        self.kept += found
+        self.kept_bytes += sum([event[5] for event in found])
+        return count - look
+
+    def __reversed__(self) -> Iterator[Change]:
+        yield from (event for event in reversed(self.rest) if event[1] in self._keys)
+        yield from reversed(self.kept)
+
+    def pieces(self) -> list[Piece]:
+        """The events at this moment."""
+        return [Piece(self.kept.copy()), Piece(list(self.rest), self._keys)]
+
+    def __repr__(self) -> str:
+        return f"<Inherited {len(self.kept)} kept, {len(self.rest)} to sift>"
 
 
 class CompactedError(LookupError):

@@ -17,8 +17,7 @@ from collections.abc import Iterable
 
 from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.expiry import Deadlines
-from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, History, change_of
-from holdfast_node.cache.keyspace.inherited_events import Change
+from holdfast_node.cache.keyspace.history import EVICTED, EXPIRED, Change, History, change_of
 from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
 

@@ -15,12 +15,18 @@ from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from holdfast._shared.retry import MIRROR
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
+from holdfast.types import Level
 
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Mirror, Role
 
 _START: Final = attrgetter("span.start")
+AGE_MS_MAX: Final = 2**32 - 2
+Served = tuple[Level, int | None] | HoldfastError | None
+"""The level and age of a read, or why it is refused. None: the shard is a primary."""
 
 
 class Progress(NamedTuple):
@@ -129,6 +135,28 @@ class MirroredKeyspace(Keyspace):
         if mirror.role == Role.LEASED:
             return stamp_ms >= self.mirrored.renewed_ms + mirror.silence_ms
         return mirror.is_copy or mirror.role == Role.SUPERSEDED
+
+
+def served_as(space: MirroredKeyspace, span: KeyRange, now_ms: int, level: Level, bound_ms: int) -> Served:
+    """How old the keys of a read may be. span: of the shard. bound_ms: of the read; 0: it has none."""
+    mirror = space.policy.mirror
+    if not mirror.is_copy:
+        if not space.refuses_writes_at(now_ms):
+            return None
+        message = f"the namespace may lack any number of changes: read from its successor, {mirror.peer}"
+        return _lagging(message) if bound_ms else (Level.ANY, None)
+    progress, what = space.mirrored.least(span), f"the namespace is a mirror of {mirror.peer}"
+    if progress is None:
+        advice = "read there, or see `holdfast mirror status`"
+        return _lagging(f"{what}, and the copy of these keys is not complete: {advice}")
+    age_ms = min(max(1, now_ms - progress.asked_ms), AGE_MS_MAX)
+    if 0 < bound_ms < age_ms:
+        return _lagging(f"{what}, and up to {age_ms} ms behind; the bound is {bound_ms} ms")
+    return max(level, Level.BOUNDED), age_ms
+
+
+def _lagging(message: str) -> HoldfastError:
+    return error(Reason.LAGGING, message, field=MIRROR)
 
 
 def _united(ranges: Iterable[CopiedRange]) -> list[CopiedRange]:

@@ -25,7 +25,7 @@ import struct
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import accumulate
+from itertools import accumulate, islice
 from operator import add
 from typing import Final, NamedTuple
 
@@ -36,10 +36,9 @@ from holdfast.units import EVERYWHERE
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
 from holdfast_node.cache.keyspace.buckets import Buckets
-from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED
-from holdfast_node.cache.keyspace.inherited_events import Change
+from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED, Change
+from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Consumer
-from holdfast_node.cache.queues.queue_age import QueueAge
 from holdfast_node.cache.results import ChangePage, QueuedChange, QueueFigures
 
 # The first byte of a record whose key is gone: this bit, the kind of the event, and whether a value follows.
@@ -51,6 +50,31 @@ _new = tuple.__new__  # a third of the time of the constructor
 COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
 _PASSED_PAGES_MAX: Final = 16
+
+
+class QueueAge(NamedTuple):
+    """Bounds the age of the oldest change in a queue, without a time in each record. Times are stamps.
+
+    It follows the confirmations of a consumer through the places. Once they have passed all queued keys, no
+    change from before that round is left. A key that is rewritten all the time stays old until confirmed.
+
+    Attributes:
+        since_ms: no queued change is older.
+        round_ms, round_revision: when the present round began.
+        reached: before this place, all changes from before the round are confirmed.
+    """
+
+    since_ms: int = 0
+    round_ms: int = 0
+    round_revision: int = 0
+    reached: bytes = b""
+
+    def after(self, records: Buckets, span: KeyRange, page_revision: int, now: tuple[int, int]) -> QueueAge:
+        """The age after a page was confirmed. records: those left. now: the shard's stamp and revision."""
+        waiting = records.first_key(self.reached)
+        if waiting is not None and waiting in span and page_revision >= self.round_revision:
+            waiting = records.first_key(span.end) if span.end else None
+        return QueueAge(self.round_ms, *now) if waiting is None else self._replace(reached=waiting)
 
 
 class PageLimit(NamedTuple):
@@ -414,3 +438,43 @@ def _united(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
         elif not united[-1].covers(span):
             united[-1] = KeyRange(united[-1].start, span.end)
     return tuple(united)
+
+
+class QueuedKeyspace(Keyspace):
+    """A keyspace with a queue for each consumer of its policy. content.py makes the objects."""
+
+    queues: dict[int, ChangeQueue]
+    """By the id of the consumer, in the order of the policy."""
+    has_full_queue: bool
+    """A queue that refuses writes was full when this entry began."""
+    _queued_events: int  # those of the history that the queues have had
+
+    def follow_consumers(self, before: dict[int, ChangeQueue]) -> None:
+        """The policy is new: starts the queues of new consumers, and drops those of former ones."""
+        policy = self.policy
+        self.queues, self.has_full_queue, self._queued_events = {}, False, len(self.history.events)
+        for consumer in policy.consumers:
+            queue = self.queues[consumer.id] = before.get(consumer.id) or ChangeQueue(consumer, self.revision)
+            copy_number, queue.consumer = queue.consumer.copy_number, consumer
+            if consumer.copy_number > copy_number:
+                self.revision += 1  # so that no earlier page counts as a part of the new copy
+                queue.copy_again(self.revision)
+            queue.bytes_max = min(consumer.bytes_max, policy.queue_bytes_max or consumer.bytes_max)
+
+    def begin_queueing(self) -> None:
+        """An entry begins."""
+        self._queued_events = len(self.history.events)
+        self.has_full_queue = any(q.is_full and not q.consumer.starts_over for q in self.queues.values())
+
+    def unqueued_changes(self) -> list[Change]:
+        """This entry's changes since the last call. The caller adds them to the queues."""
+        events = self.history.events
+        count, self._queued_events = len(events) - self._queued_events, len(events)
+        return list(islice(reversed(events), max(0, count)))[::-1]  # a restore may have replaced the history
+
+    def queue_changes(self) -> None:
+        """Brings the queues up to date."""
+        if len(self.history.events) != self._queued_events:
+            changes = self.unqueued_changes()
+            for queue in self.queues.values():
+                queue.add(changes, self.stamp_ms)

@@ -1,6 +1,6 @@
 """Executes operations in a shard that has consumers: their own, and the writes that they treat specially.
 
-All other changes reach the queues from the history, when their entry ends (keyspace.py). So the
+All other changes reach the queues from the history, when their entry ends (`queue_changes`). So the
 short paths for puts need not know of queues.
 
 Invariants:
@@ -21,8 +21,7 @@ from holdfast_node.cache import operations
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer
-from holdfast_node.cache.queues.change_queue import ChangeQueue, PageLimit
-from holdfast_node.cache.queues.keyspace import QueuedKeyspace
+from holdfast_node.cache.queues.change_queue import ChangeQueue, PageLimit, QueuedKeyspace
 from holdfast_node.cache.results import OpResult
 from holdfast_node.limits import SCAN_BYTES_MAX
 

@@ -78,7 +78,7 @@ class SliceLedger:
         for name, unit in sorted(limited):
             space = state.namespaces[name]
             groups = [row.group for row in state.row(name)]
-            # A restore writes past the leaders' queues, and takes the room that it needs: cache/restore.py.
+            # A restore writes past the leaders' queues, and takes the room that it needs: handover.py.
             is_restored = restore is not None and name in restore.staged
             if is_restored or not space.limits[unit] or any((group, unit) not in known for group in groups):
                 continue

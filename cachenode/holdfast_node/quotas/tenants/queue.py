@@ -23,11 +23,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
 from holdfast_node.cache.op import READ_KINDS, Op
-from holdfast_node.quotas.tenants.light_traffic import LightTraffic
 from holdfast_node.quotas.tenants.rates import PIECE_S, Bucket, Rates, Upkeep
 
 # A cost is counted in keys. So many bytes cost as much as one.
@@ -65,6 +65,8 @@ _BEYOND_SHARE: Final = error(
     "the namespace has sent more than its share of this node, which others use too",
     retry_after_ms=int(1000 * LIMIT_WAIT_S),
 )
+LIGHT_S: Final = 0.5
+"""How long such a request counts. At least the report interval, since reports inform the other nodes."""
 
 
 class Piece:
@@ -113,6 +115,42 @@ class Work(ABC):
     @abstractmethod
     def refuse(self, problem: HoldfastError) -> int:
         """Refuses the next operations, up to the next `Upkeep`. Returns the cost of that."""
+
+
+class LightTraffic:
+    """Which namespaces have light traffic: a recent request started without waiting. One for a node.
+
+    The queues of other namespaces slow down for them. A flood always waits, so none slows down for a flood.
+    """
+
+    def __init__(self) -> None:
+        self._until: dict[str, float] = {}  # in ascending order of time
+        self._elsewhere: Sequence[str] = ()
+        self._elsewhere_until = -math.inf
+
+    def note(self, namespace: str, now: float) -> None:
+        """Records a request that did not wait. Ignores those of workers, and of unknown callers."""
+        if namespace not in ("", JOBS_NAMESPACE):
+            self._until.pop(namespace, None)
+            self._until[namespace] = now + LIGHT_S
+
+    def learn(self, elsewhere: Sequence[str], until: float) -> None:
+        """Takes the namespaces that have light traffic on other nodes."""
+        self._elsewhere, self._elsewhere_until = elsewhere, until
+
+    def here(self, now: float) -> set[str]:
+        """The namespaces that have light traffic on this node."""
+        self._until = {name: until for name, until in self._until.items() if now < until}
+        return set(self._until)
+
+    def is_beside(self, namespace: str, now: float) -> bool:
+        """Whether another namespace has light traffic, on any node."""
+        for name, until in reversed(self._until.items()):
+            if name != namespace:
+                if now < until:
+                    return True
+                break
+        return now < self._elsewhere_until and any(name != namespace for name in self._elsewhere)
 
 
 class Queue:

@@ -20,8 +20,7 @@ from holdfast._shared.job_keys import JOBS_NAMESPACE
 
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement.node_messages import RateSlices, Usage
-from holdfast_node.quotas.tenants.light_traffic import LightTraffic
-from holdfast_node.quotas.tenants.queue import Queue
+from holdfast_node.quotas.tenants.queue import LightTraffic, Queue
 from holdfast_node.quotas.tenants.rates import Rates
 from holdfast_node.quotas.tenants.watches import Watches
 

@@ -11,8 +11,7 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import HEADER
-from holdfast_node.cache.keyspace.history import EXPIRED, author_of, event_of
-from holdfast_node.cache.keyspace.inherited_events import Change
+from holdfast_node.cache.keyspace.history import EXPIRED, Change, author_of, event_of
 from holdfast_node.cache.op import GET, Op
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import messages

@@ -11,12 +11,13 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared import retry
 from holdfast.errors import HoldfastError
+from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
@@ -26,12 +27,14 @@ from holdfast_node.cache.encoding.operations import decode_each, decode_operatio
 from holdfast_node.cache.op import Op, row_count
 from holdfast_node.quotas.tenants.queue import KEY_COST_BYTES, PIECE_COST, Piece, Queue, Work
 from holdfast_node.quotas.tenants.rates import Upkeep
-from holdfast_node.requests import messages, rows
+from holdfast_node.quotas.tenants.tenants import Tenant
+from holdfast_node.requests import executor, messages
+from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Reply
+from holdfast_node.requests.executor import Batch, Reply
 from holdfast_node.requests.queued import keys_of, upkeep_of
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.cache.frame import Frame
+from holdfast_node.v1 import frame_pb2 as private
 
 COLUMNS_PIECES_MAX: Final = 4
 """Columns that are larger than this many pieces of a low limit are divided."""
@@ -39,6 +42,40 @@ REFUSAL_COST: Final = 32
 """Of one answer with errors, as a queue counts costs."""
 _COLUMNS: Final = ("get_many", "put_many")
 _DAMAGED: Final = pb.Operation()
+
+
+class Frame(Batch):
+    """A frame with unanswered operations.
+
+    Attributes:
+        left: operations whose results have not been sent.
+        working: operations that have no result yet, each row of columns counted as one.
+    """
+
+    __slots__ = ("left", "size_bytes", "tenant", "working")
+
+    def __init__(
+        self,
+        raw: private.RawStreamRequest,
+        tenant: Tenant,
+        caller: Caller,
+        session: bytes,
+        reply: Callable[[Reply], None],
+        now: float,
+    ) -> None:
+        super().__init__(
+            caller,
+            raw.namespace or DEFAULT_NAMESPACE,
+            raw.session or session,
+            reply,
+            began=now,
+            deadline=now + (raw.timeout_ms or limits.TIMEOUT_MS_DEFAULT) / 1000,
+            token=raw.token,
+            answered_below=raw.answered_below,
+            tag=raw.tag,
+        )
+        self.tenant = tenant
+        self.size_bytes = self.left = self.working = 0
 
 
 class Owner(Protocol):
@@ -153,7 +190,7 @@ class QueuedFrame(Work):
             del operation.get_many.keys[max(1, int(min(keys, keys_max))) :]
             self._put_back([operation.SerializeToString()])
         else:
-            self._put_back(rows.rows_of(data))
+            self._put_back(executor.rows_of(data))
             self._frame.left += keys - 1
 
     def start(self, piece: Piece) -> None:

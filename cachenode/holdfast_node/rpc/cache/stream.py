@@ -39,12 +39,10 @@ from holdfast_node.requests import admission, messages
 from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Executor, Reply
+from holdfast_node.requests.executor import Executor, Reply, take_apart
 from holdfast_node.requests.queued import returned_bytes
-from holdfast_node.requests.rows import take_apart
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.cache.frame import Frame
-from holdfast_node.rpc.cache.queued_frame import QueuedFrame
+from holdfast_node.rpc.cache.queued_frame import Frame, QueuedFrame
 from holdfast_node.tracing.spans import Tracer
 from holdfast_node.v1 import frame_pb2 as private
 

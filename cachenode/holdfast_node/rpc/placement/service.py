@@ -32,7 +32,7 @@ from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
 from holdfast_node.rpc.placement.usage import UsageCalls
-from holdfast_node.shard.figures import ShardFigures
+from holdfast_node.shard.shard import ShardFigures
 
 HOT_KEYS_MAX = 1000
 STATUS_HOT_KEYS_MAX = 20  # of each namespace

@@ -17,12 +17,6 @@ BITS: Final = 8  # significant bits of a value that its bucket keeps
 HALF: Final = 1 << (BITS - 1)
 
 
-def bucket_of(micros: int) -> int:
-    """The bucket of a latency."""
-    shift = micros.bit_length() - BITS
-    return micros if shift <= 0 else shift * HALF + (micros >> shift)
-
-
 def greatest_of(bucket: int) -> int:
     """The largest latency in a bucket."""
     if bucket < 2 * HALF:
@@ -43,7 +37,7 @@ class Latencies:
         self._counts: dict[int, int] = {}
 
     def add(self, micros: int) -> None:
-        """Counts one latency. This is the hot path, so `bucket_of` is repeated inline."""
+        """Counts one latency."""
         shift = micros.bit_length() - BITS
         bucket = micros if shift <= 0 else shift * HALF + (micros >> shift)
         counts = self._counts

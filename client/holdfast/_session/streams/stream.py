@@ -16,18 +16,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import islice
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from holdfast._session.call import SESSION, Call, Frame, HedgedRead
 from holdfast._session.streams import frames
 from holdfast._session.streams.frames import Rows
-from holdfast._session.streams.listener import StreamListener
 from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.link import Link
 from holdfast._shared.network.channels import BytesStream
 from holdfast._shared.protocol import wire
-from holdfast.errors import Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served
 
 # For one shard. Smaller frames keep client, leader and followers busy at the same time: with one frame for
@@ -48,6 +47,49 @@ BACKLOG_S: Final = 2.0  # after this time without a welcome, waiting calls are s
 _GROUP: Final = attrgetter("group")
 
 
+class StreamListener(Protocol):
+    """Receives the events of a stream: the session. All methods run on the event loop and do not block."""
+
+    def on_welcome(self, stream: NodeStream, welcome: Any) -> None:
+        """The node has sent its first message. An exception rejects the node."""
+
+    def on_stored(self, stored: Any) -> None:
+        """The node has told which prefixes consumers store now."""
+
+    def on_answers(self, stream: NodeStream, answers: Any) -> Served:
+        """The node has sent answers of one group, with the token, the group's time and its leader."""
+
+    def on_failure(self, call: Call | HedgedRead, stream: NodeStream, failure: HoldfastError) -> None:
+        """The node has answered an operation with an error."""
+
+    def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:
+        """The node has answered columns. The calls that are left had no effect, and must be sent alone."""
+
+    def next_sequence(self) -> int:
+        """A sequence for columns."""
+
+    def on_response_end(self) -> None:
+        """All answers of a message have been handled."""
+
+    def on_unresponsive(self, stream: NodeStream, reads: list[Call]) -> list[Call]:
+        """The node owes answers and sends none. Returns the reads that are now sent to other nodes too."""
+
+    def on_responsive(self, stream: NodeStream) -> None:
+        """An unresponsive node sends answers again."""
+
+    def on_slow_welcome(self, stream: NodeStream, unsent: list[Call]) -> None:
+        """The node has not sent its welcome for a while. These calls are not sent to it."""
+
+    def on_goodbye(self, stream: NodeStream, unsent: list[Call]) -> None:
+        """The node is shutting down. Nothing more may be sent to it, but answers still arrive."""
+
+    def on_end(self, stream: NodeStream, why: str, sent: list[Call | HedgedRead], unsent: list[Call]) -> None:
+        """The stream has ended."""
+
+    def frame_header(self, with_token: bool) -> tuple[bytes, int]:
+        """The session's token (empty unless requested) and answered_below, for the next frame."""
+
+
 class NodeStream(Link):
     """A stream to the node at `address`. Its owner runs `run` as a task and calls `push`."""
 
@@ -56,7 +98,7 @@ class NodeStream(Link):
         address: str,
         open_stream: Callable[[str], BytesStream],
         hello: bytes,
-        listener: StreamListener[NodeStream],
+        listener: StreamListener,
         dialer: DirectDialer,
     ) -> None:
         super().__init__(address, open_stream, hello, dialer, BACKLOG_S)

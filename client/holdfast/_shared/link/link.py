@@ -16,10 +16,10 @@ from __future__ import annotations
 import asyncio
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeVar
 
-from holdfast._shared.link import awake, dial_slots
+from holdfast._shared.link import dial_slots
 from holdfast._shared.link.direct_dial import DirectDialer, DirectTarget
 from holdfast._shared.link.liveness import CHECK_INTERVAL_S, PeerLiveness
 from holdfast._shared.network.channels import BytesStream, describe, refusal_of
@@ -37,6 +37,9 @@ SEND_S: Final = 2.0
 # To move to the direct path, a busy link holds back its frames for at most this long, and this often.
 MOVE_HOLD_S: Final = 0.1
 MOVE_EVERY_S: Final = 2.0
+T = TypeVar("T")
+
+SLICE_S: Final = 0.1  # a suspension of any length counts as this much
 
 
 class Link(ABC):
@@ -155,7 +158,7 @@ class Link(ABC):
         self.is_connecting = True
         self.liveness.expect_answer(self._loop.time())
         # The write waits for the connection, which a node with a suspended process does not complete.
-        await awake.within(CONNECT_S * self.liveness.slack, rpc.write(self._hello))
+        await within_running_time(CONNECT_S * self.liveness.slack, rpc.write(self._hello))
         self.is_connecting, self._accepted_at = False, self._loop.time()
         async with asyncio.timeout(WELCOME_S):
             return await rpc.read()
@@ -328,6 +331,27 @@ class Link(ABC):
         if action.hedge and self._in_flight:
             self._on_unresponsive()
         self._check_timer = self._loop.call_later(CHECK_INTERVAL_S, self._check_liveness)
+
+
+async def within_running_time(limit_s: float, work: Coroutine[Any, Any, T]) -> T:
+    """Returns the result of `work`. Raises TimeoutError if there is none after limit_s of running time.
+
+    If a program blocks its event loop for seconds or is suspended, its timers fire before it has read the
+    messages that arrived in the meantime. The peer is not to blame for that.
+    """
+    loop = asyncio.get_running_loop()
+    task = loop.create_task(work)
+    left_s = limit_s
+    try:
+        while left_s > 0 and not task.done():
+            began = loop.time()
+            await asyncio.wait([task], timeout=min(SLICE_S, left_s))
+            left_s -= min(SLICE_S, loop.time() - began)
+        if not task.done():
+            raise TimeoutError
+        return task.result()
+    finally:
+        task.cancel()
 
 
 def _is_cancelling() -> bool:

@@ -9,6 +9,7 @@ gets the last IP addresses in place of the name.
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import time
 from collections.abc import Callable, Sequence
@@ -16,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
-from holdfast._process import late_events
+from holdfast._process import fork_guard
 from holdfast._shared.network import failures
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.lookups import Lookups
@@ -129,7 +130,7 @@ class ChannelPool:
             task.cancel()
         await asyncio.gather(*self._draining, return_exceptions=True)
         await asyncio.gather(*(channel.close() for channel in channels))
-        await late_events.wait_for_them()
+        await _wait_for_late_events()
 
 
 def _target(addresses: Sequence[str], port: str) -> str:
@@ -143,3 +144,23 @@ def _is_stuck(address: str, known: _Open) -> bool:
         and time.monotonic() - known.since > LOOKUP_S
         and known.channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
     )
+
+
+async def _wait_for_late_events() -> None:
+    """Call this after closing channels. It puts an event of its own behind their last ones, and waits for it.
+
+    grpcio reports the end of each cancelled read or write a moment after `close` has returned, in one queue
+    for the process. If the event's loop is closed by then, any other loop logs "Event loop is closed".
+    """
+    if fork_guard.has_inherited_grpc():
+        return
+    logging.getLogger("asyncio").addFilter(_is_not_late_event)  # a logger takes the same filter only once
+    async with grpc.aio.insecure_channel("127.0.0.1:1") as channel:  # without calls it never connects
+        await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)  # it is in another state
+
+
+def _is_not_late_event(record: logging.LogRecord) -> bool:
+    """On a busy machine a thread of grpcio can be later still. It offers no way to wait for that."""
+    problem = record.exc_info[1] if record.exc_info else None
+    is_for_closed_loop = isinstance(problem, RuntimeError) and str(problem) == "Event loop is closed"
+    return not (is_for_closed_loop and "PollerCompletionQueue._handle_events" in str(record.msg))

@@ -19,7 +19,7 @@ from holdfast._shared.protocol.argument_types import invalid, real
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import Key, Seconds, full_key, listed
-from holdfast.patterns._caches import behind, switch
+from holdfast.patterns._caches import switch, writer
 from holdfast.patterns._caches.reader import Reader
 from holdfast.patterns._caches.writer import Writer
 from holdfast.patterns._errors import InvalidationError, PatternError
@@ -305,8 +305,8 @@ class Cached(Generic[K, V]):
         name = self._row_key(key, "wait")
         if tags:
             raise invalid("tags", "cannot be stored with `write_behind`: the table gets the value as it is")
-        caller, prepared = self._caller(), behind.prepare(name, value, self._codec, ttl, settings)
-        await caller.run(behind.write(caller.cluster, name, prepared, wait=wait))
+        caller, prepared = self._caller(), writer.prepare_behind(name, value, self._codec, ttl, settings)
+        await caller.run(writer.write_behind(caller.cluster, name, prepared, wait=wait))
 
     async def remove(self, key: K, *, wait: bool = False) -> None:
         """With `write_behind`: deletes the key and its row. wait: return only when the database has done so.
@@ -316,7 +316,7 @@ class Cached(Generic[K, V]):
             NotStoredError: with `wait`: it has, but the database has refused it, or has not got it in time.
         """
         name, caller = self._row_key(key, "remove"), self._caller()
-        await caller.run(behind.write(caller.cluster, name, None, wait=wait))
+        await caller.run(writer.write_behind(caller.cluster, name, None, wait=wait))
 
     def _row_key(self, key: K, asked: str) -> bytes:
         if not self._settings.write_behind:

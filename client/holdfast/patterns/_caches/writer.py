@@ -9,12 +9,16 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.protocol.arguments import TTL_MS_MIN
+from holdfast.client import Client
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
-from holdfast.patterns._caching import caching
-from holdfast.patterns._errors import StoreError, noted_on
-from holdfast.patterns._loading import tags, unstored
-from holdfast.patterns._loading.entries import Wanted
+from holdfast.patterns._caching import caching, is_stored
+from holdfast.patterns._errors import NotStoredError, StoreError, noted_on
+from holdfast.patterns._loading import loads, tags
+from holdfast.patterns._loading.entries import Entry, Wanted
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import (
     call_in_thread,
@@ -23,9 +27,10 @@ from holdfast.patterns._loading.loader import (
     is_async,
     runs_in_caller,
 )
-from holdfast.patterns._loading.settings import Settings, Ttl
+from holdfast.patterns._loading.settings import Settings, Ttl, fresh_ms
 from holdfast.patterns._loading.source import Source
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhere
+from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import log
 from holdfast.patterns._values.codec import Codec
@@ -69,7 +74,7 @@ class Writer:
         """Stores a value. Whatever prevents that, the old value goes. Raises BadValueError."""
         settings, cluster = self._settings, caller.cluster
         scope, is_stored = Scope(settings.prefix, frozenset([wanted.key])), False
-        if not self._has_warned and unstored.may_be_stored(cluster, settings):
+        if not self._has_warned and loads.may_be_stored(cluster, settings):
             self._has_warned = True
             log.warning(
                 "`set` of %r changes no row: for that, create the cache with `write_behind=True`", wanted.key
@@ -150,3 +155,43 @@ class Writer:
                 await (caller.call(lambda: result) if is_thread else result)
         except Exception as problem:
             raise StoreError(f"the store of {key!r} raised {problem!r}") from problem
+
+
+def prepare_behind(key: bytes, value: Any, codec: Codec, ttl: Ttl, settings: Settings) -> tuple[bytes, int]:
+    """The value as the table gets it, without a header, and its time to live. Raises BadValueError."""
+    if value is None:
+        raise invalid("value", "may not be None with `write_behind`: to delete the row, use `remove`")
+    data, ttl = codec.encode_bare(value, key), settings.ttl_of if ttl is None else ttl
+    own_ms = 0 if ttl is None else max(TTL_MS_MIN, fresh_ms(ttl(value) if callable(ttl) else ttl))
+    return data, Entry(data, own_ms).lifetime_ms(key, settings)
+
+
+async def write_behind(
+    cluster: Cluster, key: bytes, prepared: tuple[bytes, int] | None, *, wait: bool
+) -> None:
+    """Without `prepared` it removes the key. Raises HoldfastError, NotStoredError: it is the only copy."""
+    client = cluster.client
+    await _check_stored(client, key)
+    try:
+        if prepared is None:
+            revision = (await client.remove(key)).revision
+        else:
+            revision = (await client.put(key, prepared[0], ttl_ms=prepared[1])).revision
+    finally:
+        cluster.invalidations.written(key)
+    try:
+        if wait:
+            await client.changes.wait(key, revision)
+    except HoldfastError as problem:  # it would say that nothing has happened
+        raise NotStoredError(
+            f"{key!r} is changed in the cluster, but not in the database: {problem}"
+        ) from problem
+
+
+async def _check_stored(client: Client, key: bytes) -> None:
+    if await is_stored(client, key):
+        return
+    # The news of a consumer may still be on its way.
+    if not any(each.stores and key.startswith(each.prefix) for each in await client.changes.list()):
+        message = f"nothing would store {key!r} of namespace {client.namespace}, so it is not changed"
+        raise error(Reason.UNKNOWN_CONSUMER, f"{message}: run `holdfast write_behind-behind create` first")

@@ -7,6 +7,9 @@ would not change its revision. So any invalidation or write during a load wins.
 The marker only decides which process loads. For a refresh, a lease in a second key does that. Both may expire
 or be evicted without harm.
 
+With write-behind, a shard refuses the marker of a key that is in the queue. So a marker proves that the row
+is current. A load without one, such as a refresh, first waits until the key is stored.
+
 Everything here runs on the client's event loop. The load itself does not: its caller runs it between `claim`
 and `end`.
 """
@@ -25,9 +28,9 @@ from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import LOADING
 from holdfast._shared.retry import is_unstored
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
-from holdfast.patterns._caching import caching
+from holdfast.patterns._caching import caching, is_stored
 from holdfast.patterns._errors import LoadError, LoadTimeoutError, NotStoredError
-from holdfast.patterns._loading import markers, tags, unstored
+from holdfast.patterns._loading import markers, tags
 from holdfast.patterns._loading.markers import CLAIM_MS, PLACEHOLDER_MS
 from holdfast.patterns._loading.settings import Settings
 from holdfast.patterns._loading.source import Source, is_failure
@@ -41,6 +44,7 @@ from holdfast.types import Level, Reading
 # Loads that end without a value would make callers queue up, each for all before it. So a caller stops
 # waiting for other processes after this many, and for this process after one more.
 ATTEMPTS_MAX: Final = 2
+WAITS_MAX: Final = 32  # at a time, for one load
 
 
 def _waits_for_processes(turn: Turn) -> bool:
@@ -174,7 +178,7 @@ class Loads:
         key = turn.mine[0].wanted.key
         if any(ticket.claim for ticket in turn.mine):
             turn.renewer = self._shards.start_chore(self._renew(turn))
-        if is_behind := unstored.may_be_stored(self._cluster, self._settings):
+        if is_behind := may_be_stored(self._cluster, self._settings):
             await self._wait_until_stored(turn)
         if turn.needs_slot and not await self.source.slots.take(turn):
             message = f"the load of {key!r} waited {self.source.slots.wait_s:g} s for others"
@@ -186,7 +190,7 @@ class Loads:
     async def _wait_until_stored(self, turn: Turn) -> None:
         keys = [each.wanted.key for each in turn.mine if turn.is_refresh or not each.mark]
         try:
-            await unstored.wait_until_stored(self._cluster, keys, self._settings)
+            await wait_until_stored(self._cluster, keys, self._settings)
         except NotStoredError as problem:
             self._counts["failures"] += 1
             if len(turn.mine) == 1:  # or those who wait for this turn would each wait as long again
@@ -361,7 +365,7 @@ class Loads:
     def _not_taken(self, key: bytes, problem: HoldfastError) -> None:
         if not is_outage(problem):
             raise problem
-        if is_unstored(problem):  # see unstored.py
+        if is_unstored(problem):
             return
         self.obstacle = problem
         if problem.reason is Reason.OUT_OF_SPACE and not self._is_full:
@@ -380,3 +384,38 @@ class Loads:
         for ticket, task in writes.items():
             if not await self._shards.wait(ticket.wanted.key, task, self._settings.limit_s, is_write=True):
                 self.obstacle = f"the shard of {ticket.wanted.key!r} does not answer"
+
+
+def may_be_stored(cluster: Cluster, settings: Settings) -> bool:
+    """Whether write-behind may have keys of this cache. Until it connects, a client has only the option."""
+    prefixes = cluster.client._backend.stored_prefixes(cluster.client.namespace)
+    if not prefixes:
+        return prefixes is None and settings.write_behind
+    return any(each.startswith(settings.prefix) or settings.prefix.startswith(each) for each in prefixes)
+
+
+async def wait_until_stored(cluster: Cluster, keys: list[bytes], settings: Settings) -> None:
+    """Raises NotStoredError."""
+    for first in range(0, len(keys), WAITS_MAX):
+        waits = [_wait(cluster, key, settings) for key in keys[first : first + WAITS_MAX]]
+        for problem in await asyncio.gather(*waits, return_exceptions=True):
+            if problem is not None:
+                raise problem
+
+
+async def _wait(cluster: Cluster, key: bytes, settings: Settings) -> None:
+    client = cluster.client
+    unknown = f"{key!r} is not loaded, as its row may lack a write"
+    if not cluster.shards.may_return_soon(key):
+        raise NotStoredError(f"{unknown}: its shard does not answer")
+    try:
+        if await is_stored(client, key):
+            await client.changes.wait(key, timeout_s=min(client.timeout_s, settings.wait_s))
+    except HoldfastError as problem:
+        if not is_outage(problem):
+            raise
+        if problem.reason is Reason.NOT_STORED:
+            message = f"{key!r} is not loaded, as its row is outdated ({problem.message}): set or remove it"
+            raise NotStoredError(f"{message}, or see `holdfast write-behind refused`") from problem
+        if problem.reason is not Reason.UNKNOWN_CONSUMER:
+            raise NotStoredError(f"{unknown}: {problem}") from problem

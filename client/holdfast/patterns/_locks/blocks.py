@@ -8,20 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
+import math
 import sys
+import threading
 import time
 import weakref
 from typing import Any, Final
 
 from holdfast._process.home_loop import running_loop
 from holdfast.errors import ClientUnusableError
-from holdfast.patterns._locks.abandoned import collect_while_held
 from holdfast.patterns._locks.claims import Claim, Permits
 from holdfast.patterns._locks.leases import Lease
 from holdfast.patterns._outages.callers import Caller, finished
 
 GIVE_BACK_S: Final = 0.5
 """How long a caller that is interrupted, or did not get the lock, waits for the release. That goes on."""
+COLLECT_PAUSE_S: Final = 10.0  # between two collections, which stop the whole process
+
+_collected_at = -math.inf
 
 
 class Block:
@@ -49,7 +54,7 @@ class ThreadBlock(Block):
         async def take() -> Lease:
             lease = await self.claim.take(wait_s)
             if in_generator:
-                collect_while_held(lease, lease._ttl_ms / 1000)
+                _collect_while_held(lease, lease._ttl_ms / 1000)
             return lease
 
         try:
@@ -157,3 +162,23 @@ async def _despite_cancellation(task: asyncio.Task[None]) -> None:
                 await asyncio.wait([task], timeout=left_s)
         task.cancel()
         raise
+
+
+def _collect_while_held(lease: Lease, after_s: float) -> None:
+    """Collects garbage after this time, and then at growing intervals. Call it on the client's event loop.
+
+    Starlette leaves the generator of an aborted download in a reference cycle. Only a full collection closes
+    it. A quiet process may never make one, and would renew the lease for ever.
+    """
+
+    def collect() -> None:
+        global _collected_at  # noqa: PLW0603 - a collection serves the whole process
+        if time.monotonic() - _collected_at >= COLLECT_PAUSE_S:
+            _collected_at = time.monotonic()
+            # Not in this thread: the cleanup of a generator may use the client.
+            threading.Thread(target=gc.collect, name="holdfast-gc", daemon=True).start()
+        _collect_while_held(lease, 2 * after_s)
+
+    if lease.is_held:
+        timer = asyncio.get_running_loop().call_later(after_s, collect)
+        lease._keeper.add_done_callback(lambda _: timer.cancel())

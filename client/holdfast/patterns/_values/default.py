@@ -18,11 +18,10 @@ from typing import Any, Final
 from holdfast._shared.cached_values import RESERVED
 from holdfast.patterns._values import typed
 from holdfast.patterns._values.classes import digest, label_of
-from holdfast.patterns._values.known_classes import KnownClasses
 from holdfast.patterns._values.return_types import ReturnType
 from holdfast.patterns._values.serializers import JSON
 from holdfast.patterns._values.standard_types import SCALARS
-from holdfast.patterns._values.tagged import Tagged, Tree
+from holdfast.patterns._values.tagged import KnownClasses, Tagged, Tree
 
 TYPED: Final = RESERVED + b"typed:"
 TAGGED: Final = RESERVED + b"tagged:"

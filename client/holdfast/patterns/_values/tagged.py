@@ -9,14 +9,17 @@ lists the layouts. An object is rebuilt from its attributes, so its validators d
 
 from __future__ import annotations
 
+import builtins
 import dataclasses
 import functools
 import inspect
 import json
+import sys
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -29,13 +32,14 @@ from holdfast.patterns._values.classes import (
     native_base,
     slots_of,
 )
-from holdfast.patterns._values.known_classes import KnownClasses
+from holdfast.patterns._values.return_types import ReturnType
 from holdfast.patterns._values.standard_types import BUILDERS, SCALARS, STANDARD, Unsupported
 
 _INT_BITS_MAX: Final = 14_000  # Python refuses to write more than 4300 digits
 _LAYOUTS_MAX: Final = 1024  # that one reader keeps
 _MUTABLE: Final = (list, dict, set, OrderedDict)
 _IMMUTABLE: Final = (tuple, frozenset, str, bytes, int, float)
+_cached_here: WeakValueDictionary[str, type] = WeakValueDictionary()
 
 
 def is_url(kind: type) -> bool:
@@ -54,6 +58,46 @@ def _has_only_attributes(kind: Any, base: Any) -> bool:
     is_value = is_record(kind) or has_equality(kind)
     is_special = kind.__reduce__ is not base.__reduce__ or hasattr(kind, "__del__")
     return base in (object, *_MUTABLE, *_IMMUTABLE) and is_value and not is_special
+
+
+class KnownClasses:
+    """Those of the return type, their subclasses, the types of their fields, and what this process cached.
+
+    The stored values of a function may name only these classes, so stored bytes cause no import.
+    """
+
+    def __init__(self, returned: ReturnType) -> None:
+        self._by_label: dict[str, type] = {}
+        self._declared: set[type] = set()
+        self._names: set[str] = set()  # of classes that only type checkers import
+        self._declare(returned)
+
+    def add(self, kind: type) -> str:
+        """Notes a class that the function has returned. Returns its label."""
+        label = label_of(kind)
+        self._by_label[label] = _cached_here[label] = kind
+        return label
+
+    def find(self, label: str) -> type:
+        """Raises KeyError if the class is not loaded, is not expected, or has changed."""
+        if label not in self._by_label and (cached := _cached_here.get(label)):
+            return cached
+        if label not in self._by_label:
+            module, name = label.rpartition(":")[0].split(":", 1)
+            kind: Any = sys.modules[module]
+            for part in name.split("."):
+                kind = vars(kind)[part]  # getattr could import
+            if isinstance(kind, type) and self._is_expected(kind):
+                self._declare(ReturnType(kind, {}))
+        return self._by_label[label]
+
+    def _is_expected(self, kind: type) -> bool:
+        return any(base in self._declared or base.__name__ in self._names for base in kind.__mro__[:-1])
+
+    def _declare(self, returned: ReturnType) -> None:
+        self._declared |= returned.classes
+        self._names |= returned.names - vars(builtins).keys()
+        self._by_label |= {label_of(kind): kind for kind in returned.classes}
 
 
 class Tree:

@@ -11,8 +11,7 @@ from cryptography.x509 import DNSName, RFC822Name, UniformResourceIdentifier
 from holdfast._shared.network.credentials import CredentialFiles
 from holdfast_node.access import identity
 from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
-from holdfast_node.network.certificates import NodeCertificates
-from holdfast_node.network.trial_handshakes import by_openssl
+from holdfast_node.network.certificates import NodeCertificates, try_openssl
 from holdfast_raft.transport.handshake_codec import Hello
 
 from tests.certificates import CLIENT, HERE, SERVER, issue
@@ -37,7 +36,7 @@ class Company:
 
     def shown(self, issued, context=None):
         client = CredentialFiles(issued.tls(self.root)).current.client_context
-        return self.node.read(by_openssl(client, context or self.node.serving_context(), "127.0.0.1"))
+        return self.node.read(try_openssl(client, context or self.node.serving_context(), "127.0.0.1"))
 
     def holder(self, *names, **fields):
         return self.node.holder(self.shown(self.issue(*names, **fields)))

@@ -168,13 +168,13 @@ def test_a_sealed_state_needs_no_leader_tasks() -> None:
     state = State(Policy(100))
     put(state, b"a", bytes(20), ttl_ms=50)
     state.apply(commands.encode_policy(STAMP, Policy(50)))
-    wanted = state.over_budget(), state.wants_touch(), state.next_deadline(), state.expired_count(STAMP + 50)
-    assert wanted == (True, True, STAMP + 50, 1)
+    wanted = state.over_budget(), state.wants_touch(), state.next_deadline()
+    assert wanted == (True, True, STAMP + 50)
 
     seal(state, decides=False)
 
-    frozen = state.over_budget(), state.wants_touch(), state.next_deadline(), state.expired_count(STAMP + 50)
-    assert frozen == (False, False, None, 0)
+    frozen = state.over_budget(), state.wants_touch(), state.next_deadline()
+    assert frozen == (False, False, None)
     unseal(state, 5)
     assert state.next_deadline() == STAMP + 50
 

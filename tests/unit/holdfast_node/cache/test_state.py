@@ -138,15 +138,6 @@ def test_touch_samples_are_wanted_near_the_budget_only() -> None:
     assert not state.wants_touch()
 
 
-def test_expired_count_predicts_an_expire_entry() -> None:
-    """It counts the keys that are due at a stamp and changes nothing."""
-    state = State()
-    put(state, b"a", ttl_ms=50)
-    put(state, b"b", ttl_ms=60)
-    assert [state.expired_count(STAMP + ms) for ms in (49, 50, 60)] == [0, 1, 2]
-    assert state.key_count == 2
-
-
 def test_repr_shows_the_content() -> None:
     """In one line."""
     state = State()

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from holdfast.errors import BusyError, Reason
 from holdfast_node.monitoring.metrics import Traffic
-from holdfast_node.quotas.tenants.light_traffic import LightTraffic
+from holdfast_node.quotas.tenants.queue import LightTraffic
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import admission
 from holdfast_node.requests.admission import BATCH_MAX, Queue, Ticket

@@ -11,7 +11,7 @@ import anyio
 import pytest
 from holdfast import Outcome
 from holdfast.patterns import BlockingLock, Lock, LockTimeoutError
-from holdfast.patterns._locks import abandoned, blocks
+from holdfast.patterns._locks import blocks
 from holdfast.testing import FakeBlockingClient, FakeClient
 
 
@@ -90,7 +90,7 @@ def test_ctrl_c_ends_a_wait_without_limit():
 
 def test_a_block_that_is_never_left_releases(monkeypatch, request):
     """Ctrl-C can come just before `__exit__`. A quiet process does not collect a dropped generator."""
-    monkeypatch.setattr(abandoned, "PAUSE_S", 0)
+    monkeypatch.setattr(blocks, "COLLECT_PAUSE_S", 0)
     gc.disable()
     request.addfinalizer(gc.enable)
     with FakeBlockingClient() as client:

@@ -26,7 +26,7 @@ import pydantic
 import pytest
 from holdfast import InvalidError
 from holdfast.patterns import JSON, PICKLE, TEXT, BadValueError, ChangedValueWarning, Serializer
-from holdfast.patterns._values import known_classes
+from holdfast.patterns._values import tagged
 from holdfast.patterns._values.codec import Codec
 from holdfast.patterns._values.default import TAGGED, TYPED
 from hypothesis import given, seed
@@ -139,7 +139,7 @@ def circle():
 
 def elsewhere(annotation=None, function=None, **options):
     """The codec of a process that has cached nothing yet."""
-    known_classes._cached_here.clear()
+    tagged._cached_here.clear()
     return Codec(annotation, function, **options)
 
 

@@ -5,11 +5,18 @@ from __future__ import annotations
 import json
 import math
 
-from holdfast_cli.tools.bench.latencies import Latencies, bucket_of, greatest_of
+from holdfast_cli.tools.bench.latencies import Latencies, greatest_of
 from hypothesis import given
 from hypothesis import strategies as st
 
 MICROS = st.lists(st.integers(0, 1 << 40), min_size=1, max_size=200)
+
+
+def bucket_of(micros):
+    latencies = Latencies()
+    latencies.add(micros)
+    (bucket,) = latencies._counts
+    return bucket
 
 
 def of(values: list[int]) -> Latencies:

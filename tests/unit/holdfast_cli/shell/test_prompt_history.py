@@ -2,8 +2,8 @@
 
 import stat
 
-from holdfast_cli.shell import history
-from holdfast_cli.shell.history import FileHistory
+from holdfast_cli.shell import prompt
+from holdfast_cli.shell.prompt import FileHistory
 
 
 def test_the_history_is_private(tmp_path, monkeypatch):
@@ -22,8 +22,8 @@ def test_the_history_is_private(tmp_path, monkeypatch):
 
 def test_a_long_history_is_cut(tmp_path, monkeypatch):
     """When a shell starts. The latest lines remain."""
-    monkeypatch.setattr(history, "BYTES_MAX", 100)
-    monkeypatch.setattr(history, "LINES_MAX", 3)
+    monkeypatch.setattr(prompt, "BYTES_MAX", 100)
+    monkeypatch.setattr(prompt, "LINES_MAX", 3)
     file = tmp_path / "history"
     for number in range(20):
         FileHistory(file).store_string(f"get {number}")

@@ -4,7 +4,7 @@ import asyncio
 
 import holdfast
 import pytest
-from holdfast._shared.link import awake, link
+from holdfast._shared.link import link
 
 from tests import counted_time
 from tests.unit.holdfast.scripted_node import ScriptedCluster
@@ -20,7 +20,7 @@ def test_a_wait_ends_after_its_limit():
             await never
 
         with pytest.raises(TimeoutError):
-            await awake.within(2.0, wait())
+            await link.within_running_time(2.0, wait())
         await asyncio.sleep(0)
         return asyncio.get_running_loop().time(), never.cancelled()
 

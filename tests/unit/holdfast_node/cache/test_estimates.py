@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.estimates import answers_values
 from holdfast_node.cache.sessions import value_bytes
-from holdfast_node.shard.answer_size import answer_bytes, answers_values
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1
 
@@ -50,7 +50,7 @@ def test_the_size_is_that_of_the_answer(operation: pb.Operation, size: int) -> N
     replica.put(b"b", b"x" * 30)
     op = decode_operation(operation.SerializeToString())
 
-    assert answer_bytes(replica.shard.state, op) == size
+    assert replica.shard.state.answer_bytes(op) == size
     told = replica.write(operation)
     replica.turn()
     replica.group.committed()

@@ -1,7 +1,10 @@
-"""Estimates what writes would add to a shard, before they are proposed. Changes nothing.
+"""Estimates what writes would add to a shard and answer with, before they are proposed. Changes nothing.
 
-The estimate errs on the large side: every condition is taken to hold, both branches of a transaction count,
-and nothing that is deleted or shrinks is subtracted. operations.py decides what a write really does.
+Growth errs on the large side: every condition is taken to hold, both branches of a transaction count, and
+nothing that is deleted or shrinks is subtracted. operations.py decides what a write really does.
+
+A write whose answer is too large is refused before anything has happened. Outstanding entries can still
+change the answer, so its size is checked again when it is sent.
 """
 
 from __future__ import annotations
@@ -9,18 +12,25 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from holdfast_node import limits
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import (
     COMPARE_AND_SET,
+    DELETE,
     EITHER,
+    GET,
     INCREMENT,
     INT64_MIN,
+    KIND_AT,
     NO_REVISION,
     PUT,
     PUT_MANY,
+    RETURN_PREVIOUS_AT,
+    TXN,
     Op,
 )
+from holdfast_node.cache.operations import branch
 from holdfast_node.cache.policy import Size
 from holdfast_node.limits import KEY_OVERHEAD_BYTES
 
@@ -34,7 +44,7 @@ class Growth(NamedTuple):
     largest: Size
 
 
-def of(space: Keyspace, ops: Iterable[Op]) -> Growth:
+def growth(space: Keyspace, ops: Iterable[Op]) -> Growth:
     """Deletes, touches and overwrites that are not longer add nothing."""
     more_bytes = more_keys = most_bytes = most_keys = 0
     for rows in _writes(ops):
@@ -80,3 +90,42 @@ def _values(steps: Iterable[Op]) -> list[tuple[bytes, bytes]]:
         for step in steps
         if step.kind in (PUT, COMPARE_AND_SET, INCREMENT)
     ]
+
+
+def answers_values(op: Op) -> bool:
+    """Whether a write answers with values."""
+    return op[RETURN_PREVIOUS_AT] or op[KIND_AT] == TXN
+
+
+def too_large(size_bytes: int) -> str:
+    """The message for an answer that no gRPC message can hold."""
+    most = limits.ANSWER_BYTES_MAX
+    return (
+        f"the answer would have {size_bytes} bytes, and {most} are allowed; read fewer keys in one operation"
+    )
+
+
+def answer_bytes(space: Keyspace, op: Op) -> int:
+    """Bytes of the values that the write would return if it were applied now."""
+    record = space.buckets.get
+    if op.txn is None:
+        return _value_bytes(record(op.key)) if op.return_previous else 0
+    written: dict[bytes, int] = {}  # sizes of the values that earlier steps write
+    total = 0
+    for step in branch(space, op.txn):
+        before = written.get(step.key)
+        if before is None:
+            before = _value_bytes(record(step.key))
+        if step.kind == GET or step.return_previous:
+            total += before
+        if step.kind == PUT:
+            written[step.key] = len(step.value)
+        elif step.kind == INCREMENT:
+            written[step.key] = len(_LONGEST_NUMBER)
+        elif step.kind == DELETE:
+            written[step.key] = 0
+    return total
+
+
+def _value_bytes(record: bytes | None) -> int:
+    return 0 if record is None else len(record) - HEADER_BYTES

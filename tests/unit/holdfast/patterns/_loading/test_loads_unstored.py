@@ -8,7 +8,7 @@ from types import MappingProxyType
 
 import pytest
 from holdfast.patterns import Cached
-from holdfast.patterns._loading import unstored
+from holdfast.patterns._loading import loads
 from holdfast.patterns._outages import invalidations, shards
 from holdfast.testing import FakeClient
 
@@ -79,7 +79,7 @@ def test_no_schedule_serves_a_row_that_lacks_a_write(faults):
 
 def test_the_schedules_find_a_load_that_does_not_wait(faults, monkeypatch):
     """So they would find a real fault of this kind."""
-    monkeypatch.setattr(unstored, "may_be_stored", lambda *_: False)
+    monkeypatch.setattr(loads, "may_be_stored", lambda *_: False)
     assert any(faults(range(10 * SEEDS)))
 
 
