@@ -32,7 +32,8 @@ WORKER = (*COMMAND, "holdfast_worker.worker", "sqlalchemy", "prometheus_client",
 is_enabled = False
 
 # A fork cannot follow a change of these, because the interpreter or a library reads them when it loads.
-_READ_AT_START = ("PYTHON", "GRPC_", "PROTOCOL_BUFFERS_", "LANG", "LC_", "LD_", "MALLOC_")
+# gRPC reads its own at its first use, and a command that runs in a test's process leaves one behind.
+_READ_AT_START = ("PYTHON", "PROTOCOL_BUFFERS_", "LANG", "LC_", "LD_", "MALLOC_")
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
 _ENVIRONMENT = dict(os.environ)
 _servers: dict[tuple[tuple[str, ...], int], _Server] = {}
