@@ -145,6 +145,8 @@ def test_no_shipped_source_has_a_planted_bug(sources: dict[str, str]) -> None:
 def environment_uses(text: str) -> bool:
     """Whether a source file reads or changes environment variables."""
     names = {"environ", "environb", "getenv", "getenvb", "putenv", "unsetenv"}
+    if not any(name in text for name in names):  # spares most files the parser
+        return False
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Attribute) and node.attr in names:
             return True
@@ -159,6 +161,7 @@ def test_only_the_listed_modules_read_the_environment(sources: dict[str, str]) -
     variables = {
         ast.unparse(keyword.value).strip("'\"")
         for text in sources.values()
+        if "envvar" in text
         for node in ast.walk(ast.parse(text))
         if isinstance(node, ast.Call)
         for keyword in node.keywords
