@@ -22,6 +22,8 @@ TAKEOVER_S: Final = 1.5
 """So long a worker that has taken the bad rollout over can act before the run goes on."""
 KILL_S: Final = 2
 """The rate of the good rollout leaves at least so much time for each kill."""
+GOOD_S_MIN: Final = 12
+"""So long it lasts at least. In a shorter one, a busy machine may kill only after the last write."""
 BY_HAND: Final = 1_000_000_000
 UNDER_WAY: Final = ("running", "aborting", "undoing")
 
@@ -93,7 +95,7 @@ class _Steps:
         seen, size, kills = self._seen.good, self._options.good, self._options.kills
         fleet = await self._fleet("good", size, seen)
         async with fleet.running():
-            await self._start("good", GOOD, "--rate", str(size // (KILL_S * kills) + 1))
+            await self._start("good", GOOD, "--rate", str(size // max(KILL_S * kills, GOOD_S_MIN) + 1))
             for number in range(kills):
                 await until(fleet.written.__len__, size * (number + 1) // (kills + 1), "devices written")
                 if victim := await (self._stage.leader() if number % 2 else self._stage.holder("good")):
