@@ -76,6 +76,7 @@ class NodeProcess:
 
     def start(self, *, init: bool = False) -> None:
         self._node.environment = self._cluster.environment
+        self._node.program = ("-m", self._cluster.module)
         self._node.start(init=init, flags=self.flags, cwd=ROOT)
 
     @property

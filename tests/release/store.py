@@ -2,9 +2,12 @@
 
 It writes three files into stored/, and never overwrites them:
 
-    VERSION.tar.xz          three data directories after kill -9 of all nodes
+    VERSION.tar.xz          three data directories after kill -9 of all nodes, that of the mirrors' source,
+                            and the database of write-behind
     VERSION.backup.tar.xz   a backup from just before
-    VERSION.json            the data that the release itself reads from the directories
+    VERSION.json            the data that the release itself reads from the directories, and after a restore
+
+It needs Mosquitto.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import asyncio
 import sys
 import tarfile
 import tempfile
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -20,13 +24,25 @@ import holdfast
 from holdfast.types import Mark, MarkKind
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_cli.data.watch import write_points
+from holdfast_cli.tools.dev.mosquitto import Mosquitto
 
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import all_connected, command
-from tests.release import released, stored_services
+from tests.release import released, stored_features, stored_services
 from tests.release.record import as_text
-from tests.release.stored_cluster import NAMESPACES, STORED, WITHIN_S, Found, find, part_of, secured, write
+from tests.release.stored_cluster import (
+    NAMESPACES,
+    STORED,
+    WITHIN_S,
+    Found,
+    find,
+    part_of,
+    restored,
+    secured,
+    write,
+)
+from tests.release.working import other_cluster
 
 KIB = 1024
 LEDGER = pb.Namespace(name="ledger", eviction=pb.Namespace.EVICTION_NOEVICT, replicas=2, strict_ttl=True)
@@ -123,35 +139,60 @@ class UnusedPorts(ProcessCluster):
         return f"127.0.0.1:{1990 + node}"
 
 
+class UnusedSourcePorts(UnusedPorts):
+    """The same for the source of the mirrors."""
+
+    def address(self, node: int) -> str:
+        return super().address(node + 5)
+
+    def http(self, node: int) -> str:
+        return super().http(node + 5)
+
+
 def make(release: str) -> None:
     """Runs the nodes that Python imports."""
-    with tempfile.TemporaryDirectory() as folder, secured(Path(folder), kind=UnusedPorts) as cluster:
-        placement, backups = Placement(cluster), Path(folder) / "backups"
-        try:
-            saved = _fill(cluster, placement)
+    with tempfile.TemporaryDirectory() as folder:
+        home, backups = Path(folder), Path(folder, "backups")
+        with (
+            secured(home, kind=UnusedPorts) as cluster,
+            closing(other_cluster(home / "source", kind=UnusedSourcePorts)) as source,
+            closing(Placement(cluster)) as placement,
+            Mosquitto(home / "broker") as broker,
+        ):
+            saved = _fill(cluster, placement, source, broker.url)
             command(cluster, f"backup create {backups}")
             (backup,) = command(cluster, f"backup list {backups}")
             verified(cluster)
             cluster.close()  # kill -9 of all
-            _pack(release, Path(folder), [f"node-{node}/data" for node in cluster.nodes])
+            source.close()
+            data = [f"node-{node}/data" for node in cluster.nodes]
+            _pack(release, home, [*data, "source/node-1/data", stored_features.DATABASE])
             _pack(f"{release}.backup", backups, [path.name for path in backups.iterdir()])
             cluster.start()
-            found = asyncio.run(find(cluster, saved))
-            services = stored_services.find(cluster, saved["services"])
-        finally:
-            placement.close()
-    about = f"Made by tests/release/store.py with the nodes of {release}, which found this. It never changes."
-    backup = {name: value for name, value in backup.items() if folder not in str(value)}
-    record = {"about": about, "saved": saved, "found": found, "services": services, "backup": backup}
+            source.start()
+            record = {
+                "about": f"Made by tests/release/store.py with the nodes of {release}, which found this."
+                " It never changes.",
+                "saved": saved,
+                "found": asyncio.run(find(cluster, saved)),
+                "services": stored_services.find(cluster, saved["services"]),
+                "features": stored_features.find(cluster, saved["tokens of devices"]),
+                "mirrors": stored_features.find_mirrors(cluster, source),
+                "backup": {name: value for name, value in backup.items() if folder not in str(value)},
+            }
+        with restored(backups, home / "restored") as cluster:
+            record["restored"] = stored_features.find(cluster, saved["tokens of devices"])
     with (STORED / f"{release}.json").open("x", encoding="utf-8") as file:
         file.write(as_text(record) + "\n")
 
 
-def _fill(cluster: ProcessCluster, placement: Placement) -> Found:
+def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster, broker: str) -> Found:
     """Writes into snapshots, and then into the WAL only. Returns what programs would save."""
     services: Found = {"secrets": {}, "points": {}}
+    tokens: Found = {}
 
     def write_services(when: str) -> None:
+        tokens.update(stored_features.write(cluster, source, broker, when))
         services["secrets"] |= stored_services.add_users(cluster, when)
         writing = stored_services.write(cluster.endpoints, when, services["secrets"])
         services["points"][when] = asyncio.run(writing)
@@ -159,25 +200,31 @@ def _fill(cluster: ProcessCluster, placement: Placement) -> Found:
     def replicas() -> list[Any]:
         return [each for node in cluster.nodes.values() for each in (*node.placement(), *node.replicas())]
 
-    cluster.module = "tests.release.snapshotting_node"
-    cluster.start(init=True)
+    def is_in_snapshots() -> bool:
+        return all(r.snapshot_index == r.applied_index for r in (*replicas(), *source.nodes[1].replicas()))
+
+    for each in (cluster, source):
+        each.module = "tests.release.snapshotting_node"
+        each.start(init=True)
     placement.pause()
     all_connected(cluster)
     stored_services.prepare(cluster)
+    stored_features.prepare(cluster, source)
     write_services("snapshot")
     verified(cluster)
-    eventually(lambda: all(r.snapshot_index == r.applied_index for r in replicas()), "all is in snapshots")
+    eventually(is_in_snapshots, "all is in snapshots")
     snapshots = {(replica.shard.group, replica.snapshot_index) for replica in replicas()}
-    cluster.close()
-    cluster.module = "holdfast_node"
-    cluster.start()
+    for each in (cluster, source):
+        each.close()
+        each.module = "holdfast_node"
+        each.start()
     all_connected(cluster)
     writer = Writer(cluster, placement)
     asyncio.run(writer.run())
     write_services("tail")
     kept = [r for r in replicas() if r.shard.namespace not in NAMESPACES]
     assert all((r.shard.group, r.snapshot_index) in snapshots for r in kept), "the tail is in a snapshot"
-    return {**writer.saved, "services": services}
+    return {**writer.saved, "services": services, "tokens of devices": tokens}
 
 
 def _pack(name: str, folder: Path, paths: list[str]) -> None:

@@ -28,6 +28,7 @@ from holdfast.v1 import placement_pb2 as pb
 from tests.certificates import Certificates, variables
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually
+from tests.integration.secured_cluster import command
 
 STORED: Final = Path(__file__).parent / "stored"
 NAMESPACES: Final = ("default", "fleet", "ledger", "small")
@@ -87,6 +88,20 @@ def secured(
             yield cluster
         finally:
             cluster.close()
+
+
+@contextmanager
+def restored(backup: Path, home: Path) -> Iterator[ProcessCluster]:
+    """One new node into which a backup is restored."""
+    with secured(home, nodes=1) as cluster:
+        node = cluster.nodes[1]
+        node.flags += ("--restore",)
+        node.start()
+        eventually(
+            lambda: "enabled" in command(cluster, "--timeout 2s auth status", None), "the node answers"
+        )
+        command(cluster, f"backup restore {backup}")
+        yield cluster
 
 
 def record_of(release: str) -> Found:

@@ -8,69 +8,90 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.process_cluster import ProcessCluster, eventually
+from tests.integration.process_cluster import ProcessCluster
 from tests.integration.secured_cluster import command
-from tests.release import stored_services
+from tests.release import stored_features, stored_services
 from tests.release.comparing import differences
-from tests.release.stored_cluster import NAMESPACES, STORED, Found, record_of, scanned, secured, unpack
+from tests.release.stored_cluster import NAMESPACES, Found, record_of, restored, scanned, unpack
+from tests.release.stored_features import LATE, METERS, connect, follow_rollout, levels, steady
+from tests.release.working import worker
 
-RELEASES = sorted(path.name.partition(".")[0] for path in STORED.glob("*.backup.tar.xz"))
 
-
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="class")
 def record(request: pytest.FixtureRequest) -> Found:
-    return record_of(request.param)
+    return record_of(request.cls.release)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="class")
 def backup(record: Found, tmp_path_factory: pytest.TempPathFactory) -> Path:
     place = tmp_path_factory.mktemp("backup")
     unpack(f"{record['release']}.backup", place)
     return place
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="class")
 def cluster(backup: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     """One new node into which the backup is restored."""
-    with secured(tmp_path_factory.mktemp("restored"), nodes=1) as found:
-        node = found.nodes[1]
-        node.flags += ("--restore",)
-        node.start()
-        eventually(lambda: "enabled" in command(found, "--timeout 2s auth status", None), "the node answers")
-        command(found, f"backup restore {backup}")
+    with restored(backup, tmp_path_factory.mktemp("restored")) as found:
         yield found
 
 
-def test_the_backup_is_described_as_the_release_described_it(
-    cluster: ProcessCluster, record: Found, backup: Path
-) -> None:
-    """`backup list` shows the same facts from the manifest, and `backup verify` accepts the files."""
-    (listed,) = command(cluster, f"backup list {backup}")
+class TestRelease020:
+    release = "0.2.0"
 
-    assert differences(record["backup"], listed, may_grow=True) == {}
-    command(cluster, f"backup verify {backup}")
+    def test_the_backup_is_described_as_the_release_described_it(
+        self, cluster: ProcessCluster, record: Found, backup: Path
+    ) -> None:
+        """`backup list` shows the same facts from the manifest, and `backup verify` accepts the files."""
+        (listed,) = command(cluster, f"backup list {backup}")
+
+        assert differences(record["backup"], listed, may_grow=True) == {}
+        command(cluster, f"backup verify {backup}")
+
+    def test_every_key_is_restored(self, cluster: ProcessCluster, record: Found) -> None:
+        """With its value and whether it expires. A restore raises revisions."""
+        stored = {**record["found"]["scans"], stored_services.SHOP: record["services"]["columns"]}
+        for name in (*NAMESPACES, stored_services.SHOP):
+            keys = asyncio.run(scanned(cluster.endpoints, name))
+
+            assert {key: facts[::2] for key, facts in keys.items()} == {
+                key: facts[::2] for key, facts in stored[name].items()
+            }
+
+    def test_rights_documents_and_cached_values_are_restored(
+        self, cluster: ProcessCluster, record: Found
+    ) -> None:
+        """Old tokens have their old rights, and a device gets what it missed since its old point."""
+        found = stored_services.find(cluster, record["saved"]["services"])
+
+        for what in ("access", "tokens", "schema", "cached"):
+            assert differences(record["services"][what], found[what], may_grow=what == "access") == {}
+        # A restore raises revisions, and with them the points.
+        for what, facts in (("devices", ("values", "delta", "created_ms")), ("syncs", ("patch", "full"))):
+            stored = {
+                name: {fact: each[fact] for fact in facts} for name, each in record["services"][what].items()
+            }
+            assert differences(stored, found[what], may_grow=True) == {}
 
 
-def test_every_key_is_restored(cluster: ProcessCluster, record: Found) -> None:
-    """With its value and whether it expires. A restore raises revisions."""
-    stored = {**record["found"]["scans"], stored_services.SHOP: record["services"]["columns"]}
-    for name in (*NAMESPACES, stored_services.SHOP):
-        restored = asyncio.run(scanned(cluster.endpoints, name))
+class TestRelease030(TestRelease020):
+    release = "0.3.0"
 
-        assert {key: facts[::2] for key, facts in restored.items()} == {
-            key: facts[::2] for key, facts in stored[name].items()
-        }
+    def test_the_features_of_level_4_are_restored(self, cluster: ProcessCluster, record: Found) -> None:
+        """As the release itself restored them: jobs paused, queues empty, and all else as it was."""
+        found = stored_features.find(cluster, record["saved"]["tokens of devices"])
 
+        then, now = steady(record["restored"], LATE), steady(found, LATE)
+        for queue in (*then["queues"].values(), *now["queues"].values()):  # ids and revisions are new
+            queue |= {"id": 0, "waiting": sorted(queue["waiting"])}
+        assert differences(then, now, may_grow=True) == {}
 
-def test_rights_documents_and_cached_values_are_restored(cluster: ProcessCluster, record: Found) -> None:
-    """Old tokens have their old rights, and a device gets what it missed since its old point."""
-    found = stored_services.find(cluster, record["saved"]["services"])
+    def test_a_restored_rollout_goes_on(self, cluster: ProcessCluster) -> None:
+        """One that was running ends when it is resumed, and one that was done can be undone."""
+        with connect(cluster, METERS) as client, worker(cluster.endpoints, cluster.home, ""):
+            client.rollouts.resume("tail-running")
+            follow_rollout(client, "tail-running")
+            client.rollouts.undo("snapshot-done")
 
-    for what in ("access", "tokens", "schema", "cached"):
-        assert differences(record["services"][what], found[what], may_grow=what == "access") == {}
-    # A restore raises revisions, and with them the points.
-    for what, facts in (("devices", ("values", "delta", "created_ms")), ("syncs", ("patch", "full"))):
-        stored = {
-            name: {fact: each[fact] for fact in facts} for name, each in record["services"][what].items()
-        }
-        assert differences(stored, found[what], may_grow=True) == {}
+            assert client.rollouts.wait("snapshot-done").state == "undone"
+            assert (levels(client, "tail-running"), levels(client, "snapshot-done")) == ([9, 9], [0, 1])

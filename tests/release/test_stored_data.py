@@ -1,6 +1,7 @@
 """Today's nodes open the data of a release, find everything in it, and continue from there.
 
-The promise is in docs/compatibility.md. store.py created the data with the release's own nodes.
+The promise is in docs/compatibility.md. store.py created the data with the release's own nodes. Each release
+has a class, which inherits the tests of the one before. A class's tests share a cluster, and run in order.
 """
 
 from __future__ import annotations
@@ -8,26 +9,32 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import holdfast
 import pytest
+from holdfast_cli.tools.dev import mosquitto
+from holdfast_node.feature_levels import LEVEL_MAX
+from paho.mqtt import publish
 
 from tests.integration.command_line import Holdfast
-from tests.integration.process_cluster import ProcessCluster, verified
-from tests.release import released, stored_services
+from tests.integration.process_cluster import ProcessCluster, eventually, verified
+from tests.integration.secured_cluster import command
+from tests.release import released, stored_features, stored_services
 from tests.release.comparing import differences
-from tests.release.stored_cluster import NAMESPACES, STORED, Found, find, keys_of, on_stored_data, record_of
+from tests.release.stored_cluster import NAMESPACES, Found, find, keys_of, on_stored_data, record_of
+from tests.release.stored_features import LATE, METERS, ORDERS, connect, follow_rollout, levels, steady
+from tests.release.stored_services import TIMES
+from tests.release.working import other_cluster, sql
 
-RELEASES = sorted(path.stem for path in STORED.glob("*.json"))
 
-
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="class")
 def record(request: pytest.FixtureRequest) -> Found:
-    return record_of(request.param)
+    return record_of(request.cls.release)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="class")
 def cluster(record: Found, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     """Today's nodes on the release's data."""
     with on_stored_data(record["release"], tmp_path_factory.mktemp("stored")) as found:
@@ -35,82 +42,252 @@ def cluster(record: Found, tmp_path_factory: pytest.TempPathFactory) -> Iterator
         yield found
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="class")
+def source(cluster: ProcessCluster) -> Iterator[ProcessCluster]:
+    """Today's node on the data of the mirrors' source."""
+    with closing(other_cluster(cluster.home / "running")) as found:
+        (cluster.home / "source/node-1/data").rename(found.home / "node-1/data")
+        found.start()
+        yield found
+
+
+@pytest.fixture(scope="class")
 def found(cluster: ProcessCluster, record: Found) -> Found:
     """The data that today's code reads."""
     found = asyncio.run(find(cluster, record["saved"]))
     if "services" in record:
         found["services"] = stored_services.find(cluster, record["saved"]["services"])
+    if "features" in record:
+        found["features"] = stored_features.find(cluster, record["saved"]["tokens of devices"])
     return found
 
 
-@pytest.mark.parametrize("what", ["placement", "keys", "scans", "sessions", "events"])
-def test_everything_stored_is_found(record: Found, found: Found, what: str) -> None:
-    """Every key with value, revision and deadline, and every change after a saved point, in order."""
-    assert differences(record["found"][what], found[what]) == {}
+@pytest.fixture(scope="class")
+def broker(cluster: ProcessCluster) -> Iterator[mosquitto.Mosquitto | None]:
+    with ExitStack() as stack:
+        yield mosquitto.PROGRAM and stack.enter_context(mosquitto.Mosquitto(cluster.home / "broker"))
 
 
-def test_rights_authors_documents_cached_values_and_columns_are_found(record: Found, found: Found) -> None:
-    """Those in snapshots, and those that are only in the WAL. 0.1.0 had none of them."""
-    for what, stored in record.get("services", {}).items():
-        assert differences(stored, found["services"][what], may_grow=what in ("access", "authors")) == {}
+@pytest.fixture(scope="class")
+def worker(
+    cluster: ProcessCluster, source: ProcessCluster, broker: mosquitto.Mosquitto | None, found: Found
+) -> Iterator[ExitStack]:
+    """Today's worker, until a test closes it. It starts only when all has been read."""
+    with ExitStack() as stack:
+        stack.enter_context(stored_features.working(cluster, source, broker.url if broker else ""))
+        yield stack
 
 
-def test_a_watch_continues_from_a_saved_resume_file(
-    cluster: ProcessCluster, record: Found, tmp_path: Path
-) -> None:
-    """`holdfast watch --resume FILE` prints the changes after the points in the release's file."""
-    file = tmp_path / "resume"
-    file.write_text(record["saved"]["resume"])
-    name, _ = record["saved"]["points"][len(NAMESPACES)]
-    changes = [change for part in record["found"]["events"][len(NAMESPACES)].values() for change in part]
-    command = ("watch", "--resume", str(file), "--count", str(len(changes)), "-n", name, "-o", "json")
+class TestRelease010:
+    release = "0.1.0"
 
-    printed = Holdfast(cluster.endpoints)(*command)
+    @pytest.mark.parametrize("what", ["placement", "keys", "scans", "sessions", "events"])
+    def test_everything_stored_is_found(self, record: Found, found: Found, what: str) -> None:
+        """Every key with value, revision and deadline, and every change after a saved point, in order."""
+        assert differences(record["found"][what], found[what]) == {}
 
-    assert printed.status == 0, printed
-    assert sorted(line["key"] for line in printed.lines()) == sorted(change[1] for change in changes)
+    def test_a_watch_continues_from_a_saved_resume_file(
+        self, cluster: ProcessCluster, record: Found, tmp_path: Path
+    ) -> None:
+        """`holdfast watch --resume FILE` prints the changes after the points in the release's file."""
+        file = tmp_path / "resume"
+        file.write_text(record["saved"]["resume"])
+        name, _ = record["saved"]["points"][len(NAMESPACES)]
+        changes = [change for part in record["found"]["events"][len(NAMESPACES)].values() for change in part]
+        command = ("watch", "--resume", str(file), "--count", str(len(changes)), "-n", name, "-o", "json")
 
+        printed = Holdfast(cluster.endpoints)(*command)
 
-@pytest.mark.parametrize("record", RELEASES[1:], indirect=True)  # the first release had none of these
-def test_the_released_sdk_works_with_todays_nodes(
-    cluster: ProcessCluster, record: Found, found: Found
-) -> None:
-    """It writes with tokens, columns, `Cached` and `devices`, and then reads what today's SDK reads."""
-    released.require(record["release"])
-    saved = record["saved"]["services"]
+        assert printed.status == 0, printed
+        assert sorted(line["key"] for line in printed.lines()) == sorted(change[1] for change in changes)
 
-    printed = released.run(record["release"], stored_services.__name__, cluster.endpoints, json.dumps(saved))
+    def test_new_writes_continue_the_stored_data(
+        self, cluster: ProcessCluster, record: Found, found: Found
+    ) -> None:
+        """They get the next revisions. After another kill of all nodes, old and new keys can be read."""
 
-    read = asyncio.run(stored_services.read(cluster.endpoints, saved))
-    assert differences(json.loads(printed), read) == {}
-    assert read["columns"]["tail/column/0"][1] > found["services"]["columns"]["tail/column/0"][1]
+        async def write() -> None:
+            for name in NAMESPACES:
+                async with holdfast.connect(cluster.endpoints, namespace=name) as client:
+                    counted = await client.increment("n/count")
+                    assert counted.value == int(found["keys"][name]["n/count"][0]) + 1
+                    assert counted.revision > found["keys"][name]["n/count"][1]
+                    await client.put("new", "today")
 
+        async def everything() -> Found:
+            shards = [shard[1] for shard in found["placement"]["shards"]]
+            return {name: await keys_of(cluster.endpoints, name, shards.count(name)) for name in NAMESPACES}
 
-def test_new_writes_continue_the_stored_data(cluster: ProcessCluster, record: Found, found: Found) -> None:
-    """They get the next revisions. After another kill of all nodes, old and new keys can be read."""
+        asyncio.run(write())
+        written = asyncio.run(everything())
+        cluster.close()  # kill -9 of all
+        cluster.start()
 
-    async def write() -> None:
+        assert asyncio.run(everything()) == written
+        verified(cluster)
         for name in NAMESPACES:
-            async with holdfast.connect(cluster.endpoints, namespace=name) as client:
-                counted = await client.increment("n/count")
-                assert counted.value == int(found["keys"][name]["n/count"][0]) + 1
-                assert counted.revision > found["keys"][name]["n/count"][1]
-                await client.put("new", "today")
+            changed = {"new", "n/count"}
+            old = {key: facts for key, facts in record["found"]["keys"][name].items() if key not in changed}
+            assert {key: facts for key, facts in written[name].items() if key not in changed} == old
+            assert written[name]["new"][0] == "today"
 
-    async def everything() -> Found:
-        shards = [shard[1] for shard in found["placement"]["shards"]]
-        return {name: await keys_of(cluster.endpoints, name, shards.count(name)) for name in NAMESPACES}
 
-    asyncio.run(write())
-    written = asyncio.run(everything())
-    cluster.close()  # kill -9 of all
-    cluster.start()
+class TestRelease020(TestRelease010):
+    release = "0.2.0"
 
-    assert asyncio.run(everything()) == written
-    verified(cluster)
-    for name in NAMESPACES:
-        changed = {"new", "n/count"}
-        old = {key: facts for key, facts in record["found"]["keys"][name].items() if key not in changed}
-        assert {key: facts for key, facts in written[name].items() if key not in changed} == old
-        assert written[name]["new"][0] == "today"
+    def test_rights_authors_documents_cached_values_and_columns_are_found(
+        self, record: Found, found: Found
+    ) -> None:
+        """Those in snapshots, and those that are only in the WAL."""
+        for what, stored in record["services"].items():
+            assert differences(stored, found["services"][what], may_grow=what in ("access", "authors")) == {}
+
+    def test_the_released_sdk_works_with_todays_nodes(
+        self, cluster: ProcessCluster, record: Found, found: Found
+    ) -> None:
+        """It writes with tokens, columns, `Cached` and `devices`, and then reads what today's SDK reads."""
+        released.require(record["release"])
+        saved = record["saved"]["services"]
+
+        printed = released.run(
+            record["release"], stored_services.__name__, cluster.endpoints, json.dumps(saved)
+        )
+
+        read = asyncio.run(stored_services.read(cluster.endpoints, saved))
+        assert differences(json.loads(printed), read) == {}
+        assert read["columns"]["tail/column/0"][1] > found["services"]["columns"]["tail/column/0"][1]
+
+
+class TestRelease030(TestRelease020):
+    release = "0.3.0"
+    level = 4
+
+    @pytest.mark.parametrize("what", record_of(release)["features"])
+    def test_the_features_of_level_4_are_found(self, record: Found, found: Found, what: str) -> None:
+        """Those in snapshots, and those that are only in the WAL."""
+        then, now = (steady(each["features"][what], LATE) for each in (record, found))
+
+        assert differences(then, now, may_grow=what != "queues") == {}
+
+    def test_both_ends_of_the_mirrors_are_found(
+        self, cluster: ProcessCluster, source: ProcessCluster, record: Found
+    ) -> None:
+        """With the changes that wait at the source."""
+        assert differences(record["mirrors"], stored_features.find_mirrors(cluster, source)) == {}
+
+    @pytest.mark.parametrize("when", TIMES)
+    def test_a_stored_queue_is_taken(
+        self, cluster: ProcessCluster, record: Found, found: Found, when: str
+    ) -> None:
+        """The consumer gets what waited, and what was set aside only when it asks. Nothing comes twice."""
+        with connect(cluster, ORDERS) as client:
+            for what, refused in (("waiting", False), ("set aside", True)):
+                pages = []
+                for _ in range(2):
+                    client.changes.follow(when, pages.append, once=True, refused=refused)
+
+                taken = [change for page in pages for change in stored_features.changes_of(page).items()]
+                assert sorted(taken) == sorted(record["features"]["queues"][when][what].items()) != []
+
+    def test_a_stored_limit_holds(self, cluster: ProcessCluster, found: Found) -> None:
+        """The namespace has as many keys as it may."""
+        with connect(cluster, "snapshot-limited") as client, pytest.raises(holdfast.HoldfastError) as refusal:
+            client.put("one more", "")
+
+        assert refusal.value.reason is holdfast.Reason.OUT_OF_SPACE
+
+    @pytest.mark.parametrize("when", TIMES)
+    def test_stored_write_behind_goes_on(self, cluster: ProcessCluster, worker: ExitStack, when: str) -> None:
+        """The table gets the write and the removal that waited, and a new write."""
+        with connect(cluster, ORDERS) as client:
+            client.changes.wait(f"{when}-row/new", client.put(f"{when}-row/new", '{"total": 4}').revision)
+
+        rows = sql(cluster.home / stored_features.DATABASE, f"SELECT * FROM {when} ORDER BY total")
+        assert rows == [("stored", 2), ("waiting", 3), ("new", 4)]
+        refused = command(cluster, f"write-behind refused {when} -n {ORDERS}")
+        assert [each["key"] for each in refused] == [f"{when}-row/refused"]
+
+    @pytest.mark.parametrize("when", TIMES)
+    def test_a_stored_mirror_goes_on(
+        self, cluster: ProcessCluster, source: ProcessCluster, worker: ExitStack, when: str
+    ) -> None:
+        """It gets the write and the delete that waited, and still refuses clients."""
+        name = f"{when}-mirror"
+        wanted = stored_features.values(source, name)
+
+        eventually(lambda: stored_features.values(cluster, name) == wanted, "the mirror has caught up")
+
+        with connect(cluster, name) as client, pytest.raises(holdfast.HoldfastError) as refusal:
+            client.put("own", "")
+        assert refusal.value.reason is holdfast.Reason.READ_ONLY
+
+    @pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)
+    def test_a_stored_bridge_goes_on(
+        self, cluster: ProcessCluster, broker: mosquitto.Mosquitto, worker: ExitStack
+    ) -> None:
+        """It serves its stored prefix, with its stored permission. The paused one stays paused."""
+        topic, update = "snapshot/tail-stored-valid/shadow/update", '{"state": {"desired": {"level": 5}}}'
+
+        def has_arrived() -> bool:
+            publish.single(topic, update, hostname=mosquitto.HOST, port=broker.port)
+            return client.devices.get("tail-stored-valid").desired["level"] == 5
+
+        with connect(cluster, METERS) as client:
+            eventually(has_arrived, "the bridge has stored the update")
+        assert command(cluster, f"job show tail-bridge -n {METERS}")["phase"] == "paused"
+
+    def test_stored_rollouts_go_on(self, cluster: ProcessCluster, worker: ExitStack) -> None:
+        """Each from its state. An undo finds the earlier values that the release has stored."""
+        with connect(cluster, METERS) as client:
+            client.devices.update("newcomer", labels={"group": "snapshot-standing"})
+            client.rollouts.resume("snapshot-paused")
+            for name in ("snapshot-done", "tail-aborted"):
+                client.rollouts.undo(name)
+            for name in ("snapshot-running", "tail-running", "snapshot-paused"):
+                follow_rollout(client, name)
+                assert (client.rollouts.get(name).state, levels(client, name)) == ("done", [9, 9])
+            ends = dict.fromkeys(("snapshot-done", "tail-aborted", "tail-undoing"), "undone")
+            for name, state in (ends | {"tail-aborting": "aborted"}).items():
+                assert (client.rollouts.wait(name).state, levels(client, name)) == (state, [0, 1])
+            eventually(lambda: client.devices.get("newcomer").desired == {"level": 9}, "it has the default")
+            assert client.rollouts.get("tail-paused").state == "paused"
+
+    def test_the_release_goes_on_with_what_todays_code_has_stored(
+        self, cluster: ProcessCluster, source: ProcessCluster, worker: ExitStack, tmp_path: Path
+    ) -> None:
+        """Its worker runs a new rollout. Its node applies all new entries, and gets the same digests."""
+        released.require(self.release)
+        worker.close()
+        today, release = cluster.environment, released.environment(self.release, tmp_path / "released")
+        with (
+            connect(cluster, METERS) as client,
+            stored_features.working(cluster, source, "", environment=release),
+        ):
+            stored_features.start_rollout(client, "new-undone")
+            assert levels(client, "new-undone") == [0, 1]
+        for environment in (today | release, today):
+            cluster.nodes[3].kill()
+            cluster.environment = environment
+            cluster.start()
+            verified(cluster)
+
+    def test_a_stored_rollout_goes_on_after_the_upgrade_is_finalized(
+        self, cluster: ProcessCluster, source: ProcessCluster, worker: ExitStack
+    ) -> None:
+        """The rules of a higher level must accept a job that was stored without them."""
+        worker.close()
+        eventually(lambda: not command(cluster, "cluster upgrade")["waits_for"], "all nodes report")
+
+        assert command(cluster, "cluster upgrade --finalize")["changed"] == (self.level < LEVEL_MAX)
+
+        eventually(
+            lambda: not command(cluster, "cluster upgrade")["groups_behind"], "all shards have the level"
+        )
+        with connect(cluster, METERS) as client, stored_features.working(cluster, source, ""):
+            client.rollouts.resume("tail-paused")
+            follow_rollout(client, "tail-paused")
+            client.rollouts.undo("tail-done")
+            assert (client.rollouts.wait("tail-done").state, levels(client, "tail-done")) == (
+                "undone",
+                [0, 1],
+            )

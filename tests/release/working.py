@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import sqlite3
-import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -14,6 +13,7 @@ from typing import Any
 
 from holdfast_chaos.cluster.layout import free_ports
 
+from tests import warm
 from tests.integration.process_cluster import ProcessCluster, eventually
 
 
@@ -29,7 +29,9 @@ def worker(
     command += ["--config", str(folder / "worker.toml")]
     with (
         (folder / "worker.log").open("ab") as log,
-        subprocess.Popen(command, stderr=log, env={**os.environ, **(environment or {})}) as process,
+        warm.Popen(
+            command, imports=warm.WORKER, stderr=log, env={**os.environ, **(environment or {})}
+        ) as process,
     ):
         try:
             eventually(lambda: process.poll() is not None or _listens(port), "the worker has started")

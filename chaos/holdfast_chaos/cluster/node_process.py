@@ -72,7 +72,7 @@ class NodeProcess:
         self.namespace: Path | None = None
         self.release: Mapping[str, str] = {}
         self.tls: ssl.SSLContext | None = None
-        self._program = program
+        self.program = program
         self.environment = {**os.environ, **environment}
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -86,7 +86,7 @@ class NodeProcess:
     ) -> None:
         """Starts the process without waiting for it. flags: arguments in place of the configuration file."""
         assert not self.is_running, f"{self.role} {self.number} is already running"
-        command = [sys.executable, *self._program, *(flags or ("--config", str(self.spec.config)))]
+        command = [sys.executable, *self.program, *(flags or ("--config", str(self.spec.config)))]
 
         def spawn() -> subprocess.Popen[bytes]:
             with self.spec.log.open("ab") as log:
