@@ -117,7 +117,7 @@ def _answer(connection: http.client.HTTPConnection, request: Request, seen: dict
         found["json"] = shape(json.loads(response.readline()))
     elif not kind.startswith("application/connect+"):  # a watch never ends
         body = response.read()
-        if kind == "application/json":
+        if body and kind == "application/json":
             document = json.loads(body)
             document.get("header", {}).pop("ageMs", None)  # absent when it happens to be 0
             found["json"] = shape(document)
