@@ -21,8 +21,7 @@ import grpc
 import holdfast
 from holdfast.v1 import placement_pb2, placement_pb2_grpc
 from holdfast_chaos.cluster import node_process
-from holdfast_chaos.cluster.cluster import FIRST_GROUP
-from holdfast_chaos.cluster.layout import NodeSpec, free_ports, initial_tables
+from holdfast_chaos.cluster.layout import FIRST_GROUP, NodeSpec, free_ports, initial_tables
 from holdfast_chaos.cluster.node_process import START_WITHIN_S
 
 from tests import warm

@@ -26,7 +26,6 @@ from holdfast_chaos.cluster.socket_owners import SocketOwners
 
 PLAIN_NODE: Final = ("-m", "holdfast_node")
 """Runs a node as users do."""
-FIRST_GROUP: Final = 2
 
 
 class Cluster:
@@ -119,7 +118,7 @@ class Cluster:
         """Waits until every node is ready."""
         await asyncio.gather(*(node.ready(within_s) for node in self.nodes.values()))
 
-    async def leader(self, group: int = FIRST_GROUP, within_s: float = 10.0) -> int:
+    async def leader(self, group: int = layout.FIRST_GROUP, within_s: float = 10.0) -> int:
         """The number of the node that leads a group. Raises TimeoutError."""
         loop = asyncio.get_running_loop()
         end = loop.time() + within_s

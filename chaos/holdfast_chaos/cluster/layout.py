@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 CLUSTER_ID: Final = "chaos"
+FIRST_GROUP: Final = 2
+"""That of the first shard. Not in cluster.py, which programs with the SDK of a release cannot import."""
 WAL: Final = "wal"
 """The folder with the WAL, in a node's storage."""
 FROZEN: Final = "frozen"
