@@ -38,6 +38,7 @@ def cluster(backup: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 
 class TestRelease020:
     release = "0.2.0"
+    syncs_fully = False
 
     def test_the_backup_is_described_as_the_release_described_it(
         self, cluster: ProcessCluster, record: Found, backup: Path
@@ -67,15 +68,19 @@ class TestRelease020:
         for what in ("access", "tokens", "schema", "cached"):
             assert differences(record["services"][what], found[what], may_grow=what == "access") == {}
         # A restore raises revisions, and with them the points.
-        for what, facts in (("devices", ("values", "delta", "created_ms")), ("syncs", ("patch", "full"))):
-            stored = {
-                name: {fact: each[fact] for fact in facts} for name, each in record["services"][what].items()
-            }
-            assert differences(stored, found[what], may_grow=True) == {}
+        stored = record["services"]
+        for name, device in stored["devices"].items():
+            facts = {fact: device[fact] for fact in ("values", "delta", "created_ms")}
+            assert differences(facts, found["devices"][name], may_grow=True) == {}
+        for when, sync in stored["syncs"].items():
+            whole = stored["devices"][f"{when}-lamp"]["values"]["desired"]
+            wanted = (whole, True) if self.syncs_fully else (sync["patch"], sync["full"])
+            assert (found["syncs"][when]["patch"], found["syncs"][when]["full"]) == wanted
 
 
 class TestRelease030(TestRelease020):
     release = "0.3.0"
+    syncs_fully = True  # from level 4 on, a document shows that it was copied
 
     def test_the_features_of_level_4_are_restored(self, cluster: ProcessCluster, record: Found) -> None:
         """As the release itself restored them: jobs paused, queues empty, and all else as it was."""

@@ -204,7 +204,7 @@ class TestRelease030(TestRelease020):
 
         rows = sql(cluster.home / stored_features.DATABASE, f"SELECT * FROM {when} ORDER BY total")
         assert rows == [("stored", 2), ("waiting", 3), ("new", 4)]
-        refused = command(cluster, f"write-behind refused {when} -n {ORDERS}")
+        refused = command(cluster, f"write-behind refused {ORDERS}/{when}")
         assert [each["key"] for each in refused] == [f"{when}-row/refused"]
 
     @pytest.mark.parametrize("when", TIMES)
