@@ -71,6 +71,8 @@ async def finalize(fault: FaultContext) -> None:
     if (await _cluster_upgrade(node, "--finalize"))["changed"]:
         await _until_none(node, "groups_behind")
         fault.prove("the upgrade is finalized in all groups")
+    elif not any(each.release for each in fault.cluster.nodes.values()):
+        fault.prove("all nodes run this checkout, which has no higher level to finalize")
 
 
 async def _until_none(node: NodeProcess, field: str) -> None:
