@@ -49,6 +49,7 @@ STARTS: Final = (
     Step("put user/2 --file - --wait", "{}"),
     Step("mirror create shop --from {other} --destination other --fence-after 1m --queue-size 1MiB"),
 )
+RUNNING_JOBS: Final = ("default/users", "meters/dim", "shop/mirror")
 RUNNING: Final = (
     Step("job list"),
     Step("job show users"),
@@ -127,16 +128,23 @@ def _with_worker(places: dict[str, str]) -> Described:
     with worker(own, folder, destinations) as address:
         found = pages(address, "worker ") | run_all(STARTS, own, places)
 
+        keys: dict[str, Any] = {}
+
         def have_reported() -> bool:
-            keys = _keys(own)
+            keys.update(_keys(own))
+            users, _, _ = statuses = [keys.get(f"v1/status/{job}", {}) for job in RUNNING_JOBS]
             return (
-                keys["v1/status/default/users"]["progress"]["set_aside"] == 1
+                all(status.get("phase") == "running" for status in statuses)
+                and users["progress"].get("set_aside") == 1
                 and keys.get("v1/state/meters/dim", {}).get("counts", {}).get("pending") == 1
-                and all(job["phase"] == "running" for key, job in keys.items() if "/status/" in key)
             )
 
-        eventually(have_reported, "the jobs run, and have written their progress")
-        found |= {f"job key {key}": {"json": shape(value)} for key, value in _keys(own).items()}
+        try:
+            eventually(have_reported, "the jobs run, and have written their progress")
+        except AssertionError as late:
+            late.add_note(json.dumps({key: value for key, value in keys.items() if "/jobs/" not in key}))
+            raise
+        found |= {f"job key {key}": {"json": shape(value)} for key, value in keys.items()}
         return found | _metrics(address) | run_all(RUNNING + ENDS, own, places)
 
 
