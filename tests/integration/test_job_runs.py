@@ -16,28 +16,28 @@ from tests.repo.sources import ROOT
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def checked(folder, options):
-    """The result of the run's checker, which must not have found a broken rule."""
+def figures_of_valid_run(folder, options):
+    """The figures of a run, which must be valid."""
     words = [sys.executable, "-m", "holdfast_chaos", *options.split(), "--out", str(folder)]
     ended = subprocess.run(words, check=False, capture_output=True, text=True, cwd=ROOT)
-    assert ended.returncode in (0, 3), ended.stdout + ended.stderr
-    return json.loads((folder / "verdict.json").read_text())["checkers"][0]
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return json.loads((folder / "verdict.json").read_text())["checkers"][0]["figures"]
 
 
 def test_no_row_is_lost_when_a_worker_a_node_and_the_database_fail(tmp_path):
-    """So short a run may be void, for example because no key was evicted during a fault."""
+    """Meanwhile shards are split and merged, and keys leave the cache before their rows are stored."""
     if not postgres.IS_INSTALLED:
         pytest.skip("PostgreSQL is not installed: apt-get install postgresql")
 
-    figures = checked(tmp_path / "run", "write-behind --faults 3 --rate 200 --seed 1")["figures"]
+    figures = figures_of_valid_run(tmp_path / "run", "write-behind --faults 3 --rate 200 --seed 1")
 
     assert sum(count for name, count in figures.items() if name.endswith(("_kills", "_pauses"))) == 3
     assert min(figures[name] for name in ("rows_written", "waits", "splits", "merges")) > 0
 
 
 def test_a_bad_rollout_stops_and_a_good_one_reaches_each_device_once(tmp_path):
-    """Both are undone. So short a run may be void, because a kill has come after the last write."""
-    figures = checked(tmp_path / "run", "rollout --bad 500 --good 300 --kills 2 --seed 1")["figures"]
+    """Both are undone. A worker and a node are killed between the writes of each."""
+    figures = figures_of_valid_run(tmp_path / "run", "rollout --bad 500 --good 300 --kills 2 --seed 1")
 
     assert 0 < figures["had_the_bad_value"] <= 5
     assert figures["got_the_good_value"] == 300
@@ -45,8 +45,8 @@ def test_a_bad_rollout_stops_and_a_good_one_reaches_each_device_once(tmp_path):
 
 @pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)
 def test_no_mqtt_device_misses_a_change_when_broker_bridge_and_nodes_restart(tmp_path):
-    """So short a run may be void, because no change has met one of the faults."""
-    figures = checked(tmp_path / "run", "mqtt --devices 50 --time 0 --patient --seed 1")["figures"]
+    """A change is made during each fault."""
+    figures = figures_of_valid_run(tmp_path / "run", "mqtt --devices 50 --time 0 --patient --seed 1")
 
     assert figures["devices"] == 50
 
@@ -56,4 +56,4 @@ def test_the_runbook_loses_nothing_before_the_time_that_it_names(tmp_path):
     if why := obstacle(with_tunnels=True):
         pytest.skip(f"NOT TESTED ON HOSTS: {why}")
 
-    assert checked(tmp_path / "run", "regions --nodes 1 --time 1 --rate 50 --patient")["verdict"] == "valid"
+    assert figures_of_valid_run(tmp_path / "run", "regions --nodes 1 --time 1 --rate 50 --patient")

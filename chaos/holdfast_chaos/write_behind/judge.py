@@ -83,7 +83,7 @@ class Observed:
 
 def judge(seen: Observed) -> CheckResult:
     """The verdict of a run, with its figures."""
-    figures = _figures(seen)
+    figures = figures_of(seen)
     missing = [
         Finding("too little", f"no {name.replace('_', ' ')}") for name in NEEDED if not figures.get(name)
     ]
@@ -125,7 +125,8 @@ def _of_history(key: str, writes: Sequence[Write], commits: Sequence[Commit]) ->
         before = value
 
 
-def _figures(seen: Observed) -> dict[str, int]:
+def figures_of(seen: Observed) -> dict[str, int]:
+    """How often each thing has happened."""
     writes = [write for own in seen.writes.values() for write in own]
     commits = [commit for own in seen.commits.values() for commit in own]
     figures = seen.counts + Counter(

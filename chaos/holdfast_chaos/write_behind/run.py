@@ -12,6 +12,7 @@ import random
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -29,7 +30,7 @@ from holdfast_chaos.cluster.worker_process import WorkerProcess
 from holdfast_chaos.workloads.tasks import cancel, is_wanted, now_ms
 from holdfast_chaos.write_behind.callers import PREFIX, SLOTS, Callers
 from holdfast_chaos.write_behind.database import TABLE, Database
-from holdfast_chaos.write_behind.judge import Observed
+from holdfast_chaos.write_behind.judge import Observed, figures_of
 
 NAMESPACE, JOB = "default", "rows"
 WORKERS: Final = 2
@@ -39,6 +40,9 @@ LEASE_S: Final = 5.0
 STALL_S_MAX: Final = 90.0
 """A job that stores nothing for so long has failed."""
 RESHAPE_EVERY_S: Final = 2.0
+STALLS_MAX: Final = 10
+DEPARTURES_MIN: Final = 5
+"""More than the verdict needs, because a key that is written again no longer counts."""
 
 
 class Options(NamedTuple):
@@ -110,6 +114,7 @@ class _Run:
             try:
                 await self._inject_faults()
                 await self._reshaped()
+                await self._let_unstored_keys_depart()
             finally:
                 await cancel([reshaping])
         await self._queue_is_empty()
@@ -138,6 +143,21 @@ class _Run:
                 ("node", self._fail_node, faults - of_workers - of_database),
             ):
                 lanes.create_task(self._lane(name, fault, count))
+
+    async def _let_unstored_keys_depart(self) -> None:
+        """Pauses the database until keys have expired and been evicted before their rows were stored.
+
+        The faults of a short run may end without that, and the run would be void.
+        """
+        rng = self._random("stalls")
+        for _ in range(STALLS_MAX):
+            so_far = replace(self._seen, departures=list(self._seen.departures))
+            so_far.commits = await asyncio.to_thread(self._database.commits)
+            counts = figures_of(so_far)
+            if all(counts.get(f"{how}_before_stored", 0) >= DEPARTURES_MIN for how in ("expired", "evicted")):
+                return
+            await self._fail_database(rng, is_kill=False)
+            await self._rows_are_stored()
 
     async def _lane(
         self, name: str, fault: Callable[[random.Random, bool], Awaitable[str]], count: int
