@@ -27,6 +27,8 @@ from tests.integration.command_line import Holdfast, end
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command, secured
 
+pytestmark = pytest.mark.slow
+
 EMPTY = ("lost", "leased", "empty", "halfway", "second")
 REFUSED = 3
 
