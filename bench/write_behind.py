@@ -20,9 +20,9 @@ from pathlib import Path
 import holdfast
 import psycopg
 import uvloop
+from holdfast._admin.jobs import Jobs
 from holdfast.patterns import Cached
 from holdfast_chaos.cluster.worker_process import WorkerProcess
-from holdfast_worker.store import Jobs
 
 from bench import holdfast_side, processes, spread
 from examples.settings_service import postgres

@@ -18,6 +18,7 @@ from pathlib import Path
 import holdfast
 import pytest
 from click.testing import CliRunner
+from holdfast._admin.methods import Admin
 from holdfast.errors import HoldfastError, Reason
 from holdfast_cli.app import root
 from holdfast_worker.mirror.side import Role, Side
@@ -282,7 +283,8 @@ def begin(region, namespace, method, role, **fields):
         cluster = region.cluster
         how = {"namespace": namespace, "tls": cluster.tls, "api_token": cluster.token, "timeout_s": 30}
         async with holdfast.connect(cluster.endpoints, **how) as client:
-            calling = asyncio.create_task(Side(client).mirrors(method, timeout_s=500, **fields))
+            request = method.request(namespace=namespace, **fields)
+            calling = asyncio.create_task(Side(client).admin.call(method, request, timeout_s=500))
             while (await Side(client).describe()).mirror.role != role:
                 assert not (calling.done() and calling.exception())
             calling.cancel()
@@ -296,7 +298,7 @@ def test_a_promotion_that_was_given_up_is_not_finished_by_mistake(regions, tmp_p
     us.start_worker(eu)
     us("mirror create halfway --from eu")
     us("job pause halfway/mirror")
-    begin(us, "halfway", "Promote", Role.ROLE_PROMOTING, wait_ms=200_000)
+    begin(us, "halfway", Admin.mirrors_promote, Role.ROLE_PROMOTING, wait_ms=200_000)
     eu("put k later -n halfway")
     for option in ("", "--planned"):
         assert "--overwrite" in us.refuses(f"mirror promote halfway {option}")
@@ -311,7 +313,7 @@ def test_the_later_of_two_promoted_sides_is_not_reversed(regions, tmp_path):
     eu.start_worker(us)
     eu(f"mirror reverse halfway --from us --save {tmp_path}")
     eu("job pause halfway/mirror")
-    begin(eu, "halfway", "Promote", Role.ROLE_PROMOTED)
+    begin(eu, "halfway", Admin.mirrors_promote, Role.ROLE_PROMOTED)
     assert "against us" in eu.refuses(f"mirror reverse halfway --from us --save {tmp_path}")
 
 
@@ -320,7 +322,7 @@ def test_a_second_mirror_says_that_another_has_taken_over(regions):
     eu, us = regions
     us.start_worker(eu)
     us("mirror create second --from eu")
-    begin(eu, "second", "SetSuccessor", Role.ROLE_SUPERSEDED, peer="ap")
+    begin(eu, "second", Admin.mirrors_set_successor, Role.ROLE_SUPERSEDED, peer="ap")
     eventually(lambda: "successor ap" in (us.status("second")["problem"] or ""), "the job tells")
     assert us("mirror delete second")[0]["queue_dropped"]
 

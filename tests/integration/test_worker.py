@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 
 import holdfast
 import pytest
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.records import Job
 from holdfast_chaos.cluster.layout import free_ports
-from holdfast_worker.store import Jobs
 
 from tests import warm
 from tests.integration.process_cluster import eventually

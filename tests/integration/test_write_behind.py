@@ -11,10 +11,10 @@ from contextlib import aclosing, asynccontextmanager, closing
 import holdfast
 import pytest
 from holdfast import HoldfastError, Reason
+from holdfast._admin.jobs import Jobs
 from holdfast.patterns import BlockingCached
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import Run, StoppedError
-from holdfast_worker.store import Jobs
 from holdfast_worker.write_behind import job as write_behind
 
 from tests import warm

@@ -17,6 +17,7 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 
 import msgspec
+from holdfast._admin.methods import Admin
 from holdfast._fake_store import FakeStore
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import Document
@@ -118,14 +119,16 @@ class World:
             await asyncio.sleep(every_s)
 
     async def call(self, method, name, **fields):
+        request = getattr(rollouts_pb2, f"Rollouts{method}Request")(namespace="fleet", name=name, **fields)
+        return await self._serve(method, request)
+
+    async def _serve(self, method, request):
         async def prepare():
             pass
 
         keys = Keys(self._written, self.keys.store, self.delay)
-        request = getattr(rollouts_pb2, f"Rollouts{method}Request")(namespace="fleet", name=name, **fields)
-        return await getattr(Methods(keys, Records(self.jobs, "fleet"), prepare, lambda: 7), method.lower())(
-            request
-        )
+        methods = Methods(keys, Records(self.jobs, "fleet"), prepare, lambda: 7)
+        return await getattr(methods, method.lower())(request)
 
     async def start(self, name, desired, dry_run=False, **plan):
         plan = {"soak_ms": 1000 * SOAK_S, "deadline_ms": 1000 * DEADLINE_S, "selection": {}, **plan}
@@ -150,18 +153,21 @@ class World:
             await self.jobs.ask(cache_pb2.Operation(key=state_key, put={"value": json.dumps(state).encode()}))
             await asyncio.sleep(0.01)
 
-        async def call(method, **fields):
-            task = asyncio.ensure_future(self.call(method, name, **fields))
-            task.add_done_callback(lambda done: done.cancelled() or done.exception())
-            answer = await asyncio.shield(task)
-            await asyncio.sleep(0.01)
-            return answer
+        serve = self._serve
+
+        class Nodes(Admin):
+            async def call(self, method, request, **_):
+                task = asyncio.ensure_future(serve(method.name, request))
+                task.add_done_callback(lambda done: done.cancelled() or done.exception())
+                answer = await asyncio.shield(task)
+                await asyncio.sleep(0.01)
+                return answer
 
         job = msgspec.json.decode((await self.jobs.read(f"v1/jobs/fleet/{name}".encode()))[0], type=Job)
         state = json.loads((await self.jobs.read(state_key))[0] or "{}")
         await self.jobs.ask(cache_pb2.Operation(key=lease_key, put={"value": b"{}"}))
         with suppress(TimeoutError):
-            await asyncio.wait_for(Rollout(Run(job, None, None, state, save), call).work(), for_s)
+            await asyncio.wait_for(Rollout(Run(job, None, None, state, save), Nodes()).work(), for_s)
         return await self.get(name)
 
 

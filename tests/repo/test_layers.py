@@ -108,6 +108,7 @@ STOPS_AT = {
     "msgspec": (
         "holdfast_worker.*",
         "holdfast._shared.jobs.*",
+        "holdfast._admin.jobs",
         "holdfast_cli.jobs.*",
         "holdfast_cli.write_behind.jobs",
         "holdfast_node.jobs.unheld",

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from holdfast import Compare, HoldfastError, Step
+from holdfast._admin.clients import clock_ms
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, STATES, STATUSES
 from holdfast._shared.jobs.entries import Entry, decoded
 from holdfast._shared.jobs.kinds import KINDS
@@ -27,7 +29,6 @@ from holdfast.patterns._locks.leases import Lease
 
 from holdfast_worker.destinations import Destination
 from holdfast_worker.run import RetryError, Run, StoppedError
-from holdfast_worker.store import Jobs
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
@@ -128,7 +129,7 @@ class Holder:
 
     async def _claim(self) -> bool:
         path, client = self.job.path, self._client
-        sent_ms = client._backend.clock_ms()
+        sent_ms = clock_ms(client)
         value = msgspec.json.encode({"name": self._worker})
         claim = await client.txn(
             [Compare.revision(DEFINITIONS + path, self.revision), Compare.absent(LEASES + path)],

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import holdfast
 import msgspec
 from holdfast import ClientUnusableError, HoldfastError, InvalidError, UnauthenticatedError
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import WORKERS
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import KINDS
@@ -27,7 +28,6 @@ from holdfast._shared.jobs.records import Job, Offer, Worker
 from holdfast_worker.config import Config, ConfigError
 from holdfast_worker.destinations import Destination
 from holdfast_worker.holder import Holder
-from holdfast_worker.store import Jobs
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import holdfast
 from holdfast import HoldfastError
-from holdfast_worker.store import Jobs
+from holdfast._admin.jobs import Jobs
 
 from holdfast_chaos.cluster import layout
 from holdfast_chaos.cluster.admin import CALL_ERRORS

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import holdfast
 from holdfast import HoldfastError
-from holdfast_worker.store import Jobs
+from holdfast._admin.jobs import Jobs
 from sqlalchemy.exc import SQLAlchemyError
 
 from examples.settings_service.postgres import Postgres

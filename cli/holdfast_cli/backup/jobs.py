@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import TypeAlias
 
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, STATUSES, WORKERS
 from holdfast._shared.jobs.entries import decoded, entry_of
 from holdfast.client import Client
 from holdfast.errors import Reason, error
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
-from holdfast_worker.store import Jobs
 
 Connect: TypeAlias = Callable[[str], AbstractAsyncContextManager[Client]]
 """Opens a client of a namespace."""

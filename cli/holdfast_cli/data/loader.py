@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter, deque
 from typing import Final
 
-from holdfast._bulk.many import put_all
+from holdfast._admin.clients import put_rows
 from holdfast._shared.retry import may_pass
 from holdfast._shared.text_files import TextFileError
 from holdfast.client import Client
@@ -102,7 +102,7 @@ class Loader:
     async def _write(self, client: Client, rows: list[Row]) -> None:
         operations = [(row.key, (row.value, row.ttl_ms or 0)) for row in rows]
         try:
-            await put_all(client._backend, client.namespace, operations, client.timeout_s)
+            await put_rows(client, operations)
             self.counts["loaded"] += len(rows)
             self._failed_in_turn = 0
         except SomeFailedError as problem:

@@ -10,6 +10,8 @@ from typing import Any, Final
 
 import click
 import msgspec
+from holdfast._admin.clients import client_of
+from holdfast._admin.jobs import Jobs
 from holdfast._shared import rollouts
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import KINDS
@@ -17,8 +19,6 @@ from holdfast._shared.jobs.matching import explain
 from holdfast._shared.jobs.records import Job, now_ms
 from holdfast.changes import Backlog
 from holdfast.errors import HoldfastError, Reason
-from holdfast_worker.calls import client_of
-from holdfast_worker.store import Jobs
 
 from holdfast_cli import confirmation
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note

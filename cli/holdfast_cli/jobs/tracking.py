@@ -15,12 +15,13 @@ from typing import Any, Final
 
 import click
 import msgspec
+from holdfast._admin.clients import cluster_of
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import GIVEN_AS
 from holdfast._shared.jobs.matching import explain
 from holdfast._shared.jobs.records import Job, now_ms
 from holdfast._shared.network.endpoints import parse_endpoints
-from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.tools.dev import worker as dev_worker
@@ -83,10 +84,9 @@ async def settled(jobs: Jobs, job: Job) -> Entry:
 async def problem_of(jobs: Jobs, entry: Entry) -> str:
     """As `explain`. The worker of `holdfast dev` gets time to start."""
     workers = await jobs.workers() if entry.phase == "waiting" else []
-    if entry.phase == "waiting" and not workers and now_ms() < entry.job.created_ms + 1000 * START_S:
-        session: Any = jobs.client._backend
-        if dev_worker.folder_of(session.streams.endpoints):
-            return ""
+    is_early = entry.phase == "waiting" and not workers and now_ms() < entry.job.created_ms + 1000 * START_S
+    if is_early and dev_worker.folder_of(cluster_of(jobs.client).addresses):
+        return ""
     return explain(entry, workers)
 
 

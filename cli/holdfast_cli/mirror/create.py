@@ -17,7 +17,9 @@ import click
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.records import DEFAULT_DESTINATION, Job, Progress
 from holdfast.errors import HoldfastError, Reason
-from holdfast.v1.placement_pb2 import Namespace
+from holdfast.v1.access_pb2 import GetAccessRequest, SetNamespaceAccessRequest
+from holdfast.v1.mirrors_pb2 import MirrorsFollowRequest
+from holdfast.v1.placement_pb2 import CreateNamespaceRequest, Namespace, SetNamespaceRequest
 from holdfast.v1.types_pb2 import Consumer
 from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
 
@@ -155,8 +157,8 @@ async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
         raise refusal(f"another job has the mirror's name: run `holdfast job delete {name}/{KIND}`")
     if obstacle := _source_problem(pair, asked) or _own_problem(pair, asked):
         raise refusal(obstacle)
-    consumer = {"name": pair.consumer, "copies": True, "starts_over": True}
-    await source.call("Placement/SetNamespace", name=name, set_consumer=consumer, dry_run=True)
+    consumer = Consumer(name=pair.consumer, copies=True, starts_over=True)
+    await source.admin.set_namespace(SetNamespaceRequest(name=name, set_consumer=consumer, dry_run=True))
     if pair.ours is not None and not asked.overwrite and not pair.is_following:
         try:
             await _follow(pair, dry_run=True)
@@ -238,9 +240,14 @@ async def _make_mirror(pair: _Pair, asked: Asked) -> dict[str, Any]:
     return counts
 
 
-async def _follow(pair: _Pair, **fields: Any) -> None:
-    source = {"peer": pair.source.peer, "incarnation": pair.source.incarnation}
-    await pair.here.mirrors("Follow", timeout_s=STEP_S, **source, **pair.layout, **fields)
+async def _follow(
+    pair: _Pair, *, consumer_id: int = 0, overwrite: bool = False, dry_run: bool = False
+) -> None:
+    request = MirrorsFollowRequest(
+        namespace=pair.here.namespace, peer=pair.source.peer, incarnation=pair.source.incarnation,
+        consumer_id=consumer_id, overwrite=overwrite, dry_run=dry_run, **pair.layout,
+    )  # fmt: skip
+    await pair.here.admin.mirrors_follow(request, timeout_s=STEP_S)
 
 
 async def _create_namespace(pair: _Pair) -> None:
@@ -249,11 +256,12 @@ async def _create_namespace(pair: _Pair) -> None:
     wanted.CopyFrom(pair.theirs)
     for field in ("mirror", "home", "consumers"):
         wanted.ClearField(field)
-    await here.call("Placement/CreateNamespace", timeout_s=STEP_S, namespace=wanted, cuts=await source.cuts())
+    request = CreateNamespaceRequest(namespace=wanted, cuts=await source.cuts())
+    await here.admin.create_namespace(request, timeout_s=STEP_S)
     try:
-        for access in (await source.call("Access/GetAccess")).namespaces:
+        for access in (await source.admin.get_access(GetAccessRequest())).namespaces:
             if access.name == here.namespace:
-                await here.call("Access/SetNamespaceAccess", namespace=access)
+                await here.admin.set_namespace_access(SetNamespaceAccessRequest(namespace=access))
     except HoldfastError as problem:
         note(f"warning: the settings of `holdfast auth namespace {here.namespace}` are not copied: {problem}")
 
@@ -262,7 +270,7 @@ async def _give_way(pair: _Pair, ours: Namespace, folder: Path) -> dict[str, Any
     """Stops the writes here, and saves what the copy will replace."""
     here, name = pair.here, pair.here.namespace
     if ours.mirror.role not in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
-        await here.mirrors("SetSuccessor", peer=pair.source.peer, timeout_s=STEP_S)
+        await here.set_successor(pair.source.peer, timeout_s=STEP_S)
     elif lag_s(await here.status()) is None:
         note(f"{name}: no value is saved, because an incomplete copy cannot be read")
         return dict(replaced.NOTHING)
@@ -356,7 +364,7 @@ async def _delete(clusters: Clusters, stored: Stored, given: str | None, *, forc
         await clusters.jobs.wait(job, lambda entry: entry.phase == "paused", STEP_S)
         role = found.mirror.role if found and found.mirror.peer == settings.successor else None
         if role == Role.ROLE_LEASED:
-            await source.mirrors("SetSuccessor", peer="", timeout_s=STEP_S)
+            await source.set_successor("", timeout_s=STEP_S)
         # An old primary keeps its queue, from which `reverse` learns what was not mirrored.
         if role != Role.ROLE_SUPERSEDED and consumer_in(found, settings):
             await source.client.changes.drop(settings.consumer, discard=True, timeout_s=STEP_S)

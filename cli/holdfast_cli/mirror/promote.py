@@ -17,14 +17,15 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 import click
+from holdfast._admin.jobs import Jobs
 from holdfast._shared import retry
 from holdfast.errors import HoldfastError
 from holdfast.v1.cache_pb2 import MirrorRange
+from holdfast.v1.mirrors_pb2 import MirrorsPromoteRequest
 from holdfast.v1.placement_pb2 import Namespace
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.pages import Pages
 from holdfast_worker.mirror.side import Role, Side, consumer_in, lag_s
-from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.jobs.managing import live_rollout
@@ -211,22 +212,21 @@ async def _drain(mirror: _Mirror) -> None:
 async def _fence(mirror: _Mirror) -> None:
     assert mirror.source is not None, "it was checked"
     assert mirror.stored is not None, "it was checked"
-    await mirror.source.mirrors("SetSuccessor", peer=mirror.stored.settings.successor, timeout_s=FENCE_S)
+    await mirror.source.set_successor(mirror.stored.settings.successor, timeout_s=FENCE_S)
 
 
 async def _promote(clusters: Clusters, mirror: _Mirror, *, force: bool) -> dict[str, Any]:
     here, stored = mirror.here, mirror.stored
     if mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
-        await here.mirrors("SetSuccessor", peer="", timeout_s=FENCE_S)
+        await here.set_successor("", timeout_s=FENCE_S)
         return _row(mirror, ())
     if stored and mirror.source and not mirror.is_fenced:
         with suppress(HoldfastError):
             mirror.is_fenced = not await fence_old_primary(mirror.source, here, stored.settings)
     wait_ms = stored.settings.fence_after_ms if stored and not mirror.is_fenced else 0
+    request = MirrorsPromoteRequest(namespace=mirror.name, incomplete=force, wait_ms=wait_ms)
     try:
-        status = await here.mirrors(
-            "Promote", incomplete=force, wait_ms=wait_ms, timeout_s=PROMOTE_S + 2 * wait_ms / 1000
-        )
+        status = await here.admin.mirrors_promote(request, timeout_s=PROMOTE_S + 2 * wait_ms / 1000)
     except HoldfastError as problem:
         advice = "It may refuse writes until you run this command again"
         raise CommandError(

@@ -9,11 +9,12 @@ from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
+from holdfast._admin.clients import cluster_of
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.entries import Entry
 from holdfast.errors import HoldfastError
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast_worker.mirror.side import KIND, Settings, Side
-from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options
 from holdfast_cli.data.client import open_client
@@ -78,9 +79,9 @@ async def connected(options: Options) -> AsyncIterator[Clusters]:
 
 def check_level(side: Side, which: str) -> None:
     """Raises CommandError."""
-    if side.level < LEVEL:
+    if (level := cluster_of(side.client).feature_level) < LEVEL:
         raise refusal(
-            f"{which} ({side.peer}) is at feature level {side.level}, and a mirror needs {LEVEL}: upgrade its"
+            f"{which} ({side.peer}) is at feature level {level}, and a mirror needs {LEVEL}: upgrade its"
             " nodes, then run `holdfast cluster upgrade --finalize` there"
         )
 

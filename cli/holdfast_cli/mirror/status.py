@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from holdfast.errors import HoldfastError
-from holdfast.v1.placement_pb2 import Namespace
+from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
 from holdfast_worker.mirror.side import Role, lag_s
 
 from holdfast_cli.commands import CommandError, Options, note
@@ -24,7 +24,7 @@ _STATES: Final = {
 async def collect(options: Options, names: tuple[str, ...], max_lag_s: float) -> list[dict[str, Any]]:
     """A row of JSON output for each namespace. Default: all that have a part in a mirror."""
     async with connected(options) as clusters:
-        listed = await clusters.here(options.namespace).call("Placement/ListNamespaces")
+        listed = await clusters.here(options.namespace).admin.list_namespaces(ListNamespacesRequest())
         known = {each.name: each for each in listed.namespaces if each.mirror.role}
         if not known or any(name not in known for name in names):
             missing = ", ".join(name for name in names if name not in known)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import click
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.records import Job
 from holdfast_worker.mqtt.topics import DEFAULT_PREFIX, KIND, Settings
-from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, note
 from holdfast_cli.data.client import open_client

@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.documents import patches
 from holdfast._shared.retry import may_pass
 from holdfast.errors import HoldfastError
-from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.data.client import open_client

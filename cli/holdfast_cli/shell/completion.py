@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import click
 from click.shell_completion import _resolve_context, _resolve_incomplete
+from holdfast._admin.clients import client_of, map_of
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
 from holdfast.types import Level
@@ -142,7 +143,7 @@ class ShellCompleter(Completer):
             return []
         if name in _KEYS:
             return [(key, "") for key in await self._keys(client, context, typed)]
-        shards = client._backend.map.shards
+        shards = map_of(client).shards
         if is_namespace:
             items = [(known, "") for known in self._namespaces(client)]
         elif name in _SHARDS:
@@ -162,15 +163,13 @@ class ShellCompleter(Completer):
 
     @staticmethod
     def _namespaces(client: Client | None) -> list[str]:
-        shards = client._backend.map.shards if client is not None else ()
+        shards = map_of(client).shards if client is not None else ()
         return sorted({shard.namespace for shard in shards if shard.namespace})
 
     async def _keys(self, client: Client, context: click.Context, typed: str) -> list[str]:
         """Existing keys that start with the typed text."""
         namespace = context.params.get("namespace") or self._interpreter.namespace
-        reader = Client(
-            client._backend, client._watches, namespace=namespace, level=Level.ANY, timeout_s=LIMIT_S
-        )
+        reader = client_of(client, namespace, level=Level.ANY, timeout_s=LIMIT_S)
         try:
             page = await reader.scan_page(prefix=typed, limit=KEYS_MAX, keys_only=True)
         except HoldfastError:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
-from holdfast._session.session import Session
+from holdfast._admin.clients import client_of, cluster_of, is_fake
 from holdfast.client import Client
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Level
@@ -49,7 +49,7 @@ class SharedConnection:
     ) -> AsyncIterator[Client]:
         """A client for one command. It is never closed, because that would close the connection."""
         own = await self.client(timeout_s, name)
-        client = Client(own._backend, own._watches, namespace=namespace, level=level, timeout_s=timeout_s)
+        client = client_of(own, namespace, level=level, timeout_s=timeout_s)
         if session is not None:
             client.merge_token(session)
         yield client
@@ -84,5 +84,4 @@ class SharedConnection:
 
 def _is_lost(client: Client) -> bool:
     """Whether all nodes are gone. A new client also accepts a cluster that was rebuilt at their addresses."""
-    session = client._backend
-    return isinstance(session, Session) and not session.streams.ready()
+    return not (is_fake(client) or cluster_of(client).is_connected)

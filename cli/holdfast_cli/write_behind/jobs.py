@@ -8,13 +8,13 @@ from typing import Any, Final, NamedTuple
 
 import click
 import msgspec
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job
 from holdfast.changes import Consumer
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
-from holdfast_worker.store import Jobs
 from holdfast_worker.write_behind import mapping
 from holdfast_worker.write_behind.settings import KIND, Settings, new_term, prefix_text
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Final
 
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage
 from holdfast.client import Client
-from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.data.client import open_client

@@ -9,13 +9,13 @@ import types
 
 import msgspec
 import pytest
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs import kinds
 from holdfast._shared.jobs.entries import entry_of
 from holdfast._shared.jobs.records import Job, Worker
 from holdfast.testing import FakeClient
 from holdfast_worker import holder
 from holdfast_worker.run import RetryError, StoppedError
-from holdfast_worker.store import Jobs
 
 JOB = Job(namespace="default", name="a", kind="probe")
 LEASE = "v1/leases/default/a"

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2, types_pb2
+from holdfast.v1.mirrors_pb2 import MirrorsRenewRequest
 
 from holdfast_worker.destinations import Cluster
 from holdfast_worker.mirror import policy
@@ -125,7 +126,9 @@ class _Job:
         try:
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := policy.differences(theirs, ours)):
-                await self._mirror.call("Placement/SetNamespace", name=ours.name, **changes)
+                await self._mirror.admin.set_namespace(
+                    placement_pb2.SetNamespaceRequest(name=ours.name, **changes)
+                )
             status = await self._mirror.status()
         except HoldfastError as failure:  # the other shards go on
             problem = problem or f"this cluster does not answer for the whole namespace: {failure}"
@@ -201,11 +204,11 @@ class _Job:
             try:
                 # A lease that an operator has lifted returns only if the mirror still applies pages.
                 if pages.complete_ms > lifted_ms and not is_leased:
-                    lease = {"peer": settings.successor, "silence_ms": settings.fence_after_ms}
-                    await source.mirrors("SetSuccessor", **lease)
+                    await source.set_successor(settings.successor, silence_ms=settings.fence_after_ms)
                     is_leased = True
                 if is_leased:
-                    await source.mirrors("Renew", complete_ms=pages.complete_ms, timeout_s=RENEW_S)
+                    renewal = MirrorsRenewRequest(namespace=source.namespace, complete_ms=pages.complete_ms)
+                    await source.admin.mirrors_renew(renewal, timeout_s=RENEW_S)
             except HoldfastError as problem:  # a shard that is down must not hold up the others
                 if problem.field == "role":
                     is_leased, lifted_ms = False, pages.complete_ms
@@ -235,7 +238,7 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
     role = found.mirror.role
     # With a role but without the consumer, the way back has begun, and it may be the primary again.
     if not role or (consumer_in(found, settings) and role != Role.ROLE_SUPERSEDED):
-        await source.mirrors("SetSuccessor", peer=settings.successor)
+        await source.set_successor(settings.successor)
     return ""
 
 

@@ -30,7 +30,6 @@ RANGES_MAX: Final = 64
 PAGES_A_SECOND: Final = 128
 ROUND_S: Final = (0.1, 0.2)
 BEAT_S: Final = (0.15, 1.0)
-APPLY_S: Final = 10.0
 PAUSE_MS_MAX: Final = 1000.0
 BEATS_KEPT: Final = 4096
 SWEEP_REST: Final = 9
@@ -152,9 +151,7 @@ class Pages:
 
     async def _apply(self, page: ChangePage) -> None:
         asked_ms = int(1000 * page.asked_at + self._clock_offset_ms)
-        fields = {"page": page.message, "from": page.start, "asked_ms": asked_ms}
-        answer = await self._mirror.mirrors("Apply", timeout_s=APPLY_S, at=page.places.start, **fields)
-        self._set_clock(answer.clock_ms)
+        self._set_clock(await self._mirror.apply(page, asked_ms))
         self.complete_ms = max(self.complete_ms, page.complete_ms)
         self._delivered(len(page.changes))
 

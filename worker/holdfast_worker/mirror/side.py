@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from holdfast import Client
-from holdfast.changes import Consumer
+from holdfast._admin.clients import admin_of, client_of, cluster_of
+from holdfast.changes import ChangePage, Consumer
 from holdfast.v1 import mirrors_pb2, placement_pb2, types_pb2
-
-from holdfast_worker import calls
 
 KIND: Final = "mirror"
 """Also the name of the job: a namespace has one source."""
 PEER_BYTES_MAX: Final = 256
 STATUS_S: Final = 15.0
 """It waits for every shard."""
+APPLY_S: Final = 10.0
 Role: Final = types_pb2.Mirror.Role
 
 
@@ -54,11 +54,11 @@ class Side:
 
     def __init__(self, client: Client) -> None:
         self.client, self.namespace = client, client.namespace
-        self._session: Any = client._backend
+        self.admin = admin_of(client)
 
     def of(self, namespace: str) -> Side:
         """Another namespace, over the same connections."""
-        return Side(calls.client_of(self.client, namespace))
+        return Side(client_of(self.client, namespace))
 
     def is_same_cluster(self, other: Side) -> bool:
         """Two clusters may have the same name."""
@@ -66,45 +66,48 @@ class Side:
 
     @property
     def cluster_id(self) -> str:
-        return str(self._session.token.cluster_id)
+        return cluster_of(self.client).id
 
     @property
     def incarnation(self) -> int:
-        return int(self._session.token.incarnation)
-
-    @property
-    def level(self) -> int:
-        """The active feature level."""
-        return max((int(stream.feature_level) for stream in self._session.streams.ready()), default=0)
+        return cluster_of(self.client).incarnation
 
     @property
     def peer(self) -> str:
         """How the other side names this cluster."""
-        addresses = ",".join(sorted(self._session.router.nodes().values()))
+        addresses = ",".join(cluster_of(self.client).addresses)
         return f"{self.cluster_id} at {addresses}".encode()[:PEER_BYTES_MAX].decode(errors="ignore")
 
     async def cuts(self) -> list[bytes]:
         """Where its shards begin, but for the first."""
-        answer = await self.call("Placement/GetMap", namespace=self.namespace)
+        answer = await self.admin.get_map(placement_pb2.GetMapRequest(namespace=self.namespace))
         return sorted(shard.start for shard in answer.map.shards if shard.start)
 
     async def describe(self) -> placement_pb2.Namespace | None:
         """Its settings, size and consumers. None: it does not exist, or the caller has no right to it."""
-        answer = await self.call("Placement/ListNamespaces")
+        answer = await self.admin.list_namespaces(placement_pb2.ListNamespacesRequest())
         return next((each for each in answer.namespaces if each.name == self.namespace), None)
 
     async def status(self) -> mirrors_pb2.MirrorsStatusResponse:
         """Its role, and how complete each of its shards is."""
-        answer: mirrors_pb2.MirrorsStatusResponse = await self.mirrors("Status", timeout_s=STATUS_S)
-        return answer
+        request = mirrors_pb2.MirrorsStatusRequest(namespace=self.namespace)
+        return await self.admin.mirrors_status(request, timeout_s=STATUS_S)
 
-    async def mirrors(self, method: str, **fields: Any) -> Any:
-        """Calls a method of holdfast.v1.Mirrors for the namespace. The arguments are those of `call`."""
-        return await self.call(f"Mirrors/{method}", namespace=self.namespace, **fields)
+    async def set_successor(self, peer: str, *, silence_ms: int = 0, timeout_s: float | None = None) -> None:
+        """It refuses writes in favour of `peer`, at once or after this silence. No peer lifts that."""
+        request = mirrors_pb2.MirrorsSetSuccessorRequest(
+            namespace=self.namespace, peer=peer, silence_ms=silence_ms
+        )
+        await self.admin.mirrors_set_successor(request, timeout_s=timeout_s)
 
-    async def call(self, method: str, **arguments: Any) -> Any:
-        """As `calls.call`."""
-        return await calls.call(self.client, method, **arguments)
+    async def apply(self, page: ChangePage, asked_ms: int) -> int:
+        """Applies a page of the source. Returns the mirror's clock."""
+        request = mirrors_pb2.MirrorsApplyRequest(
+            namespace=self.namespace, page=page.message, asked_ms=asked_ms
+        )
+        setattr(request, "from", page.start)  # a keyword of Python
+        at_leader = admin_of(self.client, place=page.places.start)
+        return (await at_leader.mirrors_apply(request, timeout_s=APPLY_S)).clock_ms
 
 
 def lag_s(status: mirrors_pb2.MirrorsStatusResponse) -> float | None:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from typing import Final
 
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.errors import HoldfastError
 
@@ -17,7 +18,6 @@ from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.requests import Requests
 from holdfast_worker.mqtt.topics import NOBODY, Settings
 from holdfast_worker.run import RetryError, Run
-from holdfast_worker.store import Jobs
 
 WATCH_S: Final = 5.0
 """So long the start waits for a shard that is down."""

@@ -9,16 +9,21 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
-from typing import Any, Final
+from collections.abc import Iterable, Mapping
+from typing import Final
 
 import msgspec
 from google.protobuf import json_format
+from holdfast._admin.clients import admin_of
+from holdfast._admin.methods import Admin
 from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
-from holdfast.v1.rollouts_pb2 import RolloutPlan
+from holdfast.v1.rollouts_pb2 import (
+    RolloutPlan,
+    RolloutsStepRequest,
+    RolloutsSurveyRequest,
+    RolloutsSurveyResponse,
+)
 
-from holdfast_worker import calls
 from holdfast_worker.rollout.stages import Settings, State, Tally, decide
 from holdfast_worker.run import Run, StoppedError
 
@@ -42,20 +47,14 @@ _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
 
 async def work(run: Run) -> None:
-    await Rollout(run, partial(_call, run)).work()
-
-
-async def _call(run: Run, method: str, **fields: Any) -> Any:
-    fields |= {"namespace": run.job.namespace, "name": run.job.name}
-    return await calls.call(run.client, f"Rollouts/{method}", timeout_s=CALL_S, **fields)
+    await Rollout(run, admin_of(run.client)).work()
 
 
 class Rollout:
     """One call of `work`."""
 
-    def __init__(self, run: Run, call: Callable[..., Awaitable[Any]]) -> None:
-        """call: takes a method of Rollouts, and the fields of its request but namespace and name."""
-        self._run, self._call, self._settings = run, call, run.settings(Settings)
+    def __init__(self, run: Run, admin: Admin) -> None:
+        self._run, self._admin, self._settings = run, admin, run.settings(Settings)
         first = {"limit": self._settings.canary, "counts": self._settings.counts}
         try:
             self._plan = json_format.ParseDict(self._settings.plan, RolloutPlan(), ignore_unknown_fields=True)
@@ -101,9 +100,7 @@ class Rollout:
     async def _give(self) -> None:
         state = self._state
         size, rank_max = min(state.room, self._batch_size), state.next_search(self._settings)
-        page = await self._call(
-            "Survey", outcomes=[Outcome.WAITING], limit=size, page=state.page, rank_max=rank_max
-        )
+        page = await self._survey([Outcome.WAITING], size, state.page, rank_max)
         state.page, state.search = page.next, state.search + (not page.next)
         if page.devices:
             state.news_ms = state.enough_ms = 0
@@ -128,13 +125,15 @@ class Rollout:
         limit = self._batch_size if Action.GIVE in actions.values() else BATCH_MAX
         while not times_ms or place:
             began = self._clock()
-            page = await self._call("Survey", outcomes=list(actions), limit=limit, page=place)
+            page = await self._survey(actions, limit, place)
             busy_s += self._clock() - began
             state.step = max(state.step, page.step)  # a restore may have set it back
             counts.update(page.counts)
             counts.subtract(each.outcome for each in page.devices)
             for action in dict.fromkeys(actions.values()):
-                if names := [each.device for each in page.devices if actions[each.outcome] is action]:
+                if names := [
+                    each.device for each in page.devices if actions[Outcome(each.outcome)] is action
+                ]:
                     counts.update(await self._step(action, names))
             place = page.next
             times_ms.append(page.now_ms)
@@ -144,6 +143,20 @@ class Rollout:
         rest_s = min(spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))
         self._count_at = self._clock() + max(REST_S_MIN, rest_s, rest_factor * busy_s)
         return Tally(counts, times_ms[0], times_ms[-1])
+
+    async def _survey(
+        self, outcomes: Iterable[Outcome], limit: int, page: bytes, rank_max: int | None = None
+    ) -> RolloutsSurveyResponse:
+        job = self._run.job
+        request = RolloutsSurveyRequest(
+            namespace=job.namespace,
+            name=job.name,
+            outcomes=outcomes,
+            limit=limit,
+            page=page,
+            rank_max=rank_max,
+        )
+        return await self._admin.rollouts_survey(request, timeout_s=CALL_S)
 
     async def _step(self, action: Action, devices: list[str]) -> Mapping[str, int]:
         """Returns their outcomes afterwards."""
@@ -156,8 +169,9 @@ class Rollout:
         return await self._finish_step()
 
     async def _finish_step(self) -> Mapping[str, int]:
-        state = self._state
-        done = await self._call("Step", id=self._run.job.id, step=state.step)
+        state, job = self._state, self._run.job
+        request = RolloutsStepRequest(namespace=job.namespace, name=job.name, id=job.id, step=state.step)
+        done = await self._admin.rollouts_step(request, timeout_s=CALL_S)
         if state.action == Action.GIVE:
             state.given += done.given
             counts = Counter(state.counts) + Counter({Outcome.PENDING.value: done.given})

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+from holdfast._admin.jobs import Jobs
 from holdfast._shared import retry
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer, Refusals, Round
@@ -25,7 +26,6 @@ from holdfast.errors import HoldfastError, Reason
 
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import RetryError, Run, StoppedError
-from holdfast_worker.store import Jobs
 from holdfast_worker.write_behind.dialect import Refusal, Unusable
 from holdfast_worker.write_behind.settings import Settings, State
 from holdfast_worker.write_behind.storing import Storing

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Final
 
 import holdfast
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.jobs.records import Job
 from holdfast_worker.mqtt.topics import DEFAULT_PREFIX, KIND
-from holdfast_worker.store import Jobs
 
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.tools.dev import worker as dev_worker

@@ -24,11 +24,11 @@ from typing import Final
 
 import holdfast
 import tomlkit
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError, UnauthenticatedError
 from holdfast_worker.config import Config, ConfigError
 from holdfast_worker.destinations import Database
-from holdfast_worker.store import Jobs
 
 from holdfast_cli import safe_files
 from holdfast_cli.commands import CommandError

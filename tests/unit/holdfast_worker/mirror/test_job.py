@@ -38,15 +38,19 @@ def test_only_the_old_primary_is_fenced(cluster_id, found, is_fenced):
     async def describe():
         return found
 
-    async def mirrors(method, **fields):
-        calls.append((method, fields))
+    async def set_successor(peer):
+        calls.append(peer)
 
     source = SimpleNamespace(
-        cluster_id=cluster_id, peer="", describe=describe, mirrors=mirrors, is_same_cluster=lambda _: False
+        cluster_id=cluster_id,
+        peer="",
+        describe=describe,
+        set_successor=set_successor,
+        is_same_cluster=lambda _: False,
     )
     asyncio.run(fence_old_primary(source, None, SETTINGS))
 
-    assert calls == [("SetSuccessor", {"peer": "us"})] * is_fenced
+    assert calls == ["us"] * is_fenced
 
 
 @pytest.mark.parametrize("was_copied", [False, True])

@@ -22,11 +22,11 @@ def test_a_full_mirror_gets_the_deletions_behind_a_page_that_does_not_fit():
     queue = {b"": page("puts", b"", b"z"), b"z": page("deletions", b"z", b"")}
     applied, confirmed = [], []
 
-    async def apply(_method, page, **_):
-        if page == "puts" and "deletions" not in applied:
+    async def apply(taken, _asked_ms):
+        if taken.message == "puts" and "deletions" not in applied:
             raise error(Reason.OUT_OF_SPACE, "full")
-        applied.append(page)
-        return SimpleNamespace(clock_ms=1)
+        applied.append(taken.message)
+        return 1
 
     async def follow(_consumer, handle, **_):
         await handle(queue[b""])
@@ -42,7 +42,7 @@ def test_a_full_mirror_gets_the_deletions_behind_a_page_that_does_not_fit():
 
     changes = SimpleNamespace(follow=follow, take=take, confirm=confirm)
     source = SimpleNamespace(client=SimpleNamespace(changes=changes))
-    pages = Pages(source, SimpleNamespace(mirrors=apply, status=status), None)
+    pages = Pages(source, SimpleNamespace(apply=apply, status=status), None)
     asyncio.run(asyncio.wait_for(pages.follow(Pace(0, 0)), 10))
 
     assert (applied, confirmed, pages.problems) == (["deletions", "puts"], ["deletions"], {})

@@ -1,4 +1,4 @@
-"""Reads and changes the jobs of a cluster, with the caller's rights. Leases are taken in holder.py."""
+"""Reads and changes the jobs of a cluster, with the caller's rights. The worker takes the leases."""
 
 from __future__ import annotations
 
@@ -8,17 +8,19 @@ from itertools import chain
 from typing import Any, Final
 
 import msgspec
-from holdfast import Client, Compare, Item, Step
+
+from holdfast._admin.clients import admin_of, client_of, learn_namespace
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, PARTS, STATES, STATUSES, WORKERS
 from holdfast._shared.jobs.entries import Entry, check, decoded, entries_in, entry_of, workers_of
 from holdfast._shared.jobs.records import Job, Worker
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.changes import Backlog
 from holdfast.changes._results import consumer_of
+from holdfast.client import Client
 from holdfast.errors import HoldfastError, InvalidError, Reason
+from holdfast.types import Item
 from holdfast.v1 import access_pb2, placement_pb2
-
-from holdfast_worker.calls import call, client_of
 
 POLL_S: Final = 0.1
 
@@ -29,6 +31,7 @@ class Jobs:
     def __init__(self, client: Client) -> None:
         """client: of any namespace. It stays the caller's to close."""
         self.client = client_of(client, JOBS_NAMESPACE)
+        self._admin = admin_of(client)
 
     async def create(self, job: Job, **fields: Any) -> Entry:
         """Stores a new job, and creates the namespace of jobs if needed. Create its consumer before.
@@ -113,7 +116,7 @@ class Jobs:
 
     async def namespaces(self, *, to_read: bool = False) -> tuple[str, ...] | None:
         """Those whose jobs the caller may change, or read. None: all."""
-        me = await call(self.client, "Access/WhoAmI")
+        me = await self._admin.who_am_i(access_pb2.WhoAmIRequest())
         right = access_pb2.Right
         administered = {r.namespace for r in me.rights if r.permission == right.PERMISSION_ADMIN}
         readable = {r.namespace for r in me.rights if r.permission == right.PERMISSION_READ and not r.prefix}
@@ -124,16 +127,12 @@ class Jobs:
         """Creates the namespace of jobs, unless it exists. The node chooses its settings."""
         try:
             if not await self.exist():
-                await call(self.client, "Placement/CreateNamespace", namespace={"name": JOBS_NAMESPACE})
+                wanted = placement_pb2.Namespace(name=JOBS_NAMESPACE)
+                await self._admin.create_namespace(placement_pb2.CreateNamespaceRequest(namespace=wanted))
         except InvalidError as problem:
             if "already exists" not in problem.message:
                 raise
-        session: Any = self.client._backend
-        for _ in range(int(self.client.timeout_s / POLL_S)):  # nodes learn of it a moment later
-            if JOBS_NAMESPACE in session.map.namespaces():
-                return
-            session.refresh_map()
-            await asyncio.sleep(POLL_S)
+        await learn_namespace(self.client, JOBS_NAMESPACE)
 
     async def exist(self) -> bool:
         """Whether the cluster has the namespace of jobs."""
@@ -146,8 +145,7 @@ class Jobs:
         return False
 
     async def _described(self) -> Sequence[placement_pb2.Namespace]:
-        answer = await call(self.client, "Placement/ListNamespaces")
-        return list(answer.namespaces)
+        return (await self._admin.list_namespaces(placement_pb2.ListNamespacesRequest())).namespaces
 
     async def _is_absence(self, problem: HoldfastError) -> bool:
         """Whether the client knows no namespace of jobs, although its user could see one."""
