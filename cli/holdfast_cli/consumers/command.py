@@ -19,13 +19,14 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.data.client import ask_cluster
 from holdfast_cli.output import (
+    Columns,
     age_text,
     bytes_field,
     bytes_text,
     parse_bytes,
-    print_json,
     print_json_line,
-    print_table,
+    print_line,
+    print_rows,
     size_text,
 )
 from holdfast_cli.parameters import BYTES
@@ -52,7 +53,17 @@ $ holdfast consumer read search
 $ holdfast consumer read search --confirm --follow -o json
 """
 _DROP = "# Remove a consumer, with the changes that wait for it\n$ holdfast consumer drop search --discard"
-_COLUMNS = ("CONSUMER", "PREFIX", "STORES", "WAITING", "REFUSED", "OLDEST", "SIZE", "FULL", "COPYING")
+_COLUMNS: Columns[Consumer] = {
+    "CONSUMER": "name",
+    "PREFIX": lambda each: bytes_text(each.prefix),
+    "STORES": "stores",
+    "WAITING": lambda each: each.backlog.keys,
+    "REFUSED": lambda each: each.backlog.refused,
+    "OLDEST": lambda each: age_text(each.backlog.oldest_ms / 1000) if each.backlog.keys else None,
+    "SIZE": lambda each: size_text(each.backlog.bytes),
+    "FULL": lambda each: f"{each.backlog.fullness:.0%}",
+    "COPYING": lambda each: bool(each.backlog.copying_shards),
+}
 
 
 def register(root: click.Group) -> None:
@@ -95,31 +106,25 @@ def create(
         ),
         writes=True,
     )  # fmt: skip
-    if options.is_json:
-        print_json(_settings(created))
-    else:
-        click.echo(f"consumer {name} gets the changes of {bytes_text(raw) or 'all keys'} in {namespace}")
+    keys = bytes_text(raw) or "all keys"
+    print_line(options, _settings(created), f"consumer {name} gets the changes of {keys} in {namespace}")
 
 
 @namespace_option
 @cluster_options
 def list_consumers(options: Options, namespace: str) -> None:
     """Lists the consumers, and what waits for each. The figures are up to a few seconds old."""
-    found = ask_cluster(options, namespace, None, lambda client: client.changes.list())
-    if options.is_json:
-        print_json(consumers_fields(found))
-    else:
-        print_consumers(found)
+    print_consumers(options, ask_cluster(options, namespace, None, lambda client: client.changes.list()))
 
 
-def consumers_fields(consumers: Iterable[Consumer]) -> list[dict[str, Any]]:
-    """The settings and the backlog of each, for JSON."""
-    return [{**_settings(each), "backlog": each.backlog._asdict()} for each in consumers]
+def consumer_fields(consumer: Consumer) -> dict[str, Any]:
+    """Its settings and its backlog, for JSON."""
+    return {**_settings(consumer), "backlog": consumer.backlog._asdict()}
 
 
-def print_consumers(consumers: Iterable[Consumer]) -> None:
-    """Prints a table of what waits for each."""
-    print_table(_COLUMNS, map(_cells, consumers))
+def print_consumers(options: Options, consumers: Iterable[Consumer]) -> None:
+    """Prints what waits for each."""
+    print_rows(options, consumers, _COLUMNS, consumer_fields)
 
 
 @click.argument("name")
@@ -175,10 +180,7 @@ def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
         return name in names
 
     existed = ask_cluster(options, namespace, None, work, writes=True)
-    if options.is_json:
-        print_json({"name": name, "dropped": existed})
-    elif existed:
-        click.echo(f"dropped consumer {name}")
+    print_line(options, {"name": name, "dropped": existed}, f"dropped consumer {name}" if existed else "")
 
 
 def _is_of_job(consumer: str) -> bool:
@@ -190,21 +192,6 @@ def _is_of_job(consumer: str) -> bool:
 def _settings(consumer: Consumer) -> dict[str, Any]:
     names = ("name", "id", "stores", "copies", "bytes_max", "starts_over")
     return {name: getattr(consumer, name) for name in names} | bytes_field("prefix", consumer.prefix)
-
-
-def _cells(consumer: Consumer) -> list[object]:
-    backlog = consumer.backlog
-    return [
-        consumer.name,
-        bytes_text(consumer.prefix),
-        consumer.stores,
-        backlog.keys,
-        backlog.refused,
-        age_text(backlog.oldest_ms / 1000) if backlog.keys else None,
-        size_text(backlog.bytes),
-        f"{backlog.fullness:.0%}",
-        bool(backlog.copying_shards),
-    ]
 
 
 def _print_page(options: Options, page: ChangePage) -> None:

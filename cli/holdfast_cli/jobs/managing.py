@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
+from operator import itemgetter
 from typing import Any, Final
 
 import click
@@ -22,59 +22,62 @@ from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli import confirmation
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
-from holdfast_cli.data.client import open_client
 from holdfast_cli.jobs import tracking
-from holdfast_cli.output import age_text, count_text, one_line, print_json, print_table
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    age_text,
+    count_text,
+    one_line,
+    print_json,
+    print_line,
+    print_rows,
+    remark,
+)
 
 DRAIN_S: Final = 3.0
 """How long `delete` lets a running job deliver what waits, before it asks."""
 RELEASE_S: Final = 20.0
 
 
-@asynccontextmanager
-async def _open(options: Options) -> AsyncIterator[Jobs]:
-    async with open_client(options, options.namespace) as client:
-        yield Jobs(client)
-
-
 async def list_jobs(options: Options, namespace: str | None) -> None:
-    async with _open(options) as jobs:
+    async with tracking.open_tracker(options) as tracker:
+        jobs = tracker.jobs
         if await jobs.namespaces(to_read=True) == ():
             raise CommandError(
                 "jobs are shown to users with the right admin on their namespace, and you have none"
             )
-        entries, workers, backlogs = (
-            await jobs.entries(namespace),
-            await jobs.workers(),
-            await jobs.backlogs(),
+        entries, workers = await jobs.entries(namespace), await jobs.workers()
+        backlogs = await jobs.backlogs()
+
+    def fields(entry: Entry) -> Fields:
+        return _fields(
+            entry, explain(entry, workers), backlogs.get((entry.job.namespace, entry.job.consumer))
         )
-    problems = [explain(entry, workers) for entry in entries]
-    queues = [backlogs.get((entry.job.namespace, entry.job.consumer)) for entry in entries]
-    if options.is_json:
-        documents = list(map(_fields, entries, problems, queues))
-        print_json({"jobs": documents, "workers": msgspec.to_builtins(workers)})
-        return
-    if entries:
-        columns = ("NAMESPACE", "NAME", "KIND", "DESTINATION", "PHASE", "WORKER", "QUEUED", "PROGRESS")
-        print_table(columns, map(_row, entries, queues))
-    else:
-        note("there are no jobs")
-    for entry, problem in zip(entries, problems, strict=True):
-        if problem:
-            note(f"{entry.job.path}: {problem}")
-    for worker in workers:
-        note(
-            one_line(f"worker {worker.name} has the destinations: {', '.join(worker.destinations) or 'none'}")
-        )
-    if not workers and not any(problems):
-        note("no worker is running")
+
+    columns: Columns[Entry] = {
+        **{
+            name.upper(): (name, one_line)
+            for name in ("namespace", "name", "kind", "destination", "phase", "worker")
+        },
+        "QUEUED": ("queue", itemgetter("keys")),
+        "PROGRESS": lambda entry: one_line(_progress_text(entry)),
+    }
+    document = {"jobs": list(map(fields, entries)), "workers": msgspec.to_builtins(workers)}
+    print_rows(options, entries, columns, fields, document=document, empty="there are no jobs")
+    problems = [f"{entry.job.path}: {why}" for entry in entries if (why := explain(entry, workers))]
+    running = [
+        one_line(f"worker {each.name} has the destinations: {', '.join(each.destinations) or 'none'}")
+        for each in workers
+    ]
+    remark(options, *(problems + running or ["no worker is running"]))
 
 
 async def show(options: Options, name: str) -> None:
-    async with _open(options) as jobs:
-        entry = await tracking.find(jobs, name)
-        job, problem = entry.job, await tracking.problem_of(jobs, entry)
-        backlog = (await jobs.backlogs()).get((job.namespace, job.consumer))
+    async with tracking.open_tracker(options) as tracker:
+        entry = await tracker.find(name)
+        job, problem = entry.job, await tracker.problem_of(entry)
+        backlog = (await tracker.jobs.backlogs()).get((job.namespace, job.consumer))
     if options.is_json:
         print_json(_fields(entry, problem, backlog))
         return
@@ -92,36 +95,36 @@ async def show(options: Options, name: str) -> None:
 
 
 async def pause(options: Options, name: str, wait_s: float) -> None:
-    async with _open(options) as jobs:
-        job = _unfinished(await tracking.find(jobs, name)).job
+    async with tracking.open_tracker(options) as tracker:
+        job = _unfinished(await tracker.find(name)).job
         options.note_cluster()
-        entry = await _pause(jobs, job, wait_s)
+        entry = await _pause(tracker.jobs, job, wait_s)
     if entry.holder:
         raise CommandError(
             f"job {job.path} is not paused yet: worker {one_line(entry.holder)} is still at work after"
             f" {wait_s:g} s. The pause stays in force; repeat the command to wait longer",
             EXIT_UNKNOWN,
         )
-    _print_outcome(options, entry, "", "is paused: no worker runs it")
+    tracking.print_job(options, entry, "", "is paused: no worker runs it")
 
 
 async def resume(options: Options, name: str) -> None:
-    async with _open(options) as jobs:
-        entry = _unfinished(await tracking.find(jobs, name))
+    async with tracking.open_tracker(options) as tracker:
+        entry = _unfinished(await tracker.find(name))
         options.note_cluster()
         if entry.job.paused or entry.phase == "stopped":
-            await jobs.change(entry.job, paused=False)
-        entry = await tracking.settled(jobs, entry.job)
-        problem = await tracking.problem_of(jobs, entry)
+            await tracker.jobs.change(entry.job, paused=False)
+        entry = await tracker.settled(entry.job)
+        problem = await tracker.problem_of(entry)
     if entry.phase == "stopped":
         raise CommandError(f"job {entry.job.path} has stopped again: {problem}")
-    _print_outcome(options, entry, problem, f"is {entry.phase}" + (f": {problem}" if problem else ""))
+    tracking.print_job(options, entry, problem, f"is {entry.phase}" + (f": {problem}" if problem else ""))
 
 
 async def delete(options: Options, name: str, confirm: str | None) -> None:
     """Drops the consumer first: a queue without a job would fill up, and stop writes."""
-    async with _open(options) as jobs:
-        entry = await tracking.find(jobs, name)
+    async with tracking.open_tracker(options) as tracker:
+        entry = await tracker.find(name)
         job = entry.job
         if confirm not in {None, job.name, job.path}:
             raise click.UsageError(f"{confirm!r} is not {job.name!r}: nothing was deleted")
@@ -131,7 +134,7 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
                 f"job {job.path} has its queue in another cluster: `{command} {job.namespace}` deletes both."
                 f" To delete only the job, add --confirm {job.name}"
             )
-        if confirm is None and _is_live_rollout(entry):
+        if confirm is None and job.kind == rollouts.KIND and entry.phase != "done":
             where = f"{job.name} -n {job.namespace}"
             raise click.UsageError(
                 f"rollout {job.name} has not ended. Without its job, devices still get what it has written,"
@@ -139,23 +142,23 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
                 f" or add --confirm {job.name}"
             )
         options.note_cluster()
-        discarded = await _drop_consumer(jobs, entry, is_confirmed=confirm is not None)
-        if entry.holder and not entry.flaw and (holder := (await _pause(jobs, job, RELEASE_S)).holder):
+        discarded = await _drop_consumer(tracker.jobs, entry, is_confirmed=confirm is not None)
+        if (
+            entry.holder
+            and not entry.flaw
+            and (holder := (await _pause(tracker.jobs, job, RELEASE_S)).holder)
+        ):
             note(f"warning: worker {one_line(holder)} is still ending its last step")
-        await jobs.delete(job)
-    if options.is_json:
-        print_json({"namespace": job.namespace, "name": job.name, "deleted": True, "discarded": discarded})
-    else:
-        lost = (
-            f", with about {count_text(discarded, 'change')} that it had not delivered" if discarded else ""
-        )
-        click.echo(f"job {job.path} is deleted{lost}")
+        await tracker.jobs.delete(job)
+    lost = f", with about {count_text(discarded, 'change')} that it had not delivered" if discarded else ""
+    document = {"namespace": job.namespace, "name": job.name, "deleted": True, "discarded": discarded}
+    print_line(options, document, f"job {job.path} is deleted{lost}")
 
 
 async def check_none(options: Options) -> None:
     """Raises CommandError if there are jobs. Without them their queues would fill up, and stop writes."""
-    async with _open(options) as jobs:
-        paths = [entry.job.path for entry in await jobs.entries()]
+    async with tracking.open_tracker(options) as tracker:
+        paths = [entry.job.path for entry in await tracker.jobs.entries()]
     if paths:
         advice = "delete them first with `holdfast job delete`, which also drops their queues"
         raise CommandError(
@@ -166,19 +169,10 @@ async def check_none(options: Options) -> None:
 async def check_no_rollout(options: Options, namespace: str) -> None:
     """Raises CommandError if one has not ended. It would go on in a new namespace of the same name."""
     with suppress(HoldfastError):  # a deletion must also work while the jobs cannot be read
-        async with _open(options) as jobs:
-            if job := await live_rollout(jobs, namespace):
+        async with tracking.open_tracker(options) as tracker:
+            if job := await tracker.jobs.live_rollout(namespace):
                 advice = f"first run `holdfast job delete {job.path} --confirm {job.name}`"
                 raise CommandError(f"its rollout {job.name} has not ended: {advice}", EXIT_REFUSED)
-
-
-async def live_rollout(jobs: Jobs, namespace: str) -> Job | None:
-    """One that may still write devices."""
-    return next((each.job for each in await jobs.entries(namespace) if _is_live_rollout(each)), None)
-
-
-def _is_live_rollout(entry: Entry) -> bool:
-    return entry.job.kind == rollouts.KIND and entry.phase != "done"
 
 
 async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int:
@@ -232,21 +226,8 @@ def _unfinished(entry: Entry) -> Entry:
     return entry
 
 
-def _print_outcome(options: Options, entry: Entry, problem: str, text: str) -> None:
-    if options.is_json:
-        print_json(tracking.fields_of(entry, problem))
-    else:
-        click.echo(one_line(f"job {entry.job.path} {text}"))
-
-
 def _fields(entry: Entry, problem: str, backlog: Backlog | None) -> dict[str, Any]:
     return tracking.fields_of(entry, problem) | {"queue": backlog._asdict() if backlog else None}
-
-
-def _row(entry: Entry, backlog: Backlog | None) -> list[str]:
-    job, queued = entry.job, str(backlog.keys) if backlog else ""
-    cells = (job.namespace, job.name, job.kind, job.destination, entry.phase, entry.holder, queued)
-    return [*map(one_line, cells), one_line(_progress_text(entry))]
 
 
 def _progress_text(entry: Entry) -> str:

@@ -18,12 +18,20 @@ from holdfast_cli.commands import (
     run,
     verb,
 )
-from holdfast_cli.mirror import create, promote, status
-from holdfast_cli.output import print_json
+from holdfast_cli.mirror import managing, status
+from holdfast_cli.output import Columns, Fields, print_rows, remark
 from holdfast_cli.parameters import BYTES, MILLISECONDS, SECONDS
 
 FENCE_AFTER_MS = (3000, 60_000)
 QUEUE_BYTES = (1 << 20, 1 << 40)
+_STATUS_COLUMNS: Columns[Fields] = {
+    "NAMESPACE": "namespace",
+    "STATE": "state",
+    "LAG": ("lag_s", "{:.2f} s".format),
+    "KEYS BEHIND": "lag_keys",
+    "COMPLETE UNTIL": "complete_until",
+    "OTHER CLUSTER": "peer",
+}
 
 EXAMPLES = """
 # Keep a copy of two namespaces of region eu in region us
@@ -148,7 +156,7 @@ def create_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> No
     keys, then each change. A mirror serves reads, and refuses writes. Repeat the command to continue after an
     interruption, or to change --queue-size or --fence-after.
     """
-    _copy(options, names, create.Asked(**asked))
+    _copy(options, names, **asked)
 
 
 @_copy_options
@@ -158,14 +166,12 @@ def reverse_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> N
     Run it against the old primary. The promoted side wins. Each key that will be overwritten or deleted is
     first saved to a file, in which the writes that never reached the mirror are marked.
     """
-    _copy(options, names, create.Asked(**asked, overwrite=True, reverses=True))
+    _copy(options, names, **asked, overwrite=True, reverses=True)
 
 
-def _copy(options: Options, names: tuple[str, ...], asked: create.Asked) -> None:
+def _copy(options: Options, names: tuple[str, ...], **asked: Any) -> None:
     options.note_cluster()
-    rows = run(create.create(options, names, asked), continues="run the same command again to go on")
-    if options.is_json:
-        print_json(rows)
+    run(managing.create(options, names, **asked), continues="run the same command again to go on")
 
 
 @_namespaces(required=False)
@@ -185,10 +191,8 @@ def show_status(options: Options, names: tuple[str, ...], max_lag_s: float) -> N
     ended its first copy, or lags more than --max-lag.
     """
     rows = run(status.collect(options, names, max_lag_s))
-    if options.is_json:
-        print_json(rows)
-    else:
-        status.show(rows)
+    print_rows(options, rows, _STATUS_COLUMNS)
+    remark(options, *(f"{row['namespace']}: {row['problem']}" for row in rows if row["problem"]))
     if not all(row["healthy"] for row in rows):
         click.get_current_context().exit(EXIT_ERROR)
 
@@ -212,12 +216,8 @@ def promote_mirrors(
     if planned and force:
         raise click.UsageError("--planned loses no write, and --force may: give one of them")
     options.note_cluster()
-    work = promote.promote(options, names, source, planned=planned, force=force)
-    rows = run(work, continues="neither side may accept writes until you run the same command again")
-    if options.is_json:
-        print_json(rows)
-    else:
-        promote.show(rows)
+    work = managing.promote(options, names, source, planned=planned, force=force)
+    run(work, continues="neither side may accept writes until you run the same command again")
 
 
 @_namespaces()
@@ -231,6 +231,4 @@ def delete_mirrors(options: Options, names: tuple[str, ...], force: bool, source
     with `holdfast mirror promote --force`.
     """
     options.note_cluster()
-    rows = run(create.delete(options, names, source, force=force), writes=True)
-    if options.is_json:
-        print_json(rows)
+    run(managing.delete(options, names, source, force=force), writes=True)

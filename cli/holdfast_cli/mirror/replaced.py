@@ -16,21 +16,36 @@ from typing import Any, Final, TextIO
 from holdfast.types import EventKind, Item
 from holdfast_worker.mirror.side import Side
 
-from holdfast_cli.commands import CommandError
-from holdfast_cli.output import bytes_field, json_line
+from holdfast_cli.commands import CommandError, note
+from holdfast_cli.output import bytes_field, count_text, json_line
+from holdfast_cli.progress_display import ProgressDisplay
 
 PAGES_AT_A_TIME: Final = 16
-NOTHING: Final = {"overwritten": 0, "deleted": 0, "unmirrored": 0, "file": None}
+NOTHING: Final[dict[str, Any]] = {"overwritten": 0, "deleted": 0, "unmirrored": 0, "file": None}
 
 
-async def save(
+async def save(here: Side, source: Side, consumer: str | None, keys: int, folder: Path) -> dict[str, Any]:
+    """As `setup.Save`. Returns the counts and the file's name. Raises CommandError, HoldfastError."""
+    name = here.namespace
+    with ProgressDisplay(f"comparing {name}", is_quiet=True) as display:
+        counts = await _save(
+            here, source, consumer, folder, lambda done: display.show(done, keys, f"{done} keys")
+        )
+    if counts["file"]:
+        note(
+            f"{name}: the copy overwrites {count_text(counts['overwritten'], 'key')} and deletes"
+            f" {counts['deleted']}. Of these, {counts['unmirrored']} may never have reached the other side."
+            f" The old values are in {counts['file']}"
+        )
+    else:
+        note(f"{name}: the copy overwrites and deletes nothing")
+    return counts
+
+
+async def _save(
     here: Side, source: Side, consumer: str | None, folder: Path, show: Callable[[int], None]
 ) -> dict[str, Any]:
-    """Returns the counts and the file's name. Raises CommandError, HoldfastError.
-
-    consumer: the one here through which the source has followed. None: any key may be unmirrored.
-    show: is told how many keys are compared.
-    """
+    """show: is told how many keys are compared."""
     queued = None if consumer is None else await _queued(here, consumer)
     try:
         path, file = _new_file(folder, here.namespace)

@@ -6,12 +6,11 @@ from typing import Any, Final
 
 from holdfast.errors import HoldfastError
 from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
+from holdfast_worker.mirror.clusters import Clusters, for_all
 from holdfast_worker.mirror.side import Role, lag_s
 
-from holdfast_cli.commands import CommandError, Options, note
-from holdfast_cli.jobs import tracking
-from holdfast_cli.mirror.sides import Clusters, connected, for_all, time_text
-from holdfast_cli.output import print_table
+from holdfast_cli.commands import CommandError, Options
+from holdfast_cli.mirror.managing import complete_until, connected
 
 _STATES: Final = {
     Role.ROLE_PROMOTING: "promoting",
@@ -38,7 +37,7 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
     stored = await clusters.job(name)
     entry = stored.entry if stored else None
     details = entry.status.progress.details if entry and entry.status and entry.phase == "running" else {}
-    problem = details.get("problem") or (await tracking.problem_of(clusters.jobs, entry) if entry else "")
+    problem = details.get("problem") or (await clusters.tracker.problem_of(entry) if entry else "")
     state, lag, complete_ms = _STATES.get(mirror.role, ""), None, None
     if mirror.role in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTED}:
         try:
@@ -66,23 +65,7 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
         "peer": mirror.peer,
         "lag_s": lag if is_following else None,
         "lag_keys": details.get("lag_keys") if is_following else None,
-        "complete_until_ms": complete_ms or None,
-        "complete_until": time_text(complete_ms),
+        **complete_until(complete_ms),
         "problem": problem or None,
         "healthy": not problem and (not is_following or (state == "following" and lag is not None)),
     }
-
-
-def show(rows: list[dict[str, Any]]) -> None:
-    """Prints them for people."""
-    columns = ("NAMESPACE", "STATE", "LAG", "KEYS BEHIND", "COMPLETE UNTIL", "OTHER CLUSTER")
-    cells = []
-    for row in rows:
-        lag = None if row["lag_s"] is None else f"{row['lag_s']:.2f} s"
-        cells.append(
-            (row["namespace"], row["state"], lag, row["lag_keys"], row["complete_until"], row["peer"])
-        )
-    print_table(columns, cells)
-    for row in rows:
-        if row["problem"]:
-            note(f"{row['namespace']}: {row['problem']}")

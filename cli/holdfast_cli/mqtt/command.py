@@ -1,4 +1,4 @@
-"""The verb and options of `holdfast mqtt`, and what it prints."""
+"""The verb and options of `holdfast mqtt`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import click
 from holdfast_cli.commands import Options, cluster_options, namespace_option, noun, run, verb
 from holdfast_cli.jobs.options import destination_option
 from holdfast_cli.mqtt import create as creating
-from holdfast_cli.output import print_json
 
 EXAMPLES = """
 # Serve the devices of `fleet` at the workers' broker `default`
@@ -63,8 +62,4 @@ def create(
     docs/guide/mqtt.md.
     """
     work = creating.create(options, namespace, name, destination, prefix, allow, replace=replace)
-    fields, text = run(work, continues=f"if job {name} exists, it goes on: see `holdfast job show {name}`")
-    if options.is_json:
-        print_json(fields)
-    else:
-        click.echo(text)
+    run(work, continues=f"if job {name} exists, it goes on: see `holdfast job show {name}`")

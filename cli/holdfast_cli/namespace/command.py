@@ -19,7 +19,7 @@ from holdfast_cli.commands import (
     verb,
 )
 from holdfast_cli.confirmation import confirm_deletion
-from holdfast_cli.consumers.command import consumers_fields, print_consumers
+from holdfast_cli.consumers.command import consumer_fields, print_consumers
 from holdfast_cli.data.client import ask_cluster
 from holdfast_cli.jobs import managing
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -209,13 +209,13 @@ def show(options: Options, name: str) -> None:
     if namespace.consumers:
         consumers = ask_cluster(options, name, None, lambda client: client.changes.list())
     if options.is_json:
-        print_json(settings | found | {"consumers": consumers_fields(consumers)})
+        print_json(settings | found | {"consumers": list(map(consumer_fields, consumers))})
         return
     print_table(("FIELD", "VALUE"), [(field.replace("_", " "), value) for field, value in settings.items()])
     figures.print_figures(settings | found)
     if consumers:
         click.echo()
-        print_consumers(consumers)
+        print_consumers(options, consumers)
 
 
 def _change(

@@ -16,7 +16,7 @@ from holdfast.errors import HoldfastError
 
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.data.client import open_client
-from holdfast_cli.output import count_text, print_json, print_table
+from holdfast_cli.output import Columns, count_text, print_rows
 from holdfast_cli.rollouts import showing, typos
 
 if TYPE_CHECKING:
@@ -31,6 +31,13 @@ WORKER_S: Final = 10.0
 STUCK_S: Final = 60.0
 """A command gives up after so long without a working job. The rollout stays."""
 KEPT_ROWS_MAX: Final = 20
+_COLUMNS: Columns[Rollout] = {
+    "NAME": "name",
+    "STATE": "state",
+    "STAGE": "stage",
+    "DEVICES": "total",
+    "OUTCOMES": showing.counts_text,
+}
 
 
 async def start(
@@ -54,13 +61,9 @@ async def start(
 async def list_rollouts(options: Options, namespace: str) -> None:
     async with open_client(options, namespace) as client:
         found = await client.rollouts.list()
-    if options.is_json:
-        print_json({"rollouts": list(map(dataclasses.asdict, found))})
-    elif found:
-        rows = ((each.name, each.state, each.stage, each.total, showing.counts_text(each)) for each in found)
-        print_table(("NAME", "STATE", "STAGE", "DEVICES", "OUTCOMES"), rows)
-    else:
-        note(f"namespace {namespace} has no rollouts")
+    document = {"rollouts": list(map(dataclasses.asdict, found))}
+    empty = f"namespace {namespace} has no rollouts"
+    print_rows(options, found, _COLUMNS, dataclasses.asdict, document=document, empty=empty)
     for each in found:
         if why := each.problem or (each.state == "aborted" and each.reason):
             note(f"{each.name}: {why}")
@@ -70,14 +73,10 @@ async def show(options: Options, namespace: str, name: str, outcomes: Sequence[s
     async with open_client(options, namespace) as client:
         found = await (_settled(client, name) if waits else client.rollouts.get(name))
         devices = [each async for each in client.rollouts.devices(name, outcomes)] if outcomes else []
-    if not outcomes:
-        showing.print_rollout(options, found)
-    elif options.is_json:
-        print_json({"devices": [each._asdict() for each in devices]})
-    elif devices:
-        showing.print_devices(devices)
+    if outcomes:
+        showing.print_devices(options, devices, f"no device is {' or '.join(outcomes)}")
     else:
-        note(f"no device is {' or '.join(outcomes)}")
+        showing.print_rollout(options, found)
     _check_not_aborted(found, waits=waits)
 
 
@@ -96,7 +95,7 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
     showing.print_rollout(options, found, more)
     if kept and not options.is_json:
         click.echo(f"\nnot restored on {count_text(len(kept), 'device')}:")
-        showing.print_devices(kept[:KEPT_ROWS_MAX])
+        showing.print_devices(options, kept[:KEPT_ROWS_MAX])
         if len(kept) > KEPT_ROWS_MAX:
             note(
                 f"all: `holdfast rollout status {name} --devices overridden --devices refused -n {namespace}`"

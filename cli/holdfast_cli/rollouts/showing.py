@@ -13,7 +13,7 @@ from holdfast._shared.rollouts import ENDS
 from holdfast._shared.text import span_text
 
 from holdfast_cli.commands import Options
-from holdfast_cli.output import count_text, one_line, print_json, print_table, time_text
+from holdfast_cli.output import Columns, Fields, count_text, one_line, print_json, print_rows, time_text
 
 if TYPE_CHECKING:
     from holdfast.rollouts import Rollout, RolloutDevice
@@ -45,10 +45,12 @@ def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None 
             click.echo(f"{label:<10} {one_line(str(text))}")
 
 
-def print_devices(devices: Sequence[RolloutDevice]) -> None:
-    print_table(
-        ("DEVICE", "OUTCOME", "DETAIL"), ([patches.printable(cell) for cell in each] for each in devices)
-    )
+def print_devices(options: Options, devices: Sequence[RolloutDevice], empty: str = "") -> None:
+    rows = [each._asdict() for each in devices]
+    columns: Columns[Fields] = {
+        name.upper(): (name, patches.printable) for name in ("device", "outcome", "detail")
+    }
+    print_rows(options, rows, columns, document={"devices": rows}, empty=empty)
 
 
 def counts_text(found: Rollout) -> str:

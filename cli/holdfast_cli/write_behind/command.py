@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -18,16 +18,27 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.jobs.options import destination_option
 from holdfast_cli.output import (
+    Columns,
+    Fields,
     bytes_field,
     bytes_text,
     count_text,
     one_line,
     parse_bytes,
-    print_json,
-    print_table,
+    print_line,
+    print_rows,
 )
 from holdfast_cli.parameters import BYTES
-from holdfast_cli.write_behind import jobs, refusals
+from holdfast_cli.write_behind import managing
+
+if TYPE_CHECKING:
+    from holdfast.changes import Change
+
+_REFUSED_COLUMNS: Columns[Change] = {
+    "KEY": lambda each: bytes_text(each.key),
+    "CHANGE": lambda each: "remove" if each.value is None else "write",
+    "REASON": ("reason", one_line),
+}
 
 EXAMPLES = """
 # Store the keys at user/ in the table users, and see what the database has refused
@@ -108,9 +119,9 @@ def create(options: Options, **asked: Any) -> None:
     Put a name with . , : or = in double quotes. TYPE is text, integer, number, boolean, json, timestamp or
     bytes. With --copy, a key that has a time to live replaces no row, as it may be a cached copy of it.
     """
-    request = jobs.Request(**asked)
+    request = managing.Asked(**asked)
     continues = f"if job {request.name} exists, it goes on: see `holdfast job show {request.name}`"
-    _show(options, run(jobs.create(options, request), continues=continues))
+    run(managing.create(options, request), continues=continues)
 
 
 @click.argument("name")
@@ -123,22 +134,14 @@ def refused(options: Options, name: str, limit: int) -> None:
 
     They are kept until they are stored, replaced by a later write, or discarded. -o json has their values.
     """
-    found = run(refusals.listed(options, name, limit + 1))
-    if options.is_json:
-        print_json([
-            bytes_field("key", each.key) | bytes_field("value", each.value) | {"reason": each.refusal}
-            for each in found[:limit]
-        ])  # fmt: skip
-    elif found:
-        rows = [
-            (bytes_text(each.key), "remove" if each.value is None else "write", one_line(each.refusal))
-            for each in found[:limit]
-        ]
-        print_table(("KEY", "CHANGE", "REASON"), rows)
-    else:
-        note("no write is refused")
+    found = run(managing.refused(options, name, limit + 1))
+    print_rows(options, found[:limit], _REFUSED_COLUMNS, _refusal_fields, empty="no write is refused")
     if len(found) > limit:
         note(f"there are more than {limit}: raise --limit")
+
+
+def _refusal_fields(change: Change) -> Fields:
+    return bytes_field("key", change.key) | bytes_field("value", change.value) | {"reason": change.refusal}
 
 
 @click.argument("name")
@@ -148,11 +151,8 @@ def retry(options: Options, name: str) -> None:
 
     Exit code 1: some are refused again.
     """
-    counts = run(refusals.retry(options, name), continues="the job tries them all the same")
-    if options.is_json:
-        print_json(counts)
-    else:
-        click.echo(f"{counts['stored']} stored, {counts['refused']} still refused")
+    counts = run(managing.retry(options, name), continues="the job tries them all the same")
+    print_line(options, counts, f"{counts['stored']} stored, {counts['refused']} still refused")
     if counts["refused"]:
         click.get_current_context().exit(EXIT_ERROR)
 
@@ -170,11 +170,8 @@ def discard(options: Options, name: str, keys: tuple[str, ...], everything: bool
     if bool(keys) == everything:
         raise click.UsageError("give keys, or --all")
     wanted = set(map(parse_bytes, keys))
-    count = run(refusals.discard(options, name, None if everything else wanted), writes=True)
-    if options.is_json:
-        print_json({"discarded": count})
-    else:
-        click.echo(f"discarded {count_text(count, 'write')}")
+    count = run(managing.discard(options, name, None if everything else wanted), writes=True)
+    print_line(options, {"discarded": count}, f"discarded {count_text(count, 'write')}")
     if wanted:
         note(f"no write is refused for: {', '.join(map(bytes_text, sorted(wanted)))}")
         click.get_current_context().exit(EXIT_ERROR)
@@ -198,12 +195,4 @@ def resolve(options: Options, name: str, trust: str, confirm: str | None, no_wai
     database  The keys of the prefix and their queued writes are deleted.
     both      Nothing is copied or deleted. Queued writes are stored.
     """  # noqa: D301 - click's mark for lines that stay as they are
-    work = jobs.resolve(options, name, trust, confirm, waits=not no_wait)
-    _show(options, run(work, continues="run the command again"))
-
-
-def _show(options: Options, outcome: jobs.Outcome) -> None:
-    if options.is_json:
-        print_json(outcome.fields)
-    else:
-        click.echo(outcome.text)
+    run(managing.resolve(options, name, trust, confirm, waits=not no_wait), continues="run the command again")

@@ -15,6 +15,7 @@ from holdfast._shared.jobs.entries import Entry, check, decoded, entries_in, ent
 from holdfast._shared.jobs.records import Job, Worker
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.arguments import Compare, Step
+from holdfast._shared.rollouts import KIND as ROLLOUT
 from holdfast.changes import Backlog
 from holdfast.changes._results import consumer_of
 from holdfast.client import Client
@@ -100,6 +101,11 @@ class Jobs:
         for part in (DEFINITIONS, LEASES, STATUSES):
             items += chain(*await asyncio.gather(*(self._scan(part + prefix) for prefix in prefixes)))
         return list(entries_in(items))
+
+    async def live_rollout(self, namespace: str) -> Job | None:
+        """A rollout that may still write devices."""
+        found = await self.entries(namespace)
+        return next((each.job for each in found if each.job.kind == ROLLOUT and each.phase != "done"), None)
 
     async def workers(self) -> list[Worker]:
         """Those that run."""

@@ -1,4 +1,4 @@
-"""`holdfast mirror promote`: decides whether a mirror may take over, and lets it.
+"""Decides whether a mirror may take over, and lets it. See procedures.py.
 
 Invariants:
 - Without --force, a mirror is promoted only if its source is fenced, or answers neither the command nor a
@@ -14,23 +14,20 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
-from typing import Any, Final
+from typing import Final
 
-import click
 from holdfast._admin.jobs import Jobs
 from holdfast._shared import retry
 from holdfast.errors import HoldfastError
 from holdfast.v1.cache_pb2 import MirrorRange
 from holdfast.v1.mirrors_pb2 import MirrorsPromoteRequest
 from holdfast.v1.placement_pb2 import Namespace
+
+from holdfast_worker.mirror.clusters import Clusters, Stored, for_all, refusal
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.pages import Pages
 from holdfast_worker.mirror.side import Role, Side, consumer_in, lag_s
-
-from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
-from holdfast_cli.jobs.managing import live_rollout
-from holdfast_cli.mirror.sides import Clusters, Stored, connected, for_all, refusal, time_text
-from holdfast_cli.output import bytes_field, bytes_text, print_table
+from holdfast_worker.procedures import ProcedureError, RequestError, UnfinishedError
 
 SILENT_S: Final = 3.0
 """A mirror that has applied no page for so long does not hear its source."""
@@ -39,12 +36,15 @@ PROMOTE_S: Final = 60.0
 
 
 @dataclass
-class _Mirror:
+class Mirror:
     """A namespace that is to take writes.
 
     Attributes:
         found: as it was at the start.
         source: None: it does not answer, or is not known.
+        is_drained: it has all writes of the source.
+        is_fenced: the source refuses writes.
+        ranges: how complete each was at the promotion. Empty for a source that takes writes again.
     """
 
     here: Side
@@ -53,6 +53,7 @@ class _Mirror:
     source: Side | None = None
     is_drained: bool = False
     is_fenced: bool = False
+    ranges: Sequence[MirrorRange] = ()
 
     @property
     def name(self) -> str:
@@ -64,25 +65,21 @@ class _Mirror:
 
 
 async def promote(
-    options: Options, names: tuple[str, ...], source: str | None, *, planned: bool, force: bool
-) -> list[dict[str, Any]]:
-    """Returns a row of JSON output for each namespace."""
-    async with connected(options) as clusters:
-        mirrors = await for_all(
-            _checked(clusters, name, source, planned=planned, force=force) for name in names
-        )
-        if planned:
-            await _hand_over([each for each in mirrors if each.is_following])
-        return await for_all(_promote(clusters, each, force=force) for each in mirrors)
+    clusters: Clusters, names: tuple[str, ...], source: str | None, *, planned: bool, force: bool
+) -> list[Mirror]:
+    """source: its name, if not as at the creation."""
+    mirrors = await for_all(_checked(clusters, name, source, planned=planned, force=force) for name in names)
+    if planned:
+        await _hand_over([each for each in mirrors if each.is_following])
+    await for_all(_promote(clusters, each, force=force) for each in mirrors)
+    return mirrors
 
 
 # ---- checks ----
 
 
-async def _checked(
-    clusters: Clusters, name: str, given: str | None, *, planned: bool, force: bool
-) -> _Mirror:
-    """Raises CommandError."""
+async def _checked(clusters: Clusters, name: str, given: str | None, *, planned: bool, force: bool) -> Mirror:
+    """Raises ObstacleError."""
     here, began = clusters.here(name), time.monotonic()
     found = await here.describe()
     if found is None or not found.mirror.role:
@@ -95,8 +92,8 @@ async def _checked(
                 f"{name} here is the source of {found.mirror.peer}, and no mirror. If that one was promoted,"
                 " the way back is `holdfast mirror reverse`. If it is lost, or was not promoted, add --force"
             )
-        return _Mirror(here, found, None)
-    mirror = _Mirror(here, found, await clusters.job(name))
+        return Mirror(here, found, None)
+    mirror = Mirror(here, found, await clusters.job(name))
     if mirror.is_following and not force and lag_s(await here.status()) is None:
         raise refusal(
             f"the first copy of {name} is not complete, so keys are missing. To accept that, add --force"
@@ -111,14 +108,14 @@ async def _checked(
     return mirror
 
 
-async def _reach_source(clusters: Clusters, mirror: _Mirror, given: str | None) -> Exception | None:
+async def _reach_source(clusters: Clusters, mirror: Mirror, given: str | None) -> Exception | None:
     """Returns why it cannot be reached."""
     if mirror.stored is None:
         return LookupError("the mirror has no job, so its source is not known")
     settings = mirror.stored.settings
     try:
         source = await clusters.source(given or settings.source, mirror.name)
-    except (HoldfastError, click.UsageError) as problem:
+    except (HoldfastError, RequestError) as problem:
         return problem
     if source.cluster_id != settings.cluster_id or source.is_same_cluster(mirror.here):
         return LookupError(
@@ -128,7 +125,7 @@ async def _reach_source(clusters: Clusters, mirror: _Mirror, given: str | None) 
     return None
 
 
-async def _check_lost(mirror: _Mirror, failure: Exception | None, began: float) -> None:
+async def _check_lost(mirror: Mirror, failure: Exception | None, began: float) -> None:
     peer = mirror.found.mirror.peer
     advice = (
         "For a handover without loss add --planned. To give up the writes that have not arrived, add --force"
@@ -148,7 +145,7 @@ async def _check_lost(mirror: _Mirror, failure: Exception | None, began: float) 
         )
 
 
-async def _check_not_given_up(mirror: _Mirror) -> None:
+async def _check_not_given_up(mirror: Mirror) -> None:
     """The mirror has taken no page since its promotion began."""
     theirs = mirror.source and await mirror.source.describe()
     if theirs and theirs.mirror.role != Role.ROLE_SUPERSEDED:
@@ -159,7 +156,7 @@ async def _check_not_given_up(mirror: _Mirror) -> None:
         )
 
 
-async def _check_handover(mirror: _Mirror, failure: Exception | None) -> None:
+async def _check_handover(mirror: Mirror, failure: Exception | None) -> None:
     if mirror.source is None or mirror.stored is None:
         raise refusal(
             f"--planned needs the source of {mirror.name}: {failure}. If it is lost, leave --planned out"
@@ -174,7 +171,7 @@ async def _check_handover(mirror: _Mirror, failure: Exception | None) -> None:
     if theirs.mirror.role == Role.ROLE_SUPERSEDED and theirs.mirror.peer != settings.successor:
         raise refusal(f"the source of {mirror.name} already has the successor {theirs.mirror.peer}")
     is_writable = theirs.mirror.role != Role.ROLE_SUPERSEDED
-    if is_writable and (job := await live_rollout(Jobs(mirror.source.client), mirror.name)):
+    if is_writable and (job := await Jobs(mirror.source.client).live_rollout(mirror.name)):
         raise refusal(
             f"rollout {job.name} has not ended at the source, and no job would stop or undo it here. First"
             f" run `holdfast rollout abort {job.name} -n {mirror.name}` or `undo` there"
@@ -184,7 +181,7 @@ async def _check_handover(mirror: _Mirror, failure: Exception | None) -> None:
 # ---- steps ----
 
 
-async def _hand_over(mirrors: list[_Mirror]) -> None:
+async def _hand_over(mirrors: list[Mirror]) -> None:
     """The first round keeps the time without writes short."""
     await for_all(map(_drain, mirrors))
     try:
@@ -192,34 +189,33 @@ async def _hand_over(mirrors: list[_Mirror]) -> None:
         await for_all(map(_drain, mirrors))
     except HoldfastError as problem:
         if problem.field == "role":  # so to give up would open both sides
-            raise CommandError(f"another command is at work: {problem}. Run this one again") from None
+            raise ProcedureError(f"another command is at work: {problem}. Run this one again") from None
         names = " ".join(each.name for each in mirrors)
-        raise CommandError(
+        raise UnfinishedError(
             f"the handover is not complete, and the source may refuse writes: {problem}. Run this command"
-            f" again. To give up, run `holdfast mirror promote {names} --force` against the source",
-            EXIT_UNKNOWN,
+            f" again. To give up, run `holdfast mirror promote {names} --force` against the source"
         ) from None
     for each in mirrors:
         each.is_drained = each.is_fenced = True
 
 
-async def _drain(mirror: _Mirror) -> None:
+async def _drain(mirror: Mirror) -> None:
     assert mirror.source is not None, "it was checked"
     assert mirror.stored is not None, "it was checked"
     await Pages(mirror.source, mirror.here, mirror.stored.settings.pinned).drain()
 
 
-async def _fence(mirror: _Mirror) -> None:
+async def _fence(mirror: Mirror) -> None:
     assert mirror.source is not None, "it was checked"
     assert mirror.stored is not None, "it was checked"
     await mirror.source.set_successor(mirror.stored.settings.successor, timeout_s=FENCE_S)
 
 
-async def _promote(clusters: Clusters, mirror: _Mirror, *, force: bool) -> dict[str, Any]:
+async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
     here, stored = mirror.here, mirror.stored
     if mirror.found.mirror.role in {Role.ROLE_SUPERSEDED, Role.ROLE_LEASED}:
         await here.set_successor("", timeout_s=FENCE_S)
-        return _row(mirror, ())
+        return
     if stored and mirror.source and not mirror.is_fenced:
         with suppress(HoldfastError):
             mirror.is_fenced = not await fence_old_primary(mirror.source, here, stored.settings)
@@ -229,8 +225,8 @@ async def _promote(clusters: Clusters, mirror: _Mirror, *, force: bool) -> dict[
         status = await here.admin.mirrors_promote(request, timeout_s=PROMOTE_S + 2 * wait_ms / 1000)
     except HoldfastError as problem:
         advice = "It may refuse writes until you run this command again"
-        raise CommandError(
-            f"the promotion of {mirror.name} is not complete: {problem}. {advice}", EXIT_UNKNOWN
+        raise UnfinishedError(
+            f"the promotion of {mirror.name} is not complete: {problem}. {advice}"
         ) from None
     if stored is not None:
         mirror.is_drained |= stored.settings.drained
@@ -240,65 +236,5 @@ async def _promote(clusters: Clusters, mirror: _Mirror, *, force: bool) -> dict[
             try:
                 await clusters.jobs.change(stored.entry.job, settings=settings, paused=False)
             except HoldfastError as problem:
-                note(f"warning: job {stored.entry.job.path} is not restarted: {problem}")
-    return _row(mirror, status.ranges)
-
-
-# ---- output ----
-
-
-def _row(mirror: _Mirror, ranges: Sequence[MirrorRange]) -> dict[str, Any]:
-    def bound(name: str, place: bytes) -> dict[str, Any]:
-        return {name: place.hex()} if mirror.found.hashed else bytes_field(name, place)
-
-    def until(time_ms: int) -> dict[str, Any]:
-        return {"complete_until_ms": time_ms or None, "complete_until": time_text(time_ms)}
-
-    return {
-        "namespace": mirror.name,
-        **until(min((each.complete_ms for each in ranges), default=0)),
-        "lossless": mirror.is_drained,
-        "source_fenced": mirror.is_fenced,
-        "ranges": [
-            {
-                **bound("start", each.places.start),
-                **bound("end", each.places.end),
-                **until(each.complete_ms),
-                "keys": each.keys,
-            }
-            for each in ranges
-        ],
-    }
-
-
-def show(rows: list[dict[str, Any]]) -> None:
-    """Prints them for people."""
-
-    def bound(span: dict[str, Any], name: str) -> str:
-        return bytes_text(span[name].encode()) if name in span else f"base64:{span[f'{name}_b64']}"
-
-    cells = [
-        (
-            row["namespace"],
-            bound(span, "start"),
-            bound(span, "end"),
-            span["keys"],
-            span["complete_until"] or "not copied",
-        )
-        for row in rows
-        for span in row["ranges"]
-    ]
-    if cells:
-        print_table(("NAMESPACE", "FROM", "TO", "KEYS", "COMPLETE UNTIL"), cells)
-    for row in rows:
-        note(f"{row['namespace']} accepts writes. {_outcome(row)}")
-
-
-def _outcome(row: dict[str, Any]) -> str:
-    if not row["ranges"]:
-        return "Make sure that the other cluster accepts none."
-    if row["lossless"]:
-        return "No write was lost, and the old primary refuses writes."
-    kept = f"It has every write that the source acknowledged before {row['complete_until']}."
-    fence = "refuses writes" if row["source_fenced"] else "is NOT fenced yet: keep clients away from it"
-    return f"{kept if row['complete_until'] else 'Its first copy was not complete.'} The old primary {fence}."
+                clusters.note(f"warning: job {stored.entry.job.path} is not restarted: {problem}")
+    mirror.ranges = status.ranges

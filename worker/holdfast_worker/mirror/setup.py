@@ -1,4 +1,4 @@
-"""Sets a mirror up, in either direction, and takes it down.
+"""Sets a mirror up, in either direction, and takes it down. See procedures.py.
 
 All namespaces are checked before one is changed. Each step is safe to repeat, so the same command continues
 after an interruption.
@@ -6,47 +6,60 @@ after an interruption.
 
 from __future__ import annotations
 
-import asyncio
 import re
-import time
+from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import click
 from holdfast._shared.jobs import entries
-from holdfast._shared.jobs.records import DEFAULT_DESTINATION, Job, Progress
+from holdfast._shared.jobs.records import Job
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1.access_pb2 import GetAccessRequest, SetNamespaceAccessRequest
 from holdfast.v1.mirrors_pb2 import MirrorsFollowRequest
 from holdfast.v1.placement_pb2 import CreateNamespaceRequest, Namespace, SetNamespaceRequest
 from holdfast.v1.types_pb2 import Consumer
+
+from holdfast_worker.mirror.clusters import Clusters, Stored, check_level, for_all, refusal
 from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
+from holdfast_worker.procedures import ProcedureError, RequestError
 
-from holdfast_cli.commands import CommandError, Options, note
-from holdfast_cli.jobs import tracking
-from holdfast_cli.mirror import replaced
-from holdfast_cli.mirror.sides import Clusters, Stored, check_level, connected, for_all, refusal
-from holdfast_cli.output import count_text
-from holdfast_cli.progress_display import ProgressDisplay
-
-POLL_S: Final = 0.25
 STEP_S: Final = 30.0
 """For a call that waits for all shards."""
-STALLED_S: Final = 30.0
+Save = Callable[[Side, Side, str | None, int], Awaitable[None]]
+"""Saves the keys of the first side that a copy of the second will replace. The first refuses writes by then.
+
+It also gets the consumer that has the changes which were not mirrored (None: any key may be one), and the
+number of keys.
+"""
 
 
 class Asked(NamedTuple):
-    """The options of `create` and `reverse`."""
+    """What `create` is to do.
+
+    Attributes:
+        source: its name for `Clusters.source`.
+        destination: its name for the workers.
+        is_destination_chosen: False: a job of the same source keeps the name that it has.
+        queue_bytes: None: as before, or the default. The same holds for `fence_after_ms`.
+        overwrite: the namespace here may have keys.
+        reverses: the namespace here must be the old primary of the source.
+    """
 
     source: str
-    destination: str | None
+    destination: str
+    is_destination_chosen: bool
     queue_bytes: int | None
     fence_after_ms: int | None
-    folder: Path
-    no_wait: bool
     overwrite: bool
-    reverses: bool = False
+    reverses: bool
+
+
+class Deleted(NamedTuple):
+    """A mirror that has ended."""
+
+    namespace: str
+    source: str
+    queue_dropped: bool
 
 
 class _Pair(NamedTuple):
@@ -99,50 +112,28 @@ def _consumer_name(mirror: Side) -> str:
     return f"{KIND}-{cluster}-{mirror.incarnation:x}"
 
 
-async def create(options: Options, names: tuple[str, ...], asked: Asked) -> list[dict[str, Any]]:
-    """Returns a row of JSON output for each namespace."""
-    async with connected(options) as clusters:
-        destination = _destination(options, asked)
-        for name in names:
-            entries.check(Job(namespace=name, name=KIND, kind=KIND, destination=destination))
-        pairs = await for_all(_checked(clusters, name, asked) for name in names)
-        rows, jobs = [], []
-        for pair in pairs:
-            try:
-                counts = await _make_mirror(pair, asked)
-                jobs.append(await _store_job(clusters, pair, asked, destination))
-            except HoldfastError as problem:
-                advice = "When that is solved, run the same command again"
-                raise CommandError(
-                    f"{pair.here.namespace} is not set up: {problem}. {advice}", cause=problem
-                ) from None
-            rows.append(
-                {"namespace": pair.here.namespace, "source": asked.source, "job": jobs[-1].path, **counts}
-            )
-        for job in jobs:
-            if asked.no_wait:
-                note(
-                    f"{job.namespace} is a mirror of {asked.source}; `holdfast mirror status` shows its copy"
-                )
-            else:
-                await _wait_for_copy(clusters, job)
-        return rows
-
-
-def _destination(options: Options, asked: Asked) -> str:
-    try:
-        return tracking.destination_name(options, asked.destination or asked.source, "cluster")
-    except click.UsageError:  # only the worker of `holdfast dev` takes an address
-        if asked.destination:
-            raise
-        return DEFAULT_DESTINATION
+async def create(clusters: Clusters, names: tuple[str, ...], asked: Asked, save: Save) -> list[Job]:
+    """Returns the job of each namespace. Its first copy may still be under way."""
+    for name in names:
+        entries.check(Job(namespace=name, name=KIND, kind=KIND, destination=asked.destination))
+    jobs = []
+    for pair in await for_all(_checked(clusters, name, asked) for name in names):
+        try:
+            await _make_mirror(clusters, pair, asked, save)
+            jobs.append(await _store_job(clusters, pair, asked))
+        except HoldfastError as problem:
+            advice = "When that is solved, run the same command again"
+            raise ProcedureError(
+                f"{pair.here.namespace} is not set up: {problem}. {advice}", problem
+            ) from None
+    return jobs
 
 
 # ---- checks ----
 
 
 async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
-    """Raises CommandError."""
+    """Raises ObstacleError."""
     source, here = await clusters.source(asked.source, name), clusters.here(name)
     if source.is_same_cluster(here):
         raise refusal(
@@ -220,14 +211,13 @@ def _own_problem(pair: _Pair, asked: Asked) -> str:
 # ---- steps ----
 
 
-async def _make_mirror(pair: _Pair, asked: Asked) -> dict[str, Any]:
-    """Returns what the copy replaces."""
-    source, counts = pair.source, dict(replaced.NOTHING)
+async def _make_mirror(clusters: Clusters, pair: _Pair, asked: Asked, save: Save) -> None:
+    source = pair.source
     overwrites = asked.overwrite and pair.ours is not None and not pair.is_following
     if pair.ours is None:
-        await _create_namespace(pair)
+        await _create_namespace(clusters, pair)
     elif overwrites:
-        counts = await _give_way(pair, pair.ours, asked.folder)
+        await _give_way(clusters, pair, pair.ours, save)
     if not pair.is_following:  # what an earlier consumer has confirmed may not be here
         earlier = pair.stored and consumer_in(pair.theirs, pair.stored.settings)
         for each in pair.theirs.consumers:
@@ -237,7 +227,6 @@ async def _make_mirror(pair: _Pair, asked: Asked) -> dict[str, Any]:
         pair.consumer, copies=True, starts_over=True, bytes_max=asked.queue_bytes, timeout_s=STEP_S
     )
     await _follow(pair, consumer_id=consumer.id, overwrite=overwrites)
-    return counts
 
 
 async def _follow(
@@ -250,7 +239,7 @@ async def _follow(
     await pair.here.admin.mirrors_follow(request, timeout_s=STEP_S)
 
 
-async def _create_namespace(pair: _Pair) -> None:
+async def _create_namespace(clusters: Clusters, pair: _Pair) -> None:
     source, here = pair.source, pair.here
     wanted = Namespace()
     wanted.CopyFrom(pair.theirs)
@@ -263,41 +252,32 @@ async def _create_namespace(pair: _Pair) -> None:
             if access.name == here.namespace:
                 await here.admin.set_namespace_access(SetNamespaceAccessRequest(namespace=access))
     except HoldfastError as problem:
-        note(f"warning: the settings of `holdfast auth namespace {here.namespace}` are not copied: {problem}")
+        clusters.note(
+            f"warning: the settings of `holdfast auth namespace {here.namespace}` are not copied: {problem}"
+        )
 
 
-async def _give_way(pair: _Pair, ours: Namespace, folder: Path) -> dict[str, Any]:
+async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save) -> None:
     """Stops the writes here, and saves what the copy will replace."""
     here, name = pair.here, pair.here.namespace
     if ours.mirror.role not in {Role.ROLE_FOLLOWING, Role.ROLE_PROMOTING}:
         await here.set_successor(pair.source.peer, timeout_s=STEP_S)
     elif lag_s(await here.status()) is None:
-        note(f"{name}: no value is saved, because an incomplete copy cannot be read")
-        return dict(replaced.NOTHING)
+        clusters.note(f"{name}: no value is saved, because an incomplete copy cannot be read")
+        return
     # After a restore or recovery, the queue does not tell what was mirrored.
     old, followed = pair.old_consumer, (pair.theirs.mirror.incarnation, pair.theirs.mirror.consumer_id)
     consumer = old.name if old and followed == (here.incarnation, old.id) else None
-    with ProgressDisplay(f"comparing {name}", is_quiet=True) as display:
-        counts = await replaced.save(
-            here, pair.source, consumer, folder, lambda done: display.show(done, ours.keys, f"{done} keys")
-        )
-    if counts["file"]:
-        note(
-            f"{name}: the copy overwrites {count_text(counts['overwritten'], 'key')} and deletes"
-            f" {counts['deleted']}. Of these, {counts['unmirrored']} may never have reached the other side."
-            f" The old values are in {counts['file']}"
-        )
-    else:
-        note(f"{name}: the copy overwrites and deletes nothing")
+    await save(here, pair.source, consumer, ours.keys)
     if old:
         await here.client.changes.drop(old.name, discard=True, timeout_s=STEP_S)
-    return counts
 
 
-async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked, destination: str) -> Job:
+async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked) -> Job:
     mirror, stored = (await pair.here.status()).mirror, pair.stored
     kept_ms = stored.settings.fence_after_ms if stored and pair.is_following else 0
-    if stored and stored.settings.source == asked.source and not asked.destination:
+    destination = asked.destination
+    if stored and stored.settings.source == asked.source and not asked.is_destination_chosen:
         destination = stored.entry.job.destination
     settings = Settings(
         source=asked.source,
@@ -316,45 +296,20 @@ async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked, destination:
     ).job
 
 
-async def _wait_for_copy(clusters: Clusters, job: Job) -> None:
-    """Raises CommandError if the job does not work."""
-    name, worked_at = job.namespace, time.monotonic()
-    with ProgressDisplay(f"copying {name}") as display:
-        while entry := await clusters.jobs.get(name, KIND):
-            progress = entry.progress or Progress()
-            if entry.phase != "running":
-                why = await tracking.problem_of(clusters.jobs, entry)
-            elif progress.doing == "following":
-                display.print(f"{name} is copied, and follows {job.settings['source']}")
-                return
-            elif not (why := progress.details.get("problem", "")):
-                done, total, worked_at = progress.done or 0, progress.total or 0, time.monotonic()
-                if total:
-                    display.show(done, total, f"{100 * done // total} % of {count_text(total, 'key')}")
-            if entry.phase in {"stopped", "done", "paused"} or time.monotonic() > worked_at + STALLED_S:
-                cause = f"Its job is {entry.phase}" + (f": {why}" if why else "")
-                raise CommandError(f"{name} is a mirror, but its copy is not complete. {cause}")
-            if why:
-                display.show(0, 1, why)
-            await asyncio.sleep(POLL_S)
-    raise CommandError(f"job {job.path} was deleted meanwhile")
-
-
 # ---- the end of a mirror ----
 
 
 async def delete(
-    options: Options, names: tuple[str, ...], source: str | None, *, force: bool
-) -> list[dict[str, Any]]:
-    """Returns a row of JSON output for each namespace."""
-    async with connected(options) as clusters:
-        found = [await clusters.job(name) for name in names]
-        if missing := [name for name, stored in zip(names, found, strict=True) if stored is None]:
-            raise refusal(f"there is no job of a mirror for {', '.join(missing)}")
-        return [await _delete(clusters, stored, source, force=force) for stored in found if stored]
+    clusters: Clusters, names: tuple[str, ...], source: str | None, *, force: bool
+) -> list[Deleted]:
+    """source: its name, if not as at the creation. force: also if it does not answer."""
+    found = [await clusters.job(name) for name in names]
+    if missing := [name for name, stored in zip(names, found, strict=True) if stored is None]:
+        raise refusal(f"there is no job of a mirror for {', '.join(missing)}")
+    return [await _delete(clusters, stored, source, force=force) for stored in found if stored]
 
 
-async def _delete(clusters: Clusters, stored: Stored, given: str | None, *, force: bool) -> dict[str, Any]:
+async def _delete(clusters: Clusters, stored: Stored, given: str | None, *, force: bool) -> Deleted:
     job, settings = stored.entry.job, stored.settings
     is_dropped = False
     try:
@@ -369,11 +324,13 @@ async def _delete(clusters: Clusters, stored: Stored, given: str | None, *, forc
         if role != Role.ROLE_SUPERSEDED and consumer_in(found, settings):
             await source.client.changes.drop(settings.consumer, discard=True, timeout_s=STEP_S)
             is_dropped = True
-    except (HoldfastError, click.UsageError) as problem:
+    except (HoldfastError, RequestError) as problem:
         if not force:
             advice = "Name the source with --from, or add --force"
-            raise CommandError(f"the mirror of {job.namespace} is not deleted: {problem}. {advice}") from None
-        note(f"warning: the source keeps consumer {settings.consumer} of {job.namespace}: {problem}")
+            raise ProcedureError(
+                f"the mirror of {job.namespace} is not deleted: {problem}. {advice}"
+            ) from None
+        clusters.note(f"warning: the source keeps consumer {settings.consumer} of {job.namespace}: {problem}")
     await clusters.jobs.delete(job)
-    note(f"{job.namespace} no longer follows {settings.source}; its keys stay")
-    return {"namespace": job.namespace, "source": settings.source, "queue_dropped": is_dropped}
+    clusters.note(f"{job.namespace} no longer follows {settings.source}; its keys stay")
+    return Deleted(job.namespace, settings.source, is_dropped)

@@ -1,0 +1,160 @@
+"""The work of `holdfast write-behind ...`: calls the procedures, and shows how far a copy is."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Final
+
+import click
+from holdfast._shared.jobs import entries
+from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.records import Job
+from holdfast.changes import Change
+from holdfast_worker.procedures import Tracker
+from holdfast_worker.write_behind import mapping, refusals, setup
+from holdfast_worker.write_behind.settings import KIND
+
+from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.confirmation import is_interactive
+from holdfast_cli.jobs import tracking
+from holdfast_cli.output import bytes_text, count_text, parse_bytes
+from holdfast_cli.progress_display import ProgressDisplay
+
+LINE_EVERY_S: Final = 10.0
+"""Between the reports of a copy, without a terminal."""
+
+
+@dataclass(frozen=True)
+class Asked:
+    """The options of `create`."""
+
+    name: str
+    namespace: str
+    destination: str
+    table: str
+    prefix: str
+    key: str | None
+    keep_prefix: bool
+    value: str | None
+    columns: tuple[str, ...]
+    devices: bool
+    rounds: bool
+    update_only: bool
+    create_table: bool
+    copy: bool
+    replace: bool
+    queue_size: int | None
+    no_wait: bool
+
+
+async def create(options: Options, asked: Asked) -> None:
+    """Raises click.ClickException, HoldfastError."""
+    request = setup.Request(
+        mapping=_mapping_of(asked), prefix=parse_bytes(asked.prefix), copy=asked.copy,
+        creates_table=asked.create_table, queue_bytes=asked.queue_size, waits=not asked.no_wait,
+    )  # fmt: skip
+    destination = tracking.destination_name(options, asked.destination, "database")
+    job = Job(namespace=asked.namespace, name=asked.name, kind=KIND, destination=destination)
+    entries.check(job)
+    options.note_cluster()
+    async with tracking.open_tracker(options, job.namespace) as tracker:
+        if existing := await tracker.predecessor(job, replace=asked.replace):
+            entry = await setup.replace(tracker, existing, destination, request)
+        else:
+            entry = await setup.create(tracker, job, request)
+        await _report(options, tracker, entry, waits=request.waits and not existing)
+
+
+def _mapping_of(asked: Asked) -> mapping.Mapping:
+    try:
+        schema, table = mapping.table_of(asked.table)
+        key = None if asked.key is None else mapping.column_of(asked.key)
+        whole = () if asked.value is None else (mapping.column_of(asked.value),)
+        fields = mapping.fields_of(asked.columns)
+    except ValueError as problem:
+        raise click.UsageError(str(problem)) from None
+    for field in fields if asked.devices else ():
+        if field.path[0] not in mapping.DEVICE_FIELDS:
+            known = ", ".join(mapping.DEVICE_FIELDS)
+            example = f"{field.column}=reported.{field.path[0]}"
+            raise click.UsageError(f"a device has only the fields {known}; try --column {example}")
+    if asked.update_only and asked.create_table:
+        raise click.UsageError("a new table has no rows to update: give --update-only or --create-table")
+    return mapping.Mapping(
+        table, schema, key, whole + fields, keeps_prefix=asked.keep_prefix, devices=asked.devices,
+        rounds=asked.rounds, only_updates=asked.update_only,
+    )  # fmt: skip
+
+
+@asynccontextmanager
+async def _found(options: Options, name: str) -> AsyncIterator[tuple[Tracker, Job]]:
+    async with tracking.open_tracker(options) as tracker:
+        yield tracker, (await tracker.find(name, kind=KIND)).job
+
+
+async def refused(options: Options, name: str, limit: int) -> list[Change]:
+    async with _found(options, name) as (tracker, job):
+        return await refusals.listed(tracker, job, limit)
+
+
+async def retry(options: Options, name: str) -> dict[str, int]:
+    async with _found(options, name) as (tracker, job):
+        return await refusals.retry(tracker, job)
+
+
+async def discard(options: Options, name: str, keys: set[bytes] | None) -> int:
+    async with _found(options, name) as (tracker, job):
+        return await refusals.discard(tracker, job, keys)
+
+
+async def resolve(options: Options, name: str, trust: str, confirm: str | None, *, waits: bool) -> None:
+    async with _found(options, name) as (tracker, job):
+        entry = await setup.resolve(tracker, job, trust, lambda loss: _confirm(job, loss, confirm))
+        await _report(options, tracker, await tracker.restarted(job) if waits else entry, waits=waits)
+
+
+def _confirm(job: Job, loss: str, given: str | None) -> None:
+    if given is None and is_interactive():
+        given = click.prompt(f"This deletes {loss}. Type {job.name} to confirm", err=True)
+    if given not in (job.name, job.path):
+        raise click.UsageError(f"this deletes {loss}: confirm it with --confirm {job.name}")
+
+
+async def _report(options: Options, tracker: Tracker, entry: Entry, *, waits: bool) -> None:
+    job, settings = entry.job, setup.settings_of(entry.job)
+    if waits and settings.copy != "none" and entry.phase != "waiting":
+        entry = await _copied(tracker, job)
+        if (await tracker.client_for(job).changes.take(job.consumer, refused=True, limit=1)).changes:
+            note(f"warning: some rows were refused: see `holdfast write-behind refused {job.path}`")
+    keys = f"the keys at {bytes_text(settings.prefix_bytes)}" if settings.prefix else "all keys"
+    stores = "stores" if entry.phase == "running" else "will store"
+    if problem := await tracker.problem_of(entry):
+        note(f"warning: job {job.path} is {entry.phase}, so writes are only queued: {problem}")
+    tracking.print_job(options, entry, problem, f"{stores} {keys} in table {settings.mapping.label}")
+
+
+async def _copied(tracker: Tracker, job: Job) -> Entry:
+    """Shows the progress of the copy until it ends. Raises CommandError if the job ends before."""
+    with ProgressDisplay("copying") as display:
+        while entry := await tracker.jobs.wait(job, _has_ended, 0.3 if sys.stderr.isatty() else LINE_EVERY_S):
+            if _has_ended(entry):
+                break
+            done, total = (entry.progress.done or 0, entry.progress.total or 0) if entry.progress else (0, 0)
+            if problem := await tracker.problem_of(entry):
+                display.show(done, total, f"it waits: {problem}")
+            elif total:
+                display.show(done, total, f"{done} of about {total} keys")
+    if entry is None or entry.phase != "running":
+        why = f"is {entry.phase}: {await tracker.problem_of(entry)}" if entry else "was deleted"
+        raise CommandError(f"the copy has not ended, as job {job.path} {why}".removesuffix(": "))
+    note(f"the copy has ended after {count_text((await tracker.jobs.state(job)).get('copied', 0), 'key')}")
+    return entry
+
+
+def _has_ended(entry: Entry) -> bool:
+    if entry.phase == "running" and entry.status:
+        return not entry.status.progress.doing.startswith("copying")
+    return entry.phase in {"stopped", "paused"}

@@ -1,0 +1,109 @@
+"""What the procedures share that create or change a job. They run in the caller's process, not in a worker.
+
+A procedure takes a `Tracker`, and raises ProcedureError or HoldfastError. It needs none of the packages of
+the extra `worker`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from holdfast._admin.clients import client_of
+from holdfast._admin.jobs import Jobs
+from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.matching import explain
+from holdfast._shared.jobs.records import Job, now_ms
+from holdfast.client import Client
+from holdfast.errors import HoldfastError
+
+START_S: Final = 30.0
+NOTICE_S: Final = 2.5
+"""The time that a worker needs to load and announce a new destination."""
+FAILING: Final = ("retrying", "stopped")
+_UNTRIED: Final = ("waiting", "starting")
+
+
+class ProcedureError(Exception):
+    """A procedure has failed. The message says what it has left, and how to go on."""
+
+    def __init__(self, message: str, cause: HoldfastError | None = None) -> None:
+        super().__init__(message)
+        self.cause = cause
+
+
+class RequestError(ProcedureError):
+    """What was asked for is wrong or unclear."""
+
+
+class ObstacleError(ProcedureError):
+    """Something in a cluster is in the way. Nothing was changed."""
+
+
+class UnfinishedError(ProcedureError):
+    """It is not known how much of the procedure has taken effect."""
+
+
+class Tracker:
+    """Finds a job, waits for its start, and says why it does not work.
+
+    Attributes:
+        note: gets each sentence about progress, and each warning.
+    """
+
+    def __init__(
+        self, client: Client, note: Callable[[str], None], starts_worker: Callable[[], object] = bool
+    ) -> None:
+        """starts_worker: whether the cluster starts a worker for its first job, as `holdfast dev` does."""
+        self.client, self.jobs, self.note, self._starts_worker = client, Jobs(client), note, starts_worker
+
+    def client_for(self, job: Job) -> Client:
+        """A client of the job's namespace."""
+        return client_of(self.client, job.namespace)
+
+    async def find(self, name: str, *, kind: str = "") -> Entry:
+        """The job NAMESPACE/NAME, or the only one called NAME."""
+        namespace, _, short = name.rpartition("/")
+        known = [each for each in await self.jobs.entries(namespace or None) if kind in {"", each.job.kind}]
+        found = [entry for entry in known if entry.job.name == short]
+        if len(found) > 1:
+            raise RequestError(f"say which job you mean: {', '.join(entry.job.path for entry in found)}")
+        if not found:
+            names = ", ".join(entry.job.path for entry in known[:8]) or "none"
+            raise ProcedureError(f"there is no {kind + ' ' if kind else ''}job {name!r}; there are: {names}")
+        return found[0]
+
+    async def predecessor(self, job: Job, *, replace: bool) -> Job | None:
+        """The job that has this one's name, if it may be replaced. None: the name is free."""
+        existing = await self.jobs.get(job.namespace, job.name)
+        if existing and not (replace and existing.job.kind == job.kind):
+            advice = "choose another name" + ", or change it with --replace" * (existing.job.kind == job.kind)
+            raise ObstacleError(f"job {job.path} already exists: {advice}")
+        return existing.job if existing else None
+
+    async def settled(self, job: Job) -> Entry:
+        """Waits up to START_S until a worker has tried the job, or it is clear that none can."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + START_S
+        while True:
+            entry = await self.jobs.wait(job, lambda entry: entry.phase not in _UNTRIED, NOTICE_S)
+            if entry is None:
+                raise ProcedureError(f"job {job.path} was deleted meanwhile")
+            if entry.phase not in _UNTRIED or clock() >= deadline or await self.problem_of(entry):
+                return entry
+
+    async def restarted(self, job: Job) -> Entry:
+        """As `settled`, after a change of the job. Raises ProcedureError if it fails now."""
+        if (entry := await self.settled(job)).phase in FAILING:
+            problem = await self.problem_of(entry)
+            raise ProcedureError(f"the change is saved, but job {job.path} is {entry.phase}: {problem}")
+        return entry
+
+    async def problem_of(self, entry: Entry) -> str:
+        """As `explain`. A worker that the cluster starts gets time for that."""
+        workers = await self.jobs.workers() if entry.phase == "waiting" else []
+        is_new = now_ms() < entry.job.created_ms + 1000 * START_S
+        if entry.phase == "waiting" and not workers and is_new and self._starts_worker():
+            return ""
+        return explain(entry, workers)

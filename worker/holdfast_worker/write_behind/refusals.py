@@ -1,0 +1,74 @@
+"""Lists, retries and discards the writes that a job has set aside in its queue. See procedures.py."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.records import Job
+from holdfast._shared.retry import NOT_YET
+from holdfast.changes import Change, ChangePage
+
+from holdfast_worker.procedures import ProcedureError, Tracker
+
+RETRY_S: Final = 300.0
+
+
+async def listed(tracker: Tracker, job: Job, limit: int) -> list[Change]:
+    """At most `limit`. Needs no worker."""
+    found: list[Change] = []
+    async for page in _pages(tracker, job):
+        found += page.changes
+        if len(found) >= limit:
+            break
+    return found[:limit]
+
+
+async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
+    """Returns how many, and takes them out of `keys`. None: all. Needs no worker."""
+    count = 0
+    async for page in _pages(tracker, job):
+        kept = {
+            each.key: each.refusal
+            for each in page.changes
+            # Whoever waits for a write that is only put off would take it for stored.
+            if each.refusal.startswith(NOT_YET) or (keys is not None and each.key not in keys)
+        }
+        if len(kept) < len(page.changes):
+            await tracker.client_for(job).changes.confirm(page, kept)
+            count += len(page.changes) - len(kept)
+        if keys:
+            keys.difference_update(each.key for each in page.changes if each.key not in kept)
+    return count
+
+
+async def retry(tracker: Tracker, job: Job) -> dict[str, int]:
+    """Starts the job again, which begins with the refused writes. Returns how many are stored and refused."""
+    if job.paused:
+        raise ProcedureError(f"job {job.path} is paused; `holdfast job resume {job.path}` also tries them")
+    await tracker.jobs.change(job)
+    if (entry := await tracker.settled(job)).phase != "running":
+        problem = await tracker.problem_of(entry)
+        tracker.note(f"job {job.path} is {entry.phase}" + (f": {problem}" if problem else ""))
+    elif tried := await tracker.jobs.wait(job, _has_tried, RETRY_S):
+        entry = tried
+    if entry.phase != "running" or not _counts(entry):
+        raise ProcedureError(f"they were not all tried yet: see `holdfast job show {job.path}`")
+    return _counts(entry)
+
+
+def _has_tried(entry: Entry) -> bool:
+    return entry.phase != "running" or bool(_counts(entry))
+
+
+def _counts(entry: Entry) -> dict[str, int]:
+    return dict(entry.status.progress.details.get("retried", {})) if entry.status else {}
+
+
+async def _pages(tracker: Tracker, job: Job) -> AsyncIterator[ChangePage]:
+    changes, start = tracker.client_for(job).changes, b""
+    while True:
+        yield (page := await changes.take(job.consumer, start=start, refused=True))
+        if not (start := page.next):
+            return

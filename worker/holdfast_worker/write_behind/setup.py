@@ -1,0 +1,139 @@
+"""Creates a write-behind job, changes it, or begins a new term of it. See procedures.py."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.records import Job
+from holdfast._shared.text import bytes_text, count_text
+from holdfast.changes import Consumer
+from holdfast.client import Client
+from holdfast.errors import HoldfastError
+
+from holdfast_worker.procedures import FAILING, ProcedureError, RequestError, Tracker
+from holdfast_worker.write_behind.mapping import Mapping
+from holdfast_worker.write_behind.settings import KIND, Settings, new_term, prefix_text
+
+CONSUMER_NAME_MAX: Final = 64
+
+
+@dataclass(frozen=True, kw_only=True)
+class Request:
+    """What a job is to store.
+
+    Attributes:
+        copy: also the keys that exist.
+        queue_bytes: None: as before, or the default.
+        waits: until a worker has tried the job.
+    """
+
+    mapping: Mapping
+    prefix: bytes
+    copy: bool
+    creates_table: bool
+    queue_bytes: int | None
+    waits: bool
+
+
+async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
+    """Creates the job's consumer, then the job. One that fails before it has written is deleted again."""
+    client, jobs = tracker.client_for(job), tracker.jobs
+    name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
+    old = await _consumer(client, name)  # of a job that was lost: it may have writes
+    copies = request.copy or bool(old and old.copies)
+    consumer = await client.changes.create(
+        name, prefix=request.prefix, stores=True, copies=copies, bytes_max=request.queue_bytes
+    )
+    settings = Settings(
+        mapping=request.mapping, prefix=prefix_text(request.prefix), consumer_id=consumer.id,
+        incarnation=consumer.incarnation, queue_bytes=request.queue_bytes,
+        copy="careful" if request.copy else "none", creates_table=request.creates_table,
+    )  # fmt: skip
+    try:
+        entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
+    except HoldfastError as problem:
+        advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"
+        raise ProcedureError(f"{problem}. Its queue exists. {advice}", problem) from None
+    if request.waits:
+        entry = await tracker.settled(entry.job)
+        if entry.phase in FAILING and not await jobs.state(job):
+            await jobs.delete(job)
+            if old is None:
+                await client.changes.drop(name, discard=True)
+            raise ProcedureError(f"{await tracker.problem_of(entry)}. No job was created")
+    return entry
+
+
+async def replace(tracker: Tracker, job: Job, destination: str, request: Request) -> Entry:
+    """The term stays, so the job stops if the table or the database is not the one that it has written."""
+    client, settings = tracker.client_for(job), settings_of(job)
+    if request.prefix != (prefix := settings.prefix_bytes):
+        raise RequestError(f"job {job.path} has the prefix {bytes_text(prefix)!r}, which cannot change")
+    if request.copy:
+        tracker.note(
+            f"nothing is copied; for that, run `holdfast write-behind resolve {job.path} --trust cache`"
+        )
+    if request.queue_bytes and (old := await _consumer(client, job.consumer)):
+        await client.changes.create(
+            old.name, prefix=prefix, stores=True, copies=old.copies, bytes_max=request.queue_bytes
+        )
+    settings = msgspec.structs.replace(
+        settings, mapping=request.mapping, creates_table=request.creates_table,
+        queue_bytes=request.queue_bytes or settings.queue_bytes,
+    )  # fmt: skip
+    entry = await tracker.jobs.change(job, settings=_plain(settings), destination=destination)
+    return await tracker.restarted(job) if request.waits else entry
+
+
+async def resolve(tracker: Tracker, job: Job, trust: str, confirm: Callable[[str], None]) -> Entry:
+    """Begins a new term. trust: the side that is right: cache, database or both.
+
+    confirm: is told what will be deleted, and raises an exception unless that is wanted.
+    """
+    client, settings = tracker.client_for(job), settings_of(job)
+    prefix, old = settings.prefix_bytes, await _consumer(client, job.consumer)
+    if trust == "database":
+        if settings.mapping.devices:
+            raise RequestError("documents cannot be loaded from their rows: use --trust cache or both")
+        queued = count_text(old.backlog.keys + old.backlog.refused if old else 0, "write")
+        keys = f"all keys at {bytes_text(prefix)!r} of {job.namespace}"
+        confirm(f"{keys}, and {queued} that the database does not have")
+        await client.changes.drop(job.consumer, discard=True)
+    consumer = await client.changes.create(
+        job.consumer,
+        prefix=prefix,
+        stores=True,
+        copies=bool(old and old.copies and trust != "database"),
+        bytes_max=old.bytes_max if old else settings.queue_bytes,
+    )
+    if trust == "database":
+        tracker.note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
+    elif trust == "both" and old is None:
+        tracker.note("warning: the job had no queue, so keys that were written meanwhile are not stored")
+    elif trust == "both" and (await tracker.jobs.state(job)).get("is_copying"):
+        tracker.note("warning: the job's copy had not ended, and its remaining keys are not stored")
+    settings = msgspec.structs.replace(
+        settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
+        copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,
+    )  # fmt: skip
+    return await tracker.jobs.change(job, settings=_plain(settings), paused=False)
+
+
+def settings_of(job: Job) -> Settings:
+    """Raises ProcedureError if they cannot be read."""
+    try:
+        return msgspec.convert(job.settings, Settings)
+    except msgspec.ValidationError as flaw:
+        raise ProcedureError(f"job {job.path}: its settings are invalid: {flaw}. Delete it") from None
+
+
+async def _consumer(client: Client, name: str) -> Consumer | None:
+    return next((each for each in await client.changes.list() if each.name == name), None)
+
+
+def _plain(settings: Settings) -> dict[str, Any]:
+    return msgspec.json.decode(msgspec.json.encode(settings), type=dict)
