@@ -50,7 +50,7 @@ class Service(Protocol):
     @property
     def map(self) -> ShardMap: ...
 
-    async def call(self, method: str, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
+    async def call(self, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
         """place: one that the call concerns. Raises HoldfastError."""
 
 
@@ -115,14 +115,14 @@ class ChangeQueues:
             "copy_number": checked_revision("copy_number", copy_number),
         }
         request = placement_pb2.SetNamespaceRequest(name=self._client.namespace, set_consumer=settings)
-        found = await self._call("SetNamespace", request, self._slow(timeout_s))
+        found = await self._call(request, self._slow(timeout_s))
         return next(
             consumer_of(each, found.incarnation) for each in found.namespace.consumers if each.name == name
         )
 
     async def list(self, *, timeout_s: float | None = None) -> builtins.list[Consumer]:
         """The consumers, each with what waits for it."""
-        found = await self._call("ListNamespaces", placement_pb2.ListNamespacesRequest(), timeout_s)
+        found = await self._call(placement_pb2.ListNamespacesRequest(), timeout_s)
         for namespace in found.namespaces:
             if namespace.name == self._client.namespace:
                 return [consumer_of(each, found.incarnation) for each in namespace.consumers]
@@ -133,7 +133,7 @@ class ChangeQueues:
         request = placement_pb2.SetNamespaceRequest(
             name=self._client.namespace, drop_consumer=_name(name), discard_changes=flag(discard, "discard")
         )
-        await self._call("SetNamespace", request, self._slow(timeout_s))
+        await self._call(request, self._slow(timeout_s))
 
     # ---- consuming ----
 
@@ -235,7 +235,7 @@ class ChangeQueues:
         request = pb.ChangesConfirmRequest(namespace=self._client.namespace, **_receipt(page, refusals))
         if not page.receipt:
             return 0
-        return int((await self._call("Confirm", request, self._slow(timeout_s), page.places.start)).confirmed)
+        return int((await self._call(request, self._slow(timeout_s), page.places.start)).confirmed)
 
     async def wait(self, key: str | bytes, revision: int = 0, *, timeout_s: float | None = None) -> None:
         """Returns when a write or removal is in the database: all consumers that store have confirmed it.
@@ -254,7 +254,7 @@ class ChangeQueues:
             namespace=namespace, key=raw, revision=checked_revision("revision", revision)
         )
         try:
-            await self._call("Wait", request, timeout_s, self._service.map.units_of(namespace).placed(raw))
+            await self._call(request, timeout_s, self._service.map.units_of(namespace).placed(raw))
         except DeadlineError as problem:  # the last attempt often ends without a word from its node
             message = f"{raw[:80]!r} is not known to be stored yet ({problem.message})"
             raise error(Reason.DEADLINE, f"{message}: see `holdfast consumer list`") from None
@@ -288,7 +288,7 @@ class ChangeQueues:
         # An attempt gets 0.4 of the timeout, and a node waits for half of that at most.
         limit_s = max(self._slow(None), 5 * wait_s) if timeout_s is None else timeout_s
         asked_at = elapsed_ms() / 1000
-        return page_of(await self._call("Take", request, limit_s, places.start), places.start, asked_at)
+        return page_of(await self._call(request, limit_s, places.start), places.start, asked_at)
 
     def _cuts(self, prefix: bytes, places: KeyRange) -> builtins.list[bytes]:
         """Where the shards begin that have keys of the prefix in this range, but for the first."""
@@ -299,11 +299,9 @@ class ChangeQueues:
     def _slow(self, timeout_s: float | None) -> float:
         return max(self._client.timeout_s, SLOW_TIMEOUT_S) if timeout_s is None else timeout_s
 
-    async def _call(
-        self, method: str, request: Any, timeout_s: float | None, place: bytes | None = None
-    ) -> Any:
+    async def _call(self, request: Any, timeout_s: float | None, place: bytes | None = None) -> Any:
         self._client._home.check()
-        return await self._service.call(method, request, self._client._timeout(timeout_s), place)
+        return await self._service.call(request, self._client._timeout(timeout_s), place)
 
 
 def _name(given: str) -> str:

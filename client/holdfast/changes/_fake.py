@@ -25,7 +25,12 @@ from holdfast.v1 import cache_pb2, placement_pb2, types_pb2
 from holdfast.v1 import changes_pb2 as pb
 
 CONSUMERS_MAX: Final = 16
-METHODS: Final = {"Take": "take", "Confirm": "confirm", "Wait": "wait", "ListNamespaces": "list"}
+_NAMES: Final = {
+    pb.ChangesTakeRequest: "take",
+    pb.ChangesConfirmRequest: "confirm",
+    pb.ChangesWaitRequest: "wait",
+    placement_pb2.ListNamespacesRequest: "list",
+}
 
 
 @dataclass
@@ -106,10 +111,10 @@ class FakeChanges:
 
     # ---- the methods ----
 
-    async def call(self, method: str, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
+    async def call(self, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
         del place
         await asyncio.sleep(0)
-        name = METHODS.get(method) or ("drop" if request.drop_consumer else "create")
+        name = _NAMES.get(type(request)) or ("drop" if request.drop_consumer else "create")
         with self._backend.calling(f"changes.{name}"):
             self._follow_history()
             return await getattr(self, f"_{name}")(request, timeout_s)

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from holdfast._session import unary
 from holdfast._session.session import Session
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import changes_pb2, placement_pb2
@@ -15,13 +16,7 @@ from holdfast.v1 import changes_pb2, placement_pb2
 MAP_EVERY_S: Final = 5.0
 NEWS_S: Final = 1.0
 """How long a node may take to learn of an upgrade."""
-_METHODS: Final[dict[str, tuple[str, Any]]] = {
-    "Take": ("Changes", changes_pb2.ChangesTakeResponse),
-    "Confirm": ("Changes", changes_pb2.ChangesConfirmResponse),
-    "Wait": ("Changes", changes_pb2.ChangesWaitResponse),
-    "SetNamespace": ("Placement", placement_pb2.SetNamespaceResponse),
-    "ListNamespaces": ("Placement", placement_pb2.ListNamespacesResponse),
-}
+_WRITES: Final = (changes_pb2.ChangesConfirmRequest, placement_pb2.SetNamespaceRequest)
 
 
 class RemoteChanges:
@@ -49,19 +44,19 @@ class RemoteChanges:
                 raise error(Reason.INVALID, f"change queues need feature level 4: {cure}")
             await asyncio.sleep(NEWS_S / 20)
 
-    async def call(self, method: str, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
-        session, (service, response) = self._session, _METHODS[method]
+    async def call(self, request: Any, timeout_s: float, place: bytes | None = None) -> Any:
+        session, rpc = self._session, rpc_of(request)
         await session.wait_for_cluster(timeout_s)
-        if method != "ListNamespaces":
+        if not isinstance(request, placement_pb2.ListNamespacesRequest):
             await self._check_level(timeout_s)
         shard = None if place is None else self.map.at(request.namespace, place)
         data = request.SerializeToString()
         answer = await unary.call(
             session,
-            f"/holdfast.v1.{service}/{method}",
+            rpc.path,
             data,
             timeout_s,
             node=(shard.leader or shard.replicas[0].node) if shard else 0,
-            repeated=(lambda _: data) if method in ("Confirm", "SetNamespace") else None,
+            repeated=(lambda _: data) if isinstance(request, _WRITES) else None,
         )
-        return response.FromString(answer)
+        return rpc.response.FromString(answer)

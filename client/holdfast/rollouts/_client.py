@@ -17,6 +17,7 @@ from holdfast._session.session import Session
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
 from holdfast._shared.rollouts import Outcome
 from holdfast.errors import HoldfastError, InvalidError, Reason, error
@@ -106,17 +107,26 @@ class Rollouts:
             **_canary(canary),
         )
         # Without a cluster, this fails in the usual time. Start itself would try for minutes.
-        await self._call("List", min(self._client._timeout(timeout_s), self._client.timeout_s))
-        fields = {"plan": plan, "dry_run": flag(dry_run, "dry_run"), "request_id": secrets.token_hex(8)}
-        return rollout_of((await self._call("Start", timeout_s, name=name, **fields)).rollout)
+        await self._call(
+            pb.RolloutsListRequest(), min(self._client._timeout(timeout_s), self._client.timeout_s)
+        )
+        request = pb.RolloutsStartRequest(
+            name=text(name, "name"),
+            plan=plan,
+            dry_run=flag(dry_run, "dry_run"),
+            request_id=secrets.token_hex(8),
+        )
+        return rollout_of((await self._call(request, timeout_s)).rollout)
 
     async def get(self, name: str, *, timeout_s: float | None = None) -> Rollout:
         """Its state and counts."""
-        return rollout_of((await self._call("Get", timeout_s, name=name)).rollout)
+        return rollout_of(
+            (await self._call(pb.RolloutsGetRequest(name=text(name, "name")), timeout_s)).rollout
+        )
 
     async def list(self, *, timeout_s: float | None = None) -> builtins.list[Rollout]:
         """All of the namespace, oldest first."""
-        return [rollout_of(each) for each in (await self._call("List", timeout_s)).rollouts]
+        return [rollout_of(each) for each in (await self._call(pb.RolloutsListRequest(), timeout_s)).rollouts]
 
     async def pause(self, name: str, *, timeout_s: float | None = None) -> Rollout:
         """Writes no further devices until `resume`."""
@@ -160,40 +170,45 @@ class Rollouts:
         """The devices that now have an outcome such as "failed"; without one, all. It scans the fleet."""
         wanted, place = texts_of(outcomes, "outcomes") or list(Outcome), b""
         while True:
-            page = await self._call("Survey", timeout_s, name=name, outcomes=wanted, page=place)
+            request = pb.RolloutsSurveyRequest(name=text(name, "name"), outcomes=wanted, page=place)
+            page = await self._call(request, timeout_s)
             for each in page.devices:
                 yield RolloutDevice(each.device, each.outcome, each.detail)
             if not (place := page.next):
                 return
 
-    async def _change(self, name: str, action: int, timeout_s: float | None) -> Rollout:
-        return rollout_of((await self._call("Change", timeout_s, name=name, action=action)).rollout)
+    async def _change(
+        self, name: str, action: pb.RolloutsChangeRequest.Action.ValueType, timeout_s: float | None
+    ) -> Rollout:
+        request = pb.RolloutsChangeRequest(name=text(name, "name"), action=action)
+        return rollout_of((await self._call(request, timeout_s)).rollout)
 
-    async def _call(self, method: str, timeout_s: float | None, **fields: Any) -> Any:
+    async def _call(self, request: Any, timeout_s: float | None) -> Any:
         client = self._client
         client._home.check()
         if not isinstance(client._backend, Session):
             raise invalid("client", "a fake has no worker, so it has no rollouts: use `holdfast dev`")
-        text(fields.get("name", ""), "name")
-        data = getattr(pb, f"Rollouts{method}Request")(
-            namespace=client.namespace, **fields
-        ).SerializeToString()
+        request.namespace = client.namespace
+        rpc, data = rpc_of(request), request.SerializeToString()
+        is_start = isinstance(request, pb.RolloutsStartRequest)
         limit_s = client._timeout(timeout_s)
         try:
             answer = await unary.call(
                 client._backend,
-                f"/holdfast.v1.Rollouts/{method}",
+                rpc.path,
                 data,
                 limit_s,
-                repeated=(lambda _: data) if method in {"Start", "Change"} else None,
-                waits_s=limit_s if method == "Start" else 0,
+                repeated=(lambda _: data)
+                if is_start or isinstance(request, pb.RolloutsChangeRequest)
+                else None,
+                waits_s=limit_s if is_start else 0,
             )
         except InvalidError as problem:
             if problem.field != "method":
                 raise
             advice = "`holdfast cluster upgrade` tells what is left to do"
             raise invalid("cluster", f"has no rollouts before its upgrade is finished: {advice}") from None
-        return getattr(pb, f"Rollouts{method}Response").FromString(answer)
+        return rpc.response.FromString(answer)
 
 
 def _names(devices: Iterable[str] | None) -> list[str]:

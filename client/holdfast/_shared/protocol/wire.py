@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from holdfast._shared.protocol.arguments import Compare, Step
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
@@ -28,11 +29,11 @@ from holdfast.v1.cache_pb2 import Result, StreamRequest, StreamResponse, WatchRe
 
 __all__ = ["OperationMessage", "Result", "StreamRequest", "StreamResponse", "WatchResponse"]
 
-STREAM = "/holdfast.v1.Cache/Stream"
-WATCH = "/holdfast.v1.Watch/Watch"
-GET_MAP = "/holdfast.v1.Placement/GetMap"
-TXN = "/holdfast.v1.Cache/Txn"
-LIST_NAMESPACES = "/holdfast.v1.Placement/ListNamespaces"
+STREAM = rpc_of(StreamRequest).path
+WATCH = rpc_of(pb.WatchRequest).path
+GET_MAP = rpc_of(placement_pb2.GetMapRequest).path
+TXN = rpc_of(pb.TxnRequest).path
+LIST_NAMESPACES = rpc_of(placement_pb2.ListNamespacesRequest).path
 # Name of the trailing metadata of a failed unary call. It holds a serialized holdfast.v1.Error.
 ERROR_METADATA = "holdfast-error-bin"
 
