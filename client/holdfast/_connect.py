@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Final, Generic, NamedTuple, NoReturn, Protocol, TypeVar
 
 from holdfast._near.session import NearSession, checked_prefixes
 from holdfast._process import fork_locks, green_threads
@@ -37,17 +37,24 @@ _AWAITED: Final = (
 _NO: Final = ("0", "false", "no", "off")
 
 
-class Connecting:
+class _Closable(Protocol):
+    async def aclose(self) -> None: ...
+
+
+Connected = TypeVar("Connected", bound=_Closable)
+
+
+class Connecting(Generic[Connected]):
     """Returned by `connect`: await it to get a client, or use it in an `async with` statement."""
 
-    def __init__(self, make: Awaitable[Client]) -> None:
-        self._make = make
-        self._client: Client | None = None
+    def __init__(self, make: Awaitable[Connected], module: str = "holdfast") -> None:
+        self._make, self._module = make, module
+        self._client: Connected | None = None
 
-    def __await__(self) -> Generator[object, None, Client]:
+    def __await__(self) -> Generator[object, None, Connected]:
         return self._make.__await__()
 
-    async def __aenter__(self) -> Client:
+    async def __aenter__(self) -> Connected:
         self._client = await self._make
         return self._client
 
@@ -64,7 +71,8 @@ class Connecting:
         def __enter__(self) -> NoReturn:
             if isinstance(self._make, Coroutine):
                 self._make.close()  # otherwise Python also warns that it was never awaited
-            message = "write `async with holdfast.connect(...)`, or `with holdfast.connect_blocking(...)`"
+            module = self._module
+            message = f"write `async with {module}.connect(...)`, or `with {module}.connect_blocking(...)`"
             raise InvalidTypeError(Reason.INVALID, message)
 
         def __exit__(self, *_: object) -> None:
@@ -89,7 +97,7 @@ def connect(
     direct: bool | None = None,
     near_cache: NearCache | None = None,
     wait: bool | None = None,
-) -> Connecting:
+) -> Connecting[Client]:
     """Connects to a cluster and returns a `Client`.
 
         async with holdfast.connect("10.0.0.1:7400,10.0.0.2:7400") as client:

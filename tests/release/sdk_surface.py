@@ -34,6 +34,7 @@ PUBLIC_MODULES = (
     "holdfast.changes",
     "holdfast.rollouts",
     "holdfast.django",
+    "holdfast.admin",
 )
 # Special methods for `with`, `for` and `in`, and their async versions.
 PROTOCOLS = (

@@ -146,6 +146,7 @@ STOPS_AT = {
         "holdfast._session.streams.stream",
         "holdfast.watch",
         "holdfast._admin.*",
+        "holdfast.admin.*",
         "holdfast._shared.documents.*",
         "holdfast.devices.*",
         "holdfast.changes.*",

@@ -29,7 +29,7 @@ class Cluster:
     tls: holdfast.Tls | bool = False
     api_token: str | Path = field(default="", repr=False)
 
-    def connect(self, **options: Any) -> Connecting:
+    def connect(self, **options: Any) -> Connecting[holdfast.Client]:
         """As `holdfast.connect`. It never uses the credentials that the worker has for its own cluster."""
         return holdfast.connect(self.endpoints, tls=self.tls, api_token=self.api_token, **options)
 
