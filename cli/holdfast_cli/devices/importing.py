@@ -167,7 +167,7 @@ class Import:
         for name in sorted(outer_names):
             request = pb.DevicesImportRequest(device=name, dry_run=True)
             try:
-                await client.devices._call("Import", request, self._timeout_s)
+                await client.devices._call(request, self._timeout_s)
             except HoldfastError as problem:
                 if problem.field in ("method", "document"):  # of an earlier release, or of a node beside one
                     raise methods.unfinished_upgrade("device import") from None
@@ -186,7 +186,7 @@ class Import:
             request.overwrite, request.dry_run = self._overwrite, self._dry_run
             request.request_id = secrets.token_urlsafe(6)
             try:
-                outcome = _OUTCOMES[(await client.devices._call("Import", request, self._timeout_s)).result]
+                outcome = _OUTCOMES[(await client.devices._call(request, self._timeout_s)).result]
             except HoldfastError as problem:
                 failures.append((f"{place}: device {shown(request.device)}", problem))
             else:

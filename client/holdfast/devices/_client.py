@@ -42,7 +42,7 @@ Patch = Mapping[str, Any]
 class Service(Protocol):
     """holdfast.v1.Devices. Methods raise HoldfastError."""
 
-    async def call(self, method: str, request: Any, timeout_s: float) -> Any: ...
+    async def call(self, request: Any, timeout_s: float) -> Any: ...
 
     def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]: ...
 
@@ -132,7 +132,7 @@ class Devices:
             first_attempt=True,
             request_id=secrets.token_urlsafe(6),
         )
-        return updated_of(await self._call("Update", request, timeout_s))
+        return updated_of(await self._call(request, timeout_s))
 
     async def get(self, device: str, *, fetch: bool = False, timeout_s: float | None = None) -> Device | None:
         """The document; None if there is none.
@@ -140,7 +140,7 @@ class Devices:
         fetch: the caller passes the settings on to the device, so rollouts count them as fetched.
         """
         request = pb.DevicesGetRequest(device=text(device, "device"), fetch=flag(fetch, "fetch"))
-        found = await self._call("Get", request, timeout_s)
+        found = await self._call(request, timeout_s)
         return device_of(found.document, found.age_ms) if found.HasField("document") else None
 
     async def sync(
@@ -171,7 +171,7 @@ class Devices:
             first_attempt=reported is not None,
             sequence=sequence and checked_revision("sequence", sequence),
         )
-        return changes_of(await self._call("Sync", request, timeout_s))
+        return changes_of(await self._call(request, timeout_s))
 
     def watch(
         self,
@@ -227,7 +227,7 @@ class Devices:
         request: Any = pb.DevicesFindRequest(selection=chosen) if chosen.where else _list_request(chosen)
         request.limit, request.with_fields, tally = listing.PAGE_MAX, flag(stamps, "stamps"), Tally()
         has_found = False
-        async for page in self._pages("Find" if chosen.where else "List", request, timeout_s):
+        async for page in self._pages(request, timeout_s):
             tally.add_doubts(getattr(page, "doubts", ()))
             has_found |= bool(page.documents)
             for document in page.documents:
@@ -260,13 +260,13 @@ class Devices:
         request = pb.DevicesCountRequest(selection=chosen, by=texts_of(by, "by"), paged=True)
         tally, age_ms = Tally(), 0
         try:
-            async for page in self._pages("Count", request, timeout_s):
+            async for page in self._pages(request, timeout_s):
                 tally.add(page)
                 age_ms = max(age_ms, page.age_ms)
         except InvalidError as problem:
             if problem.field != "method" or request.by or chosen.where:
                 raise
-            pages = self._pages("List", _list_request(chosen), timeout_s)
+            pages = self._pages(_list_request(chosen), timeout_s)
             tally.total = sum([len(page.documents) async for page in pages])
         if not tally.total:
             _warn_of_patterns(chosen)
@@ -283,25 +283,25 @@ class Devices:
         limit_s, began = self._client._timeout(timeout_s), time.monotonic()
         if (found := await self.get(device, timeout_s=limit_s)) is not None:
             request.created_ms = found.created_ms  # an attempt that arrives late must spare its successor
-            await self._call("Delete", request, max(0.01, began + limit_s - time.monotonic()))
+            await self._call(request, max(0.01, began + limit_s - time.monotonic()))
         return found is not None
 
     async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:
         """The JSON Schema of the namespace, if it has one."""
-        found = await self._call("GetSchema", pb.DevicesGetSchemaRequest(), timeout_s)
+        found = await self._call(pb.DevicesGetSchemaRequest(), timeout_s)
         return json.loads(found.schema) if found.schema else None
 
     async def set_schema(self, schema: Mapping[str, Any] | None, *, timeout_s: float | None = None) -> None:
         """Sets the JSON Schema that `desired` must satisfy after each later update. None removes it."""
-        await self._call("SetSchema", pb.DevicesSetSchemaRequest(schema=_json(schema, "schema")), timeout_s)
+        await self._call(pb.DevicesSetSchemaRequest(schema=_json(schema, "schema")), timeout_s)
 
     def _check_usable(self) -> None:
         """A watch holds this method, which keeps the client alive."""
         self._client._home.check()
 
-    async def _pages(self, method: str, request: Any, timeout_s: float | None) -> AsyncIterator[Any]:
+    async def _pages(self, request: Any, timeout_s: float | None) -> AsyncIterator[Any]:
         while True:
-            yield (page := await self._call(method, request, timeout_s))
+            yield (page := await self._call(request, timeout_s))
             if not page.next:
                 return
             request.page = page.next
@@ -312,8 +312,8 @@ class Devices:
         request.namespace = self._client.namespace
         return request
 
-    async def _call(self, method: str, request: Any, timeout_s: float | None) -> Any:
-        return await self._service.call(method, self._completed(request), self._client._timeout(timeout_s))
+    async def _call(self, request: Any, timeout_s: float | None) -> Any:
+        return await self._service.call(self._completed(request), self._client._timeout(timeout_s))
 
 
 def _list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:

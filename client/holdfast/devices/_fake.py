@@ -12,6 +12,7 @@ from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
 from holdfast.types import EventKind
 from holdfast.v1 import cache_pb2 as pb
@@ -31,8 +32,9 @@ class FakeDevices:
         self._backend = backend
         self.now_ms: int = backend.now_ms
 
-    async def call(self, method: str, request: Any, timeout_s: float) -> Any:
+    async def call(self, request: Any, timeout_s: float) -> Any:
         del timeout_s
+        method = rpc_of(request).name
         await asyncio.sleep(0)
         with self._backend.calling("devices." + _NAMES.get(method, method.lower())):
             return await methods.UNARY[method](self, request)

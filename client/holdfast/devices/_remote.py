@@ -17,12 +17,12 @@ from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared import retry
 from holdfast._shared.documents.methods import WRITES, new_field, unfinished_upgrade
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
 
 log = logging.getLogger("holdfast.devices")
 
-SERVICE: Final = "/holdfast.v1.Devices/"
 MAP_SHARE: Final = 0.002
 SAME_FAILURES_MAX: Final = 2
 """A watch that is refused tries once more: a new API token or another node may be accepted."""
@@ -47,8 +47,9 @@ class RemoteDevices:
         if not self._session.has_queues:  # they came with the same feature level
             raise unfinished_upgrade(field)
 
-    async def call(self, method: str, request: Any, timeout_s: float) -> Any:
-        if not self._session.has_queues and method != "Sync" and (field := new_field(request)):
+    async def call(self, request: Any, timeout_s: float) -> Any:
+        rpc, is_sync = rpc_of(request), isinstance(request, pb.DevicesSyncRequest)
+        if not self._session.has_queues and not is_sync and (field := new_field(request)):
             began = time.monotonic()
             await self._check_level(field, timeout_s)
             timeout_s = max(0.01, began + timeout_s - time.monotonic())
@@ -60,30 +61,30 @@ class RemoteDevices:
 
         data = await unary.call(
             self._session,
-            SERVICE + method,
+            rpc.path,
             request.SerializeToString(),
             timeout_s,
             node=self._leader(request),
-            repeated=repeated if method in WRITES else None,
+            repeated=repeated if rpc.name in WRITES else None,
         )
-        return getattr(pb, f"Devices{method}Response").FromString(data)
+        return rpc.response.FromString(data)
 
     async def watch(self, request: pb.DevicesWatchRequest) -> AsyncGenerator[pb.DevicesWatchResponse]:
-        async with aclosing(self._follow("Watch", request, request.device)) as responses:
+        async with aclosing(self._follow(request, request.device)) as responses:
             async for response in responses:
                 if response.point != request.since:
                     request.since = response.point
                     yield response
 
     async def watch_fleet(self, request: pb.DevicesWatchFleetRequest) -> AsyncGenerator[Any]:
-        async with aclosing(self._follow("WatchFleet", request, request.prefix + "*")) as responses:
+        async with aclosing(self._follow(request, request.prefix + "*")) as responses:
             async for response in responses:
                 request.point = response.point
                 yield response
 
-    async def _follow(self, method: str, request: Any, name: str) -> AsyncGenerator[Any]:
+    async def _follow(self, request: Any, name: str) -> AsyncGenerator[Any]:
         """The responses of one call after the other. The caller keeps the point in the request up to date."""
-        decode = getattr(pb, f"Devices{method}Response").FromString
+        rpc = rpc_of(request)
         session, tried = self._session, set[str]()
         attempts: retry.Attempts | None = None  # since the last response
         is_new = True
@@ -94,11 +95,11 @@ class RemoteDevices:
             if tried.issuperset(known):
                 tried.clear()
             address = next(address for address in known if address not in tried)
-            stream = session.channels.open_responses(address, SERVICE + method, request.SerializeToString())
+            stream = session.channels.open_responses(address, rpc.path, request.SerializeToString())
             try:
                 with session.streams.probing(address):
                     async for data in stream:
-                        response, attempts = decode(data), None
+                        response, attempts = rpc.response.FromString(data), None
                         is_new = False
                         tried.clear()
                         session.streams.open(address).has_served_watch = True

@@ -87,7 +87,7 @@ class Actions:
                 device=address.device, reported="{}", if_version=document.version
             )
             with suppress(HoldfastError):  # a mirror or a full cluster still sends the settings
-                await self._call("Update", contact)
+                await self._call(contact)
         return shadows.whole(document)
 
     async def _update(self, address: Address, request: Request, request_id: str) -> Json:
@@ -107,7 +107,7 @@ class Actions:
             before = await self._existing(address)
             self._notices.expect_deletion(address.device, before.version)
             deletion = pb.DevicesDeleteRequest(device=address.device, created_ms=before.created_ms)
-            if await self._write("Delete", deletion, None, before.version):
+            if await self._write(deletion, None, before.version):
                 return {"version": before.version}
 
     async def _sync(self, address: Address, request: Request, request_id: str) -> Json:
@@ -115,7 +115,7 @@ class Actions:
         methods.check_request(sync)  # before the report is stored
         if request.state:
             await self._store(address.device, request, request_id)
-        answer = await self._call("Sync", sync)
+        answer = await self._call(sync)
         return {"patch": patches.loads(answer.patch or "{}"), "point": answer.point, "full": answer.full}
 
     # ---- calls ----
@@ -138,7 +138,7 @@ class Actions:
                 with_documents=True,
             )
             told = self._notices.expect(device, request_id, request.token, before.version)
-            if answer := await self._write("Update", update, request.version, before.version):
+            if answer := await self._write(update, request.version, before.version):
                 return answer.current, told if answer.version != before.version else None
 
     def _permitted(self, request: Request, document: pb.DeviceDocument) -> dict[str, Json | None]:
@@ -150,14 +150,12 @@ class Actions:
             del state["desired"]
         return state or {"reported": {}}
 
-    async def _call(self, method: str, request: Any) -> Any:
+    async def _call(self, request: Any) -> Any:
         async with self._turns:
-            return await self._run.client.devices._call(method, request, None)
+            return await self._run.client.devices._call(request, None)
 
     async def _read(self, device: str, *, fetch: bool = False) -> pb.DeviceDocument | None:
-        found: pb.DevicesGetResponse = await self._call(
-            "Get", pb.DevicesGetRequest(device=device, fetch=fetch)
-        )
+        found: pb.DevicesGetResponse = await self._call(pb.DevicesGetRequest(device=device, fetch=fetch))
         return found.document if found.HasField("document") else None
 
     async def _existing(self, address: Address, *, fetch: bool = False) -> pb.DeviceDocument:
@@ -165,7 +163,7 @@ class Actions:
             raise Rejected(404, f"No shadow exists with name: '{address.shadow or address.device}'")
         return document
 
-    async def _write(self, method: str, write: Any, expected: int | None, version: int) -> Any:
+    async def _write(self, write: Any, expected: int | None, version: int) -> Any:
         """Returns the answer. None: the document no longer has the version that was read, so read it again.
 
         expected: the version that the device has given.
@@ -173,7 +171,7 @@ class Actions:
         self._run.check_held()
         write.if_version = version if expected is None else expected
         try:
-            return await self._call(method, write)
+            return await self._call(write)
         except ConditionFailedError as problem:
             if problem.field != "if_version" or expected is not None:
                 raise

@@ -189,7 +189,7 @@ class Notices:
         """
         self._being_read[device] = this_read = object()
         try:
-            found = await self._client.devices._call("Get", pb.DevicesGetRequest(device=device), None)
+            found = await self._client.devices._call(pb.DevicesGetRequest(device=device), None)
         finally:
             if is_latest := self._being_read.get(device) is this_read:
                 del self._being_read[device]
