@@ -87,12 +87,12 @@ class CatalogCalls:
         acts: dict[str, Act] = {
             "BeginRestore": self._begin, "StageNamespace": self._stage, "EndRestore": self._end,
         }  # fmt: skip
-        handlers = {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+        handlers = {name: self._writer.leader.handler(act) for name, act in acts.items()}
         return handlers | {"GetCatalog": self._catalog}
 
     async def _catalog(self, request: pb.GetCatalogRequest, call: Call) -> Any:
         if not request.own_copy:
-            return await self._writer.leader.at_leader("GetCatalog", self._get, request, call)
+            return await self._writer.leader.at_leader(self._get, request, call)
         context, core = self._context, self._core
         await formed_for(call, context)
         shards, table = context.routing.live_map(), context.gate.table

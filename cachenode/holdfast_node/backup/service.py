@@ -125,7 +125,7 @@ class BackupService:
         async def send(address: str, left_s: float) -> Any:
             if address == self._context.address_of(self._context.node):
                 return await self._write_records(request)
-            return await self._forwarder.ask(address, "WriteRecords", request, left_s)
+            return await self._forwarder.ask(address, request, left_s)
 
         try:
             return int(

@@ -72,14 +72,14 @@ class RoleCalls:
             "Follow": self._follow, "Status": self._status, "Promote": self._promote,
             "SetSuccessor": self._set_successor,
         }  # fmt: skip
-        return {name: partial(self._at_leader, name, act) for name, act in acts.items()}
+        return {name: partial(self._at_leader, act) for name, act in acts.items()}
 
-    async def _at_leader(self, name: str, act: Act, request: Any, call: Call) -> Any:
+    async def _at_leader(self, act: Act, request: Any, call: Call) -> Any:
         await self._context.formed()
         if self._context.feature_level < MIRRORS_LEVEL:
             message = f"mirrors need feature level {MIRRORS_LEVEL}: see `holdfast cluster upgrade`"
             raise error(Reason.CONDITION_FAILED, message)
-        return await self._leader.at_leader(name, act, request, call)
+        return await self._leader.at_leader(act, request, call)
 
     def _steps(self, leading: Leading, space: Namespace) -> Steps:
         def unchanged() -> Mirror:

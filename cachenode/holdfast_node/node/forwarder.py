@@ -14,23 +14,13 @@ from typing import Any, Final
 
 import grpc
 from google.protobuf.message import DecodeError
-from google.protobuf.message_factory import GetMessageClass
 from holdfast._shared.network.api_token import ApiToken, Metadata
 from holdfast._shared.network.channels import Channels, refusal_of
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import OPENING
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
-from holdfast.v1 import (
-    access_pb2,
-    backup_pb2,
-    cache_pb2,
-    changes_pb2,
-    mirrors_pb2,
-    placement_pb2,
-    recovery_pb2,
-    tracing_pb2,
-)
 
 from holdfast_node.access.gate import NODE
 
@@ -40,21 +30,6 @@ FOR_KEY: Final = "holdfast-for"
 FORWARDED_KEY: Final = "holdfast-forwarded"
 HEALTH: Final = "/grpc.health.v1.Health/Check"
 HEALTH_TIMEOUT_S: Final = 0.5
-METHODS: Final = {
-    method.name: method
-    for module in (
-        cache_pb2,
-        changes_pb2,
-        mirrors_pb2,
-        placement_pb2,
-        access_pb2,
-        backup_pb2,
-        recovery_pb2,
-        tracing_pb2,
-    )
-    for service in module.DESCRIPTOR.services_by_name.values()
-    for method in service.methods
-}
 
 
 class _Secret(ApiToken):
@@ -90,7 +65,6 @@ class Forwarder(Channels):
     async def ask(
         self,
         address: str,
-        name: str,
         request: Any,
         timeout_s: float,
         *,
@@ -98,15 +72,15 @@ class Forwarder(Channels):
         is_write: bool = False,
         server_name: str | None = None,
     ) -> Any:
-        """One attempt at a unary method of holdfast.v1. Raises HoldfastError.
+        """One attempt at the unary method that takes this request. Raises HoldfastError.
 
         metadata: by default, the node calls for itself. server_name: see `channel`.
         """
-        method = METHODS[name]
+        rpc = rpc_of(request)
         call = self.channel(address, server_name).unary_unary(
-            f"/{method.containing_service.full_name}/{name}",
+            rpc.path,
             request_serializer=type(request).SerializeToString,
-            response_deserializer=GetMessageClass(method.output_type).FromString,
+            response_deserializer=rpc.response.FromString,
         )
         try:
             headers = self.metadata() if metadata is None else metadata
@@ -115,12 +89,10 @@ class Forwarder(Channels):
             raise error_of(failure, is_write=is_write) from None
 
     async def forward(
-        self, address: str, name: str, request: Any, timeout_s: float, *, caller: str, is_write: bool = False
+        self, address: str, request: Any, timeout_s: float, *, caller: str, is_write: bool = False
     ) -> Any:
         """Forwards a call, and follows one refusal that names a leader. Raises HoldfastError."""
-        ask = partial(
-            self.ask, name=name, request=request, metadata=self.forwarding(caller), is_write=is_write
-        )
+        ask = partial(self.ask, request=request, metadata=self.forwarding(caller), is_write=is_write)
         try:
             return await ask(address, timeout_s=timeout_s)
         except HoldfastError as refusal:

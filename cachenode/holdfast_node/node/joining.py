@@ -138,12 +138,12 @@ async def _ask(
     async def send(*_: object) -> Any:
         try:
             if is_known:
-                kept = (await ask("ListNodes", pb.ListNodesRequest())).nodes
+                kept = (await ask(pb.ListNodesRequest())).nodes
                 request.address = next((n.address for n in kept if n.incarnation == incarnation), "")
                 request.address = request.address or config.advertise
             if config.cluster_id:
-                _check_cluster(config, (await ask("GetMap", pb.GetMapRequest())).cluster_id)
-            return await ask("JoinCluster", request)
+                _check_cluster(config, (await ask(pb.GetMapRequest())).cluster_id)
+            return await ask(request)
         except HoldfastError as problem:
             if cause := await channels.diagnose(config.join, problem.message):
                 raise JoinRefusedError(f"{refusal}: {cause}") from None

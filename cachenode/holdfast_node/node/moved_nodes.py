@@ -103,7 +103,7 @@ class AddressUpdates:
     async def _announce(self) -> None:
         """Reports the address of this node to the placement group."""
         config = self._config
-        nodes = await self._ask(self._itself, "ListNodes", pb.ListNodesRequest())
+        nodes = await self._ask(self._itself, pb.ListNodesRequest())
         if nodes is None or not any(self._is_me(node) for node in nodes.nodes):
             return  # the placement group has no leader yet, or does not know this node
         request = pb.JoinClusterRequest(
@@ -114,7 +114,7 @@ class AddressUpdates:
             program_level=LEVEL_MAX,
             peer_port=self._peer_port(),
         )
-        if await self._ask(self._itself, "JoinCluster", request, logs_refusals=True):
+        if await self._ask(self._itself, request, logs_refusals=True):
             log.info("node.moved node=%d address=%s", config.node, config.advertise)
 
     def _is_me(self, node: pb.Node) -> bool:
@@ -128,17 +128,17 @@ class AddressUpdates:
         for address in dict.fromkeys([self._config.join, *there[:1]]):
             if not address:
                 continue
-            answer = await self._ask(address, "ListNodes", pb.ListNodesRequest())
+            answer = await self._ask(address, pb.ListNodesRequest())
             for node in answer.nodes if answer is not None else ():
                 is_there = node.state == pb.Node.STATE_UP
                 if is_there and node.id in missing and node.address != self._book.address(node.id):
                     self._moved(node.id, node.address)
 
-    async def _ask(self, address: str, name: str, request: Any, *, logs_refusals: bool = False) -> Any:
+    async def _ask(self, address: str, request: Any, *, logs_refusals: bool = False) -> Any:
         """Returns the answer, or None. logs_refusals: log each new reason of a refusal once."""
         host = split_address("advertise", self._config.advertise)[0] if address == self._itself else None
         try:
-            return await self._channels.ask(address, name, request, TIMEOUT_S, server_name=host)
+            return await self._channels.ask(address, request, TIMEOUT_S, server_name=host)
         except HoldfastError as failure:
             why = str(failure)
             if logs_refusals and why != self._last_refusal:

@@ -83,7 +83,7 @@ class QueueWaits:
             if "" in addresses or any(map(has_page, shards)):
                 return
             asks = [
-                asyncio.create_task(self._forward(address, "Take", request, 2 * REVIEW_S, call))
+                asyncio.create_task(self._forward(address, request, 2 * REVIEW_S, call))
                 for address in addresses
             ]
             try:
@@ -125,7 +125,7 @@ class QueueWaits:
                         return
                     late = error(Reason.DEADLINE, f"the write still waits for consumer {', '.join(names)}")
                 elif not call.is_forwarded and (address := self._other_node(entry)):
-                    await self._forward(address, "Wait", request, min(left_s, 4 * REVIEW_S), call)
+                    await self._forward(address, request, min(left_s, 4 * REVIEW_S), call)
                     return
                 else:
                     raise error(Reason.NO_QUORUM, f"no replica of shard {entry.group} answers")
@@ -218,6 +218,6 @@ class QueueWaits:
         nodes = sorted(filter(context.is_connected, nodes), key=lambda node: node != entry.leader)
         return context.address_of(nodes[0]) if nodes else ""
 
-    async def _forward(self, address: str, name: str, request: Any, timeout_s: float, call: Call) -> None:
+    async def _forward(self, address: str, request: Any, timeout_s: float, call: Call) -> None:
         headers = self._forwarder.forwarding(call.caller.vouched())
-        await self._forwarder.ask(address, name, request, timeout_s, metadata=headers)
+        await self._forwarder.ask(address, request, timeout_s, metadata=headers)

@@ -73,7 +73,7 @@ class RecoveryService:
         self, address: str, step: private.RecoveryStep, timeout_s: float
     ) -> private.RecoverySurvey:
         request = pb.StepRecoveryRequest(step=step.SerializeToString())
-        answer = await self._forwarder.ask(address, "StepRecovery", request, timeout_s)
+        answer = await self._forwarder.ask(address, request, timeout_s)
         return private.RecoverySurvey.FromString(answer.survey)
 
 

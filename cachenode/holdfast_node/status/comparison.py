@@ -145,7 +145,7 @@ class Comparison:
                 answer = await self._own_replicas(request)
             else:
                 address = self._core.addresses.address(node)
-                answer = await self._forwarder.ask(address, "ListReplicas", request, TIMEOUT_S)
+                answer = await self._forwarder.ask(address, request, TIMEOUT_S)
         except HoldfastError as problem:
             log.debug("replica.not_compared node=%d: %s", node, problem)
         replicas = (*answer.replicas, *answer.placement) if answer.node == node else ()

@@ -231,7 +231,7 @@ class Gatherer:
         if not context.is_connected(node):
             return "is down"
         try:
-            answer = await self._forwarder.ask(context.address_of(node), "ListReplicas", _REQUEST, ANSWER_S)
+            answer = await self._forwarder.ask(context.address_of(node), _REQUEST, ANSWER_S)
         except HoldfastError as problem:
             if problem.reason is Reason.DEADLINE:
                 return f"did not answer within {ANSWER_S:g} s"

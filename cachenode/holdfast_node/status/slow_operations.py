@@ -16,7 +16,6 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method, methods_of
 from holdfast_node.tracing.slow import ADVICE, Timed
 
-NAME: Final = "ListSlowOperations"
 LIMIT_DEFAULT, LIMIT_MAX = 100, 1000
 PEER_S: Final = 1.2
 """How long another node may take. The command line waits 2 s for all of them."""
@@ -33,7 +32,7 @@ class TracingService:
 
     def methods(self) -> list[Method]:
         """What the main port serves."""
-        return methods_of(pb, "Tracing", {NAME: self._list})
+        return methods_of(pb, "Tracing", {"ListSlowOperations": self._list})
 
     async def _list(self, request: pb.ListSlowOperationsRequest, call: Call) -> Any:
         context, limit = self._context, request.limit or LIMIT_DEFAULT
@@ -61,9 +60,7 @@ class TracingService:
         why = "it is down"
         if self._context.is_connected(node) and (address := self._context.address_of(node)):
             try:
-                return await self._forwarder.forward(
-                    address, NAME, request, PEER_S, caller=call.caller.vouched()
-                )
+                return await self._forwarder.forward(address, request, PEER_S, caller=call.caller.vouched())
             except HoldfastError as problem:
                 why = "it runs a release without this list" if problem.field == "method" else problem.message
         silent = pb.ListSlowOperationsResponse.SilentNode(node=node, problem=why)

@@ -15,7 +15,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote_to_bytes
 
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
@@ -152,11 +153,11 @@ class _Key:
         self._query = _query(exchange.request)
         self._conditions = Conditions(exchange.request.headers)
 
-    async def _call(self, name: str, **fields: Any) -> Any:
-        method = self._methods.find(f"/holdfast.v1.Cache/{name}".encode())
+    async def _call(self, kind: type[Message], **fields: Any) -> Any:
+        method = self._methods.find(rpc_of(kind).path.encode())
         request = method.request(key=self._key, **fields).SerializeToString()
         response = await HttpCall(self._exchange).run(self._methods, method, request)
-        return getattr(pb, f"{name}Response").FromString(response)
+        return rpc_of(kind).response.FromString(response)
 
     def _failed(self, revision: int) -> Response:
         problem = error(Reason.CONDITION_FAILED, self._conditions.why_not(revision), revision=revision)
@@ -167,7 +168,7 @@ class _Key:
             raise invalid("level", f"must be one of {', '.join(_LEVELS)}, is {level!r:.40}")
         bound_ms = integer(self._query.get("bound_ms", "0"), range(2**32), "bound_ms")
         get = pb.Get(level=types.Level.Value(f"LEVEL_{level.upper()}"), bound_ms=bound_ms)
-        response = await self._call("Get", get=get, token=_token(self._request))
+        response = await self._call(pb.GetRequest, get=get, token=_token(self._request))
         item, head = response.item, _head(response.header)
         if not response.found:
             message = f"the key {self._key.key.decode(errors='replace')[:200]!r} does not exist"
@@ -192,7 +193,7 @@ class _Key:
             )
         put = await self._put() if self._request.method == "PUT" else None
         if conditions.has_etags and self._may_read():
-            item = (await self._call("Get")).item
+            item = (await self._call(pb.GetRequest)).item
             if item.revision:
                 conditions.learn(item.revision, etag_of(item.revision, item.value))
         revision = conditions.first_attempt()
@@ -228,13 +229,13 @@ class _Key:
         must_exist = revision is None and self._conditions.wanted == ANY
         if put is None:
             response = await self._call(
-                "Delete", delete=pb.Delete(if_revision=revision), request_id=request_id
+                pb.DeleteRequest, delete=pb.Delete(if_revision=revision), request_id=request_id
             )
             if must_exist and not response.deleted:
                 return self._failed(0)
             return Response(204, _head(response.header))
         put = pb.Put(value=put.value, ttl_ms=put.ttl_ms, if_revision=revision, if_present=must_exist)
-        response = await self._call("Put", put=put, request_id=request_id)
+        response = await self._call(pb.PutRequest, put=put, request_id=request_id)
         head = [*_head(response.header), ("etag", etag_of(response.revision, put.value))]
         return Response(201 if revision == 0 else 204, head)  # only a condition tells that the key is new
 

@@ -112,7 +112,7 @@ class AccessService:
         acts: dict[str, Act] = {name: partial(self._change, name) for name in _CHANGES}
         acts |= {"GetAccess": self._get, "ListUsers": _users, "ListRoles": _roles, "ListTokens": _tokens}
         acts["ListRevocations"] = _revocations
-        handlers = {name: self._writer.leader.handler(name, act) for name, act in acts.items()}
+        handlers = {name: self._writer.leader.handler(act) for name, act in acts.items()}
         handlers["RevokeCertificate"] = partial(_unless_own, handlers["RevokeCertificate"])
         return methods_of(pb, "Access", handlers | {"WhoAmI": self._who_am_i})
 

@@ -71,7 +71,7 @@ class PlacementAdmin:
             "SetPlanning": self._set_planning,
             "ExplainPlanning": self._explain,
         }
-        handlers = {name: self._leader.handler(name, act) for name, act in acts.items()}
+        handlers = {name: self._leader.handler(act) for name, act in acts.items()}
         return handlers | {"ListNamespaces": self._list_namespaces}
 
     def _informed(self, act: Act) -> Act:
@@ -152,7 +152,7 @@ class PlacementAdmin:
                 nodes=[node_message(leading, number) for number in leading.state.nodes]
             )
 
-        answer = await self._leader.if_led("ListNodes", kept, request, call, within_s=LIST_TIMEOUT_S)
+        answer = await self._leader.if_led(kept, request, call, within_s=LIST_TIMEOUT_S)
         nodes = () if answer is None else answer.nodes
         return {node.id: node for node in nodes if node.weight or node.incarnation or node.expected}
 
@@ -272,7 +272,7 @@ class PlacementAdmin:
                 )
             return answer
 
-        if (answer := await self._leader.if_led("ListNamespaces", stored, request, call)) is not None:
+        if (answer := await self._leader.if_led(stored, request, call)) is not None:
             return answer
         known = placement_convert.known_namespaces(self._core.namespaces, self._core.routing.map)
         return pb.ListNamespacesResponse(

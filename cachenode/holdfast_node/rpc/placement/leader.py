@@ -22,12 +22,13 @@ from typing import Any, NamedTuple
 
 from holdfast._redaction import has_token
 from holdfast._shared.any_node import call_any
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import Policy, may_pass
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast_raft.errors import Busy, DiskFull, NoQuorum, NotLeader, RaftError, Stopped, Superseded, Unknown
 
-from holdfast_node.node.forwarder import HEALTH_TIMEOUT_S, METHODS, Forwarder
+from holdfast_node.node.forwarder import HEALTH_TIMEOUT_S, Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import START_OR_RECOVER, Refusal, ids
 from holdfast_node.placement.commands import Command, level_needed
@@ -43,11 +44,10 @@ from holdfast_node.rpc.placement import convert as placement_convert
 
 TIMEOUT_S = 10.0
 CONFIRMED_WITHIN_S = 1.0
-_READS = frozenset(name for name in METHODS if name.startswith(("Get", "List", "Explain", "Status")))
+_READS = ("Get", "List", "Explain", "Status")
+"""How the names of methods begin that change nothing."""
 _LONG = frozenset(("Follow", "Status", "Promote", "SetSuccessor"))
 """They wait for all shards of a namespace, so they get the caller's time."""
-_REPEATABLE = _READS | {"JoinCluster"}
-"""JoinCluster is idempotent: a node that joins again with the same incarnation gets the same answer."""
 _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRole"))
 """They store names, labels or prefixes that other users can list."""
 ELECTION_S = 2.0
@@ -77,15 +77,15 @@ class LeaderCalls:
         self._core = core
         self._forwarder = forwarder
 
-    def handler(self, name: str, act: Act, if_unknown: Callable[[], Any] | None = None) -> Handler:
+    def handler(self, act: Act, if_unknown: Callable[[], Any] | None = None) -> Handler:
         """The handler of a method. if_unknown: answers here if the leader's version lacks the method."""
 
         async def handle(message: Any, call: Call) -> Any:
             placement_convert.take_text(message)
-            if name in _NAMING and has_token(message.SerializeToString().decode("latin-1")):
+            if rpc_of(message).name in _NAMING and has_token(message.SerializeToString().decode("latin-1")):
                 raise error(Reason.INVALID, "the request contains an API token, which other users would see")
             try:
-                return await self.at_leader(name, act, message, call)
+                return await self.at_leader(act, message, call)
             except HoldfastError as refused:
                 if if_unknown is None or refused.field != "method":
                     raise
@@ -93,7 +93,7 @@ class LeaderCalls:
 
         return handle
 
-    async def at_leader(self, name: str, act: Act, message: Any, call: Call, *, waits: bool = True) -> Any:
+    async def at_leader(self, act: Act, message: Any, call: Call, *, waits: bool = True) -> Any:
         """Acts here if this node leads. Otherwise forwards the call to the leader, or to another member.
 
         A node that does not answer may have carried out the call, so only calls that may be repeated are
@@ -106,7 +106,11 @@ class LeaderCalls:
             except HoldfastError as problem:
                 if call.is_forwarded or problem.reason is not Reason.NOT_LEADER:
                     raise
-        may_repeat, headers = name in _REPEATABLE, self._forwarder.forwarding(call.caller.vouched())
+        name = rpc_of(message).name
+        is_write = not name.startswith(_READS)
+        # A node that joins again with the same incarnation gets the same answer.
+        may_repeat = not is_write or name == "JoinCluster"
+        headers = self._forwarder.forwarding(call.caller.vouched())
         own = self._context.address_of(self._core.node)
 
         async def send(address: str, _: float) -> Any:
@@ -118,9 +122,7 @@ class LeaderCalls:
             timeout_s = ATTEMPT_TIMEOUT_S if may_repeat else TIMEOUT_S
             if name in _LONG:
                 timeout_s = call.deadline - self._context.now()
-            return await self._forwarder.ask(
-                address, name, message, timeout_s, metadata=headers, is_write=name not in _READS
-            )
+            return await self._forwarder.ask(address, message, timeout_s, metadata=headers, is_write=is_write)
 
         # Ends well before the caller's deadline, so that the caller receives the reason.
         patience_ms = 1000 * waits * min(ELECTION_S, (call.timeout_s or math.inf) / 2)
@@ -133,14 +135,14 @@ class LeaderCalls:
         )
         left_s = call.deadline - self._context.now()
         try:
-            return await call_any(self._addresses, send, policy, left_s, is_write=name not in _READS)
+            return await call_any(self._addresses, send, policy, left_s, is_write=is_write)
         except HoldfastError as failure:
             is_silence = may_pass(failure.reason) and failure.outcome is Outcome.REFUSED and not failure.field
             if failure.reason is Reason.NOT_LEADER or (is_silence and not self._reaches_majority()):
                 raise error(Reason.NO_QUORUM, self.why_no_leader(), outcome=failure.outcome) from None
             raise
 
-    async def if_led(self, name: str, act: Act, message: Any, call: Call, *, within_s: float = 0.0) -> Any:
+    async def if_led(self, act: Act, message: Any, call: Call, *, within_s: float = 0.0) -> Any:
         """As `at_leader`, for a read that this node can also answer by itself. None: it has to.
 
         within_s: for all attempts, which then do not wait for an election.
@@ -149,7 +151,7 @@ class LeaderCalls:
             return None
         try:
             async with asyncio.timeout(within_s or min(ELECTION_S, 0.75 * (call.timeout_s or math.inf))):
-                return await self.at_leader(name, act, message, call, waits=not within_s)
+                return await self.at_leader(act, message, call, waits=not within_s)
         except TimeoutError:
             if call.is_forwarded:
                 raise self.not_leading() from None

@@ -51,12 +51,12 @@ class UpgradeCalls:
         self._core = core
         self._leader = leader
         self._nodes = nodes
-        self._finalize_once = leader.handler("FinalizeUpgrade", self._finalize, self._refuse)
+        self._finalize_once = leader.handler(self._finalize, self._refuse)
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers by method name."""
         return {
-            "GetUpgrade": self._leader.handler("GetUpgrade", self._get, self._get_without_leader),
+            "GetUpgrade": self._leader.handler(self._get, self._get_without_leader),
             "FinalizeUpgrade": self._finalize_at_any_leader,
         }
 

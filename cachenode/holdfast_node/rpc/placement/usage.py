@@ -71,7 +71,7 @@ class UsageCalls:
 
     async def _figures_of(self, node: int, request: Any, call: Call) -> Any:
         try:
-            return (await self._ask(node, "GetNamespaceFigures", request, call, FIGURES_S)).nodes[0]
+            return (await self._ask(node, request, call, FIGURES_S)).nodes[0]
         except HoldfastError as problem:
             why = "it runs a release without these figures" if problem.field == "method" else problem.message
             return pb.NodeFigures(
@@ -80,7 +80,7 @@ class UsageCalls:
 
     async def _get_sample(self, request: pb.GetReadSampleRequest, call: Call) -> Any:
         if request.node not in (0, self._context.node) and not call.is_forwarded:
-            return await self._ask(request.node, "GetReadSample", request, call, SAMPLE_S)
+            return await self._ask(request.node, request, call, SAMPLE_S)
         traffic, now = self._traffic_of(request.name), self._context.now()
         if now < traffic.sample_free_at:
             wait_ms = 1 + int(1000 * (traffic.sample_free_at - now))
@@ -90,12 +90,10 @@ class UsageCalls:
         traffic.sample_free_at = max(traffic.sample_free_at, now - 1) + copying_s
         return sample_message(traffic.sample)
 
-    async def _ask(self, node: int, method: str, request: Any, call: Call, timeout_s: float) -> Any:
+    async def _ask(self, node: int, request: Any, call: Call, timeout_s: float) -> Any:
         if not (address := self._context.address_of(node)):
             raise messages.invalid("node", f"{node} has no known address")
-        return await self._forwarder.forward(
-            address, method, request, timeout_s, caller=call.caller.vouched()
-        )
+        return await self._forwarder.forward(address, request, timeout_s, caller=call.caller.vouched())
 
     def _traffic_of(self, name: str) -> NamespaceTraffic:
         if (traffic := self._context.traffic.namespaces.by_name.get(name)) is None:

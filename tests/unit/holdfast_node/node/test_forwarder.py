@@ -63,7 +63,7 @@ def forwarding(peers: list[Peer], scenario: Callable[[Forwarder], Awaitable[Any]
 
 async def send(forwarder: Forwarder, address: str) -> Any:
     """Forwards a write as TransferLeader is forwarded."""
-    return await forwarder.forward(address, "Put", pb.PutRequest(), 30, caller="ann:1", is_write=True)
+    return await forwarder.forward(address, pb.PutRequest(), 30, caller="ann:1", is_write=True)
 
 
 def test_a_forwarded_call_is_marked() -> None:
