@@ -2,6 +2,7 @@
 
 import holdfast
 import pytest
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.devices._fake import FakeDevices
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeBlockingClient
@@ -141,10 +142,10 @@ def test_nodes_without_count_are_asked_for_a_listing(client, monkeypatch):
     """So `device list --count` works with an earlier release. Conditions and groups do not."""
     call = FakeDevices.call
 
-    async def of_earlier_release(self, method, *arguments):
-        if method in ("Find", "Count"):
+    async def of_earlier_release(self, request, *arguments):
+        if rpc_of(request).name in ("Find", "Count"):
             raise error(Reason.INVALID, "no such method", field="method")
-        return await call(self, method, *arguments)
+        return await call(self, request, *arguments)
 
     monkeypatch.setattr(FakeDevices, "call", of_earlier_release)
     assert [client.devices.count(prefix, differs=True).total for prefix in ("", "a", "x")] == [8, 1, 0]

@@ -10,6 +10,7 @@ from holdfast._shared.jobs.records import Job
 from holdfast.devices import Devices
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeClient
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 from holdfast_worker.mqtt import actions, requests
 from holdfast_worker.mqtt.connection import Message
 from holdfast_worker.mqtt.fetches import Fetches
@@ -97,10 +98,10 @@ def test_a_worker_that_froze_before_its_write_does_not_make_it(monkeypatch):
                 successor.append(asyncio.ensure_future(client.devices.update("d", reported={"a": 2})))
                 return len(successor) == 1
 
-            async def late(devices, method, request, timeout_s, call=Devices._call):
-                if method == "Update" and request.HasField("if_version"):
+            async def late(devices, request, timeout_s, call=Devices._call):
+                if isinstance(request, DevicesUpdateRequest) and request.HasField("if_version"):
                     await successor[0]
-                return await call(devices, method, request, timeout_s)
+                return await call(devices, request, timeout_s)
 
             monkeypatch.setattr(Devices, "_call", late)
             with pytest.raises(ExceptionGroup) as raised:

@@ -18,7 +18,7 @@ def client():
 def call(client, method, **fields):
     """As through stubs."""
     request = getattr(pb, f"Devices{method}Request")(device="d", **fields)
-    return client.run(lambda inner: inner.devices._call(method, request, None))
+    return client.run(lambda inner: inner.devices._call(request, None))
 
 
 def test_a_version_rises_with_changes_and_not_with_contact(client):
