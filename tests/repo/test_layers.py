@@ -198,7 +198,6 @@ STOPS_AT = {
         "holdfast_node.cache.encoding.snapshot",
         "holdfast_node.placement.commands",
         "holdfast_node.placement.image",
-        "holdfast_node.placement.stored",
         "holdfast_node.queues.service",
         "holdfast_node.recovery.*",
         "holdfast_node.requests.peer_links",
