@@ -1,8 +1,8 @@
-"""What a replica on this node uses of holdfast_raft: its group, and the driver that runs all groups.
+"""What a replica on this node uses of holdfast_raft: its group, the driver, and a builder of snapshots.
 
-A state machine (shard/shard.py, placement/replica.py) receives both in `bind`. Everything here is synchronous
-and runs on the node's loop thread; a `done` is called exactly once, possibly before the call returns.
-Unit tests put a scripted group in place of the real one.
+A state machine (shard/shard.py, placement/replica.py) receives group and driver in `bind`. Everything here is
+synchronous and runs on the node's loop thread; a `done` is called exactly once, possibly before the call
+returns. Unit tests put a scripted group in place of the real one.
 """
 
 from __future__ import annotations
@@ -12,7 +12,10 @@ from typing import Any, Protocol
 
 from holdfast_raft.consensus.proposals import EntryTimes, ProposalDone
 from holdfast_raft.errors import RaftError
+from holdfast_raft.state_machine import CorruptImage
 from holdfast_raft.status import GroupStatus
+
+from holdfast_node.cache.encoding.snapshot import CorruptImageError
 
 
 class RaftGroup(Protocol):
@@ -107,3 +110,29 @@ class Driver(Protocol):
     def peer_walls_ms(self) -> dict[int, int]:
         """The wall clocks of the connected nodes, as of now."""
         ...
+
+
+class StateBuilder(Protocol):
+    """Builds a state from its chunks. Both methods raise CorruptImageError."""
+
+    def feed(self, chunk: bytes) -> None: ...
+    def finish(self) -> None: ...
+
+
+class BuilderAdapter:
+    """A holdfast_raft.state_machine.Builder around a state's own (`inner`). Only the error differs."""
+
+    def __init__(self, inner: StateBuilder) -> None:
+        self.inner: Any = inner
+
+    def feed(self, chunk: bytes) -> None:
+        try:
+            self.inner.feed(chunk)
+        except CorruptImageError as problem:
+            raise CorruptImage(str(problem)) from problem
+
+    def finish(self) -> None:
+        try:
+            self.inner.finish()
+        except CorruptImageError as problem:
+            raise CorruptImage(str(problem)) from problem

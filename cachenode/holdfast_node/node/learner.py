@@ -9,7 +9,7 @@ from holdfast_raft.state_machine import Builder, Image, UnknownEntry
 
 from holdfast_node.cache.encoding.commands import UnknownEntryError
 from holdfast_node.node.replica import ReplicaState
-from holdfast_node.snapshot_adapter import BuilderAdapter
+from holdfast_node.raft_group import BuilderAdapter
 
 
 class LearnerStateMachine:

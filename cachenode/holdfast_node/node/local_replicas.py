@@ -43,8 +43,8 @@ from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.replica import LocalReplica, ReplicaState, empty_state
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.node_messages import ReplicaDescriptor
+from holdfast_node.raft_group import BuilderAdapter
 from holdfast_node.shard.shard import Shard
-from holdfast_node.snapshot_adapter import BuilderAdapter
 
 logger = logging.getLogger(__name__)
 

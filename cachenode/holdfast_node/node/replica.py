@@ -16,8 +16,7 @@ from holdfast_node.cache.seal import SealCommand, Sealed
 from holdfast_node.cache.state import State
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE
 from holdfast_node.placement.state import PlacementState
-from holdfast_node.raft_group import RaftGroup
-from holdfast_node.snapshot_adapter import StateBuilder
+from holdfast_node.raft_group import RaftGroup, StateBuilder
 
 
 class ReplicaState(Protocol):

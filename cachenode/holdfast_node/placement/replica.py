@@ -24,8 +24,7 @@ from holdfast_node.placement.cluster import Refusal
 from holdfast_node.placement.commands import Bootstrap, Command
 from holdfast_node.placement.plan import Phase, Plan
 from holdfast_node.placement.state import PlacementState
-from holdfast_node.raft_group import RaftGroup
-from holdfast_node.snapshot_adapter import BuilderAdapter
+from holdfast_node.raft_group import BuilderAdapter, RaftGroup
 
 logger = logging.getLogger(__name__)
 

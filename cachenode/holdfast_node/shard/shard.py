@@ -54,7 +54,7 @@ from holdfast_node.cache.state import State
 from holdfast_node.free_in_steps import STEP_ITEMS, free_in_steps
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.quotas.slices.holder import SliceHolder
-from holdfast_node.raft_group import Driver, RaftGroup
+from holdfast_node.raft_group import BuilderAdapter, Driver, RaftGroup
 from holdfast_node.shard.context import FilterPage
 from holdfast_node.shard.errors import CircuitBreaker, stopped
 from holdfast_node.shard.hot_keys import HotKeys
@@ -64,7 +64,6 @@ from holdfast_node.shard.reads import Read, ReadAnswer, Reads
 from holdfast_node.shard.watch_hub import MARK_TICK, Encode, WatchHub
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.shard.writes import Outcomes, Write, Writes
-from holdfast_node.snapshot_adapter import BuilderAdapter
 
 RETRY_AFTER_MS = 20
 MERGE_RETRY_MS = 8

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from holdfast_node.cache.state import State
 from holdfast_node.placement.state import PlacementState
-from holdfast_node.snapshot_adapter import BuilderAdapter
+from holdfast_node.raft_group import BuilderAdapter
 from holdfast_raft.state_machine import CorruptImage
 
 
