@@ -192,5 +192,7 @@ def _broken_shape(then: Any, now: Any, where: str) -> Iterator[str]:
                 yield f"the key {where}{key} is gone"
     elif isinstance(then, list) and isinstance(now, list):
         yield from _broken_shape(then[0], now[0], f"{where}[].")
+    elif (then, now) == ("integer", "number") and where.startswith(".recent."):
+        return  # these rates are fractions, but the integer 0 while nothing has happened
     elif then != now and (then, now) != ("number", "integer"):
         yield f"{where.rstrip('.') or 'the document'} was {then!r} and is {now!r}"
