@@ -7,7 +7,7 @@ seen a later group has seen everything of the earlier ones.
 A token has at most `ENTRIES_MAX` entries. If there is no room, `raise_to` changes nothing and returns False.
 The session must then read LINEARIZABLE instead of SESSION, which is stronger.
 
-The encoding is in `_protocol/wire.py`; `_session/router.py` chooses the replica to ask.
+The encoding is in `_shared/protocol/wire.py`; `_session/router.py` chooses the replica to ask.
 See docs/design/client-session.md#the-token.
 """
 

@@ -3,7 +3,7 @@
 The memory of keys is estimated from their number and size. Unlike the memory of the process, the estimate
 falls as soon as keys are deleted. What the process really uses only corrects the result (`Ceiling`).
 
-Pure. keeper.py measures and acts. The rules in users' words: docs/operations/memory.md.
+Pure. process/memory_keeper.py measures and acts. The rules in users' words: docs/operations/memory.md.
 """
 
 from __future__ import annotations

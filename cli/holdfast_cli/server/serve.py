@@ -1,4 +1,4 @@
-"""`holdfast serve`: runs one node in this process. The node's code is imported only here and in dev.py."""
+"""`holdfast serve`: runs one node in this process. The node's code is imported only here and in tools/dev."""
 
 from __future__ import annotations
 
