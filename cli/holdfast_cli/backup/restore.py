@@ -19,12 +19,14 @@ from typing import Any, NamedTuple
 from holdfast._admin import survey
 from holdfast._admin.connection import Connection
 from holdfast._admin.methods import Admin
+from holdfast._shared.consumers import has_consumers_text
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import access_pb2, placement_pb2
 from holdfast.v1 import backup_pb2 as pb
+from holdfast_node.backup.refusals import not_empty
 
 from holdfast_cli.backup import jobs, limits, rights
 from holdfast_cli.backup.manifest import Manifest, pieces
@@ -172,11 +174,7 @@ def _check_no_consumers(names: Collection[str], known: pb.GetCatalogResponse) ->
     """The cluster refuses this too, but only when the restore begins."""
     for target in known.catalog.namespaces:
         if target.consumers and target.name in names and target.name not in known.restore.staged:
-            raise _refused(
-                f"namespace {target.name} has consumers, which would lose their unconfirmed changes:"
-                f" {', '.join(each.name for each in target.consumers)}. Delete their jobs, drop them, or"
-                " restore beside it with -n NAME --as NEW"
-            )
+            raise _refused(has_consumers_text(target.name, [each.name for each in target.consumers]))
 
 
 class _Steps:
@@ -196,7 +194,7 @@ class _Steps:
             name = replica.status.shard.namespace
             is_current = replica.role == "leader" and self._map.group(replica.group)
             if replica.status.keys and is_current and name in names and name not in self._staged:
-                raise _not_empty(name)
+                raise not_empty(name)
 
     async def run(self, work: _Work, show: Show) -> None:
         manifest, names = work.manifest, work.names
@@ -211,7 +209,7 @@ class _Steps:
                     if not begun.staged:
                         await self.end(pb.EndRestoreRequest(abort=True))
                         has_begun = False
-                    raise _not_empty(name)
+                    raise not_empty(name)
             for namespace in manifest.catalog.namespaces:
                 if namespace.name in names:
                     await self._fill(work, namespace, show)
@@ -321,13 +319,6 @@ def _within(records: pb.Records, keys: KeyRange) -> pb.Records:
     if last - first == len(places):
         return records
     return pb.Records(places=places[first:last], records=records.records[first:last])
-
-
-def _not_empty(name: str) -> HoldfastError:
-    return _refused(
-        f"namespace {name} is not empty: restore beside it with -n NAME --as NEW, or delete it first with"
-        " `holdfast namespace delete`"
-    )
 
 
 def _refused(message: str) -> HoldfastError:
