@@ -266,7 +266,9 @@ def test_what_a_stub_has_written_harms_no_other_job(cluster, keys):
     cluster.run("job delete copy")
     assert [each.name for each in keys.changes.list()] == ["shared"]
     assert "its settings are invalid" in str(cluster.run("write-behind resolve original --trust both", 1))
-    assert "delete them first" in str(cluster.run(f"namespace delete {JOBS} --confirm {JOBS}", 3))
+    assert "`holdfast job delete default/original`" in str(
+        cluster.run(f"namespace delete {JOBS} --confirm {JOBS}", 3)
+    )
     cluster.run("job delete original")
     assert (keys.changes.list(), unheld(cluster)) == ([], "")
     assert not any(job["problem"] for job in cluster.run("job list")["jobs"])
@@ -281,7 +283,7 @@ def test_a_restore_brings_jobs_back_paused(cluster, keys, running, tmp_path):
         reaches(cluster, name, phase)
     cluster.run(f"backup create {tmp_path}/backup")
     restore = f"backup restore {tmp_path}/backup -n {JOBS}"
-    assert "this cluster has jobs" in str(cluster.run(restore, 3))
+    assert "stores the job" in str(cluster.run(restore, 3))
     for job in cluster.run("job list")["jobs"]:
         cluster.run(f"job delete {job['name']}")
     _, before = beat(keys, "saved")

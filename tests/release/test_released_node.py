@@ -32,3 +32,19 @@ def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -
             assert client.devices.update("lamp", {"wifi": {}}).changed is None
         assert command(cluster, "device set lamp mode=eco -n fleet")["changed"] is None
         assert command(cluster, "device list --count -n fleet") == {"count": 1}
+
+
+def test_the_command_looks_for_jobs_if_the_node_does_not(tmp_path: Path) -> None:
+    """A node of 0.3.0 would delete both namespaces."""
+    released.require("0.3.0")
+    environment = released.environment("0.3.0", tmp_path / "released")
+    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
+        cluster.start(init=True)
+        command(cluster, "namespace create fleet --noevict")
+        with holdfast.connect_blocking(cluster.endpoints, namespace="fleet", timeout_s=WITHIN_S) as client:
+            client.rollouts.start("wifi", {"password": "secret"}, prefix="lamp", standing=True)
+        for name in ("fleet", "holdfast.jobs"):
+            refused = command(cluster, f"namespace delete {name} --confirm {name}", 3)
+            assert "`holdfast job delete fleet/wifi --confirm wifi`" in refused["error"]
+        command(cluster, "job delete fleet/wifi --confirm wifi")
+        command(cluster, "namespace delete fleet --confirm fleet")

@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, STATUSES, WORKERS
+from holdfast._shared.jobs.deletion import check_deletion
 from holdfast._shared.jobs.entries import decoded, entry_of
 from holdfast.client import Client
 from holdfast.errors import Reason, error
@@ -36,9 +37,9 @@ async def choose(
     is_present = any(namespace.name == JOBS_NAMESPACE for namespace in known.catalog.namespaces)
     if is_present and JOBS_NAMESPACE not in known.restore.namespaces and not known.restore.whole_cluster:
         async with connect(JOBS_NAMESPACE) as client:
-            if await Jobs(client).entries_of(None):
+            if entries := await Jobs(client).entries_of(None):
                 if len(names) == 1:
-                    raise error(Reason.CONDITION_FAILED, f"{KEPT}: delete them first")
+                    check_deletion(JOBS_NAMESPACE, entries)
                 return {old: new for old, new in names.items() if old != JOBS_NAMESPACE}, [KEPT]
     return names, [PAUSED]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import suppress
 from operator import itemgetter
 from typing import Any, Final
 
@@ -13,6 +12,8 @@ import msgspec
 from holdfast._admin.clients import client_of
 from holdfast._admin.jobs import Jobs
 from holdfast._shared import rollouts
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.jobs.deletion import check_deletion
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import KINDS
 from holdfast._shared.jobs.matching import explain
@@ -21,7 +22,7 @@ from holdfast.changes import Backlog
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli import confirmation
-from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
 from holdfast_cli.jobs import tracking
 from holdfast_cli.output import (
     Columns,
@@ -155,24 +156,17 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
     print_line(options, document, f"job {job.path} is deleted{lost}")
 
 
-async def check_none(options: Options) -> None:
-    """Raises CommandError if there are jobs. Without them their queues would fill up, and stop writes."""
-    async with tracking.open_tracker(options) as tracker:
-        paths = [entry.job.path for entry in await tracker.jobs.entries()]
-    if paths:
-        advice = "delete them first with `holdfast job delete`, which also drops their queues"
-        raise CommandError(
-            f"it stores {count_text(len(paths), 'job')}, such as {paths[0]}: {advice}", EXIT_REFUSED
-        )
-
-
-async def check_no_rollout(options: Options, namespace: str) -> None:
-    """Raises CommandError if one has not ended. It would go on in a new namespace of the same name."""
-    with suppress(HoldfastError):  # a deletion must also work while the jobs cannot be read
+async def check_for_old_node(options: Options, namespace: str) -> None:
+    """Refuses the deletion of a namespace as a node does. One of 0.3.0 does not look at the jobs."""
+    is_all = namespace == JOBS_NAMESPACE
+    try:
         async with tracking.open_tracker(options) as tracker:
-            if job := await tracker.jobs.live_rollout(namespace):
-                advice = f"first run `holdfast job delete {job.path} --confirm {job.name}`"
-                raise CommandError(f"its rollout {job.name} has not ended: {advice}", EXIT_REFUSED)
+            entries = await tracker.jobs.entries(None if is_all else namespace)
+    except HoldfastError:
+        if is_all:
+            raise
+        return  # other namespaces can be deleted while the jobs cannot be read
+    check_deletion(namespace, entries)
 
 
 async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import click
-from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.keys import NAMESPACE
 
 from holdfast_cli.calls import Work, ask, sendable
@@ -15,7 +14,6 @@ from holdfast_cli.commands import (
     cluster_options,
     dry_run_option,
     noun,
-    run,
     verb,
 )
 from holdfast_cli.confirmation import confirm_deletion
@@ -50,6 +48,7 @@ from holdfast_cli.parameters import BYTES
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
+    from holdfast._admin.methods import Admin
     from holdfast.v1.placement_pb2 import (
         CreateNamespaceResponse,
         DeleteNamespaceResponse,
@@ -368,13 +367,19 @@ def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bo
 def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> None:
     """Deletes a namespace and all its keys.
 
-    This cannot be undone.
+    This cannot be undone. The cluster refuses while the namespace has a consumer, or a job that has not
+    ended. Jobs that have ended are deleted with it.
     """
-    run(managing.check_none(options) if name == JOBS_NAMESPACE else managing.check_no_rollout(options, name))
     if not dry_run:
         options.note_cluster()
         confirm_deletion(name, confirm)
-    with sendable():
-        request = pb.DeleteNamespaceRequest(name=name, confirm=name, dry_run=dry_run)
-    text = f"namespace {name} is deleted"
-    _change(options, lambda admin: admin.delete_namespace(request), text, {}, dry_run=dry_run)
+
+    async def work(admin: Admin) -> DeleteNamespaceResponse:
+        with sendable():
+            request = pb.DeleteNamespaceRequest(name=name, confirm=name, dry_run=True)
+        if not (planned := await admin.delete_namespace(request)).knows_jobs:
+            await managing.check_for_old_node(options, name)
+        request.dry_run = False
+        return planned if dry_run else await admin.delete_namespace(request)
+
+    _change(options, work, f"namespace {name} is deleted", {}, dry_run=dry_run)

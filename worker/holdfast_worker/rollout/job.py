@@ -17,6 +17,7 @@ from google.protobuf import json_format
 from holdfast._admin.clients import admin_of
 from holdfast._admin.methods import Admin
 from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
+from holdfast.errors import ConditionFailedError
 from holdfast.v1.rollouts_pb2 import (
     RolloutPlan,
     RolloutsStepRequest,
@@ -47,7 +48,12 @@ _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
 
 async def work(run: Run) -> None:
-    await Rollout(run, admin_of(run.client)).work()
+    try:
+        await Rollout(run, admin_of(run.client)).work()
+    except ConditionFailedError as problem:
+        if problem.field != "home":  # it began in another namespace of this name
+            raise
+        raise StoppedError(problem.message) from None
 
 
 class Rollout:

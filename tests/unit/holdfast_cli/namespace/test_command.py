@@ -23,7 +23,7 @@ def service():
         ListNamespaces=pb.ListNamespacesResponse(namespaces=[FLEET, pb.Namespace(name="default")]),
         CreateNamespace=pb.CreateNamespaceResponse(namespace=FLEET),
         SetNamespace=pb.SetNamespaceResponse(namespace=FLEET, explanation="its budget doubles"),
-        DeleteNamespace=pb.DeleteNamespaceResponse(namespace=FLEET),
+        DeleteNamespace=pb.DeleteNamespaceResponse(namespace=FLEET, knows_jobs=True),
     )
 
 
@@ -189,7 +189,9 @@ def test_a_namespace_is_deleted_only_when_its_name_is_repeated():
     assert ask(scripted, "delete", "fleet", "--confirm", "fleat").exit_code == 2
     assert scripted.asked == []
     assert ask(scripted, "delete", "fleet", "--confirm", "fleet").exit_code == 0
-    assert scripted.requests("DeleteNamespace") == [pb.DeleteNamespaceRequest(name="fleet", confirm="fleet")]
+    assert scripted.requests("DeleteNamespace") == [
+        pb.DeleteNamespaceRequest(name="fleet", confirm="fleet", dry_run=dry_run) for dry_run in (True, False)
+    ]
 
 
 def test_on_a_terminal_delete_asks_for_the_name(monkeypatch):
