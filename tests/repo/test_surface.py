@@ -6,6 +6,7 @@ The promise is in docs/compatibility.md. tests/release/surfaces describes each r
 from __future__ import annotations
 
 import copy
+import functools
 import re
 from collections.abc import Callable
 from typing import Any
@@ -30,6 +31,12 @@ WHAT_TO_DO = (
 )
 
 
+@functools.cache
+def today(part: str) -> dict[str, Any]:
+    """Once for all releases, because the SDK's description takes seconds."""
+    return record.PARTS[part]()
+
+
 @pytest.mark.parametrize(
     ("release", "part"),
     [(r, part) for r in RELEASES for part in record.PARTS if part != "worker" or r not in RELEASES[:2]],
@@ -39,7 +46,7 @@ def test_the_public_interface_of_a_release_still_exists(release: str, part: str)
     then = record.read(release, part)
     if "initial_level" in then.get("settings", ()):  # its default is the highest level, whichever that is
         then["settings"]["initial_level"]["default"] = LEVEL_MAX
-    found = sorted(broken(then, record.PARTS[part]()))
+    found = sorted(broken(then, today(part)))
 
     assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
 
@@ -48,11 +55,11 @@ def test_the_output_that_scripts_read_still_exists() -> None:
     """Real clusters show that exit codes, JSON keys and types, HTTP routes and the JSON of jobs are unchanged."""
 
     def changes() -> set[str]:
-        today = output.describe()
+        now = output.describe()
         return {
             f"{release}: {sentence}"
             for release in RELEASES
-            for sentence in broken_output(record.read(release, record.OUTPUT), today)
+            for sentence in broken_output(record.read(release, record.OUTPUT), now)
         }
 
     found = changes()
