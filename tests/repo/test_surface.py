@@ -52,7 +52,7 @@ def test_the_public_interface_of_a_release_still_exists(release: str, part: str)
 
 
 def test_the_output_that_scripts_read_still_exists() -> None:
-    """Real clusters show that exit codes, JSON keys and types, HTTP routes and the JSON of jobs are unchanged."""
+    """Real clusters show that exit codes, JSON keys and types, HTTP routes and jobs are unchanged."""
 
     def changes() -> set[str]:
         now = output.describe()
