@@ -26,10 +26,11 @@ from holdfast.keys import DEFAULT_NAMESPACE, NAMESPACE, KeyRange
 from holdfast.v1 import backup_pb2, cache_pb2, mirrors_pb2
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.jobs import namespace as jobs_namespace
+from holdfast_node.feature_levels import JOBS_LEVEL
 from holdfast_node.jobs.listing import entries_of, read_jobs
 from holdfast_node.limits import TXN_OPERATIONS_MAX
 from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
@@ -41,6 +42,8 @@ WAIT_S_MAX: Final = 3.0
 JOBS_AT_ONCE: Final = TXN_OPERATIONS_MAX // len(PARTS)
 
 log = logging.getLogger(__name__)
+BUDGET_BYTES: Final = 64 << 20
+_CHANGEABLE: Final = frozenset(("name", "budget_bytes", "replicas", "dry_run"))
 
 
 class JobGuards:
@@ -69,7 +72,7 @@ class JobGuards:
         name, removed = request.namespace.name, 0
         if name == JOBS_NAMESPACE:
             await self._context.formed()
-            request = jobs_namespace.creation(request, self._context.feature_level)
+            request = _creation(request, self._context.feature_level)
         elif NAMESPACE.match(name) and not call.is_forwarded:
             removed = await self._remove_leftovers(proceed, request, call)
         response = await proceed(request, call)
@@ -100,7 +103,7 @@ class JobGuards:
 
     async def _set(self, proceed: Handler, request: pb.SetNamespaceRequest, call: Call) -> Any:
         if request.name == JOBS_NAMESPACE:
-            jobs_namespace.check_change(request)
+            _check_change(request)
         return await proceed(request, call)
 
     async def _delete(self, proceed: Handler, request: pb.DeleteNamespaceRequest, call: Call) -> Any:
@@ -202,3 +205,24 @@ def _deleted_text(count: int) -> str:
 def _unreadable(risk: str, problem: HoldfastError) -> HoldfastError:
     message = f"the jobs cannot be read now ({problem.message}), and {risk}: see `holdfast cluster health`"
     return error(Reason.CONDITION_FAILED, message, field="jobs")
+
+
+def _creation(asked: pb.CreateNamespaceRequest, level: int) -> pb.CreateNamespaceRequest:
+    """The settings of the namespace of jobs are fixed, because any namespace's administrator creates it."""
+    if level < JOBS_LEVEL:  # an older node would let anybody write a job
+        why = f"jobs need feature level {JOBS_LEVEL}, not {level}: see `holdfast cluster upgrade`"
+        raise error(Reason.CONDITION_FAILED, why)
+    settings = pb.Namespace(
+        name=JOBS_NAMESPACE, budget_bytes=BUDGET_BYTES, eviction=pb.Namespace.EVICTION_NOEVICT, unit_parts=1
+    )
+    return pb.CreateNamespaceRequest(namespace=settings, dry_run=asked.dry_run)
+
+
+def _check_change(request: pb.SetNamespaceRequest) -> None:
+    """Raises HoldfastError if it could evict a job, hold up a lease, or copy jobs elsewhere."""
+    for field, _ in request.ListFields():
+        if field.name not in _CHANGEABLE and not (field.name == "limits" and not request.limits.ListFields()):
+            why = (
+                f"cannot be set for {JOBS_NAMESPACE}, which stores the jobs: only its budget and replicas can"
+            )
+            raise messages.invalid(field.name, why)

@@ -48,8 +48,8 @@ from holdfast_node.placement.node_messages import (
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
 from holdfast_node.placement.policies.planner import propose
-from holdfast_node.placement.policies.rate_slices import slices_for
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, NodeLoad, ShardLoad
+from holdfast_node.placement.policies.shares import slices_for
 from holdfast_node.placement.replica import PlacementReplica
 
 logger = logging.getLogger(__name__)

@@ -21,6 +21,7 @@ from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.rollouts import ENDS, KIND, Goal, state_of
+from holdfast._shared.text import count_text, span_text
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
@@ -28,7 +29,6 @@ from holdfast.v1 import rollouts_pb2 as pb
 from holdfast_node.jobs.guards import set_home
 from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.rollouts import plans, ranks
-from holdfast_node.rollouts.waiting import awaited
 
 GUARD: Final = ".rollouts"
 """Among the states. No job can have this name."""
@@ -277,3 +277,32 @@ class Records:
 
 def _put(key: bytes, value: object) -> Any:
     return {"key": key, "put": {"value": json.dumps(value).encode()}}
+
+
+def awaited(found: pb.Rollout) -> str:
+    """What must happen before the rollout goes on. Empty: it has ended, or was not started."""
+    if found.state == "running":
+        return _awaited_in_stage(found)
+    return {
+        "paused": f"`holdfast rollout resume {found.name} -n {found.namespace}`",
+        "standing": "devices that join or leave the group",
+        "aborting": "the worker to take the change back from the devices that have not fetched it",
+        "undoing": "the worker to restore the earlier values",
+    }.get(found.state, "")
+
+
+def _awaited_in_stage(found: pb.Rollout) -> str:
+    counts, plan = Counter(dict(found.counts)), found.plan
+    written = sum(counts[each] for each in ("pending", "trying", "succeeded", "failed", "overridden"))
+    parts = []
+    if unwritten := max(0, min(counts["waiting"], found.limit - written)):
+        parts.append(f"the worker to write {count_text(unwritten, 'device')}")
+    if counts["pending"]:
+        parts.append(f"{count_text(counts['pending'], 'device')} to come online and fetch the change")
+    if counts["trying"]:
+        parts.append(
+            f"{count_text(counts['trying'], 'device')} to report it within {span_text(plan.deadline_ms)}"
+            + (f" and keep it for {span_text(plan.soak_ms)}" if plan.soak_ms else "")
+            + (", and then to be heard again" if plan.heard_again else "")
+        )
+    return "; ".join(parts) or "the worker's next count"

@@ -14,9 +14,9 @@ from typing import Any, Final
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2, types_pb2
 from holdfast.v1.mirrors_pb2 import MirrorsRenewRequest
+from holdfast.v1.placement_pb2 import Namespace
 
 from holdfast_worker.destinations import Cluster
-from holdfast_worker.mirror import policy
 from holdfast_worker.mirror.pages import Pace, Pages
 from holdfast_worker.mirror.side import Role, Settings, Side, consumer_in, lag_s
 from holdfast_worker.run import RetryError, Run, StoppedError
@@ -125,7 +125,7 @@ class _Job:
         status = None
         try:
             # A cluster without its placement leader counts no shards.
-            if theirs.shards and ours.shards and (changes := policy.differences(theirs, ours)):
+            if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
                 await self._mirror.admin.set_namespace(
                     placement_pb2.SetNamespaceRequest(name=ours.name, **changes)
                 )
@@ -244,3 +244,21 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
 
 def _copied(source: placement_pb2.Namespace, figures: types_pb2.QueueFigures) -> int:
     return max(0, source.keys - figures.uncopied_keys)
+
+
+def differences(source: Namespace, mirror: Namespace) -> dict[str, Any]:
+    """The fields of a SetNamespace that gives the mirror all settings of its source but the replicas."""
+    # The budget is that of one shard. With fewer shards, a promoted mirror would evict keys that fitted.
+    budget_bytes = max(source.budget_bytes, source.budget_bytes * source.shards // max(mirror.shards, 1))
+    wanted = {"budget_bytes": budget_bytes, "eviction": source.eviction, "strict_ttl": source.strict_ttl}
+    changes: dict[str, Any] = {
+        name: value for name, value in wanted.items() if getattr(mirror, name) != value
+    }
+    if source.eviction_policy != mirror.eviction_policy:
+        changes["eviction_policy"] = source.eviction_policy or "clock"
+    if source.limits != mirror.limits:
+        own = [field.name for field, _ in mirror.limits.ListFields()]
+        # The stubs accept only literal names of fields.
+        dropped = [name for name in own if not source.limits.HasField(name)]  # type: ignore[arg-type]
+        changes |= {"limits": source.limits, "drop_limits": dropped}
+    return changes

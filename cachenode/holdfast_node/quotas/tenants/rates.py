@@ -6,7 +6,7 @@ need not be known in advance, and a request of any size passes some time.
 Invariant: deletes and lease renewals never wait for bytes. If the operations are used up or have no limit,
 each of the two kinds has a bucket of its own.
 
-Pure: `now` is monotonic seconds. placement/policies/rate_slices.py computes the slices.
+Pure: `now` is monotonic seconds. placement/policies/shares.py computes the slices.
 """
 
 from __future__ import annotations

@@ -4,4 +4,4 @@ from __future__ import annotations
 
 from holdfast_cli.lazy import load_on_use
 
-load_on_use(__name__, "bridge", "command", "mosquitto", "security", "supervisor", "worker")
+load_on_use(__name__, "command", "mosquitto", "security", "supervisor", "worker")

@@ -15,7 +15,6 @@ from holdfast_cli.commands import CommandError, Options, note, output_option, ru
 from holdfast_cli.lazy import asyncio
 from holdfast_cli.output import bytes_text, count_text, parse_bytes, print_json_line
 from holdfast_cli.server import requirements
-from holdfast_cli.tools.dev import bridge as dev_bridge
 from holdfast_cli.tools.dev import layout as dev_layout
 from holdfast_cli.tools.dev import mosquitto, supervisor
 from holdfast_cli.tools.dev import security as dev_security
@@ -178,10 +177,10 @@ async def _run_fleet(
     try:
         if broker:
             await simulate.create_namespace(options, namespace)
-            await dev_bridge.start(folder, shape, namespace, broker.url)
+            await dev_worker.start_bridge(folder, shape, namespace, broker.url)
             note(f"the devices of the namespace {namespace} can connect to {broker.url}")
         elif (folder / BROKER_FOLDER).exists() and not shape.secure:
-            await dev_bridge.pause(shape, namespace)
+            await dev_worker.pause_bridge(shape, namespace)
         if devices:
             address = (mosquitto.HOST, broker.port) if broker else None
             plan = fleet.Plan(devices=devices, bad=simulate.BAD)

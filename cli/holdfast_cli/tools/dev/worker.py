@@ -1,4 +1,4 @@
-"""The worker of `holdfast dev`: its files, when it starts, and how other commands give it a destination.
+"""The worker of `holdfast dev`: its files, when it starts, its destinations, and the job of `--mqtt`.
 
     worker.toml     its destinations; kept from one start to the next
     worker.log      its output
@@ -19,19 +19,22 @@ import socket
 import struct
 import sys
 from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Final
 
 import holdfast
 import tomlkit
 from holdfast._admin.jobs import Jobs
+from holdfast._shared.jobs.records import Job
 from holdfast._shared.network.settings import Tls
 from holdfast.errors import HoldfastError, UnauthenticatedError
 from holdfast_worker.config import Config, ConfigError
 from holdfast_worker.destinations import Database
+from holdfast_worker.mqtt.topics import DEFAULT_PREFIX, KIND
 
 from holdfast_cli import safe_files
-from holdfast_cli.commands import CommandError
+from holdfast_cli.commands import CommandError, note
 from holdfast_cli.tools.dev import security as dev_security
 from holdfast_cli.tools.dev.layout import HOST, Shape, certs_home
 
@@ -40,6 +43,9 @@ LOG_FILE: Final = "worker.log"
 TOKEN_FILE: Final = "worker.token"  # noqa: S105 - the name of a file
 POLL_S: Final = 0.5
 _HEADER: Final = "# The destinations of jobs. Changes take effect at once. See docs/operations/workers.md\n"
+BRIDGE_JOB: Final = "dev-mqtt"
+"""Not the default of `holdfast mqtt create`, so that a user's own bridge is left alone."""
+START_S: Final = 60.0
 
 
 def _socket_name(port: int | str) -> str:
@@ -142,3 +148,39 @@ async def _poll(folder: Path, shape: Shape) -> None:
         jobs = Jobs(client)
         while not (await jobs.exist() and await jobs.entries_of(None)):  # noqa: ASYNC110 - as a worker polls
             await asyncio.sleep(POLL_S)
+
+
+async def start_bridge(folder: Path, shape: Shape, namespace: str, url: str) -> None:
+    """Returns when it serves, with the settings of the last start. Raises CommandError, HoldfastError."""
+    destination = add_destination(folder, "broker", url)
+    async with _connect(shape) as client:
+        jobs = Jobs(client)
+        # The user may have replaced it by one of another name. Two on the same topics would both answer.
+        known = [entry.job for entry in await jobs.entries() if entry.job.kind == KIND]
+        own = [job for job in known if (job.namespace, job.name) == (namespace, BRIDGE_JOB)]
+        if found := own or [job for job in known if job.destination == destination]:
+            job = (await jobs.change(found[0], destination=destination, paused=False)).job
+        else:
+            settings = {"prefix": DEFAULT_PREFIX}
+            job = Job(
+                namespace=namespace, name=BRIDGE_JOB, kind=KIND, destination=destination, settings=settings
+            )
+            await jobs.create(job)
+        entry = await jobs.wait(job, lambda each: each.phase in {"running", "stopped"}, START_S)
+    if entry is None or entry.phase != "running":
+        raise CommandError(f"the bridge has not started: see `holdfast job show {job.path}`")
+
+
+async def pause_bridge(shape: Shape, namespace: str) -> None:
+    """For a start without the broker, which the job would try to reach forever. Raises HoldfastError."""
+    async with _connect(shape) as client:
+        jobs = Jobs(client)
+        if (entry := await jobs.get(namespace, BRIDGE_JOB)) and not entry.job.paused:
+            await jobs.change(entry.job, paused=True)
+            note(f"job {entry.job.path} is paused until the next start with --mqtt")
+
+
+def _connect(shape: Shape) -> AbstractAsyncContextManager[holdfast.Client]:
+    return holdfast.connect(
+        map(shape.address, shape.node_ids()), tls=False, api_token="", timeout_s=15, name="dev"
+    )

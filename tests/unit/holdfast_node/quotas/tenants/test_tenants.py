@@ -10,7 +10,7 @@ import pytest
 from holdfast_node.cache.op import DELETE, GET, PUT, TOUCH, Op
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 from holdfast_node.placement import node_messages
-from holdfast_node.placement.policies.rate_slices import slices_for
+from holdfast_node.placement.policies.shares import slices_for
 from holdfast_node.quotas.tenants.queue import (
     CALL_COST,
     GIVING_WAY_COST,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from holdfast.v1.placement_pb2 import Namespace
-from holdfast_worker.mirror.policy import differences
+from holdfast_worker.mirror.job import differences
 
 
 def test_a_mirror_keeps_its_replicas_and_loses_limits_that_the_source_has_dropped():
