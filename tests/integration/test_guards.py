@@ -21,6 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from holdfast._shared.protocol import wire
 from holdfast.v1.types_pb2 import Error
 
+from tests.integration.direct import ASK_HERE
 from tests.integration.http_channel import HttpChannel
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
@@ -277,6 +278,16 @@ def test_a_guard_refuses_every_caller_and_names_the_way_out(node, case):
     if case.more is not None:
         follow_advice(node, problem, case.more)
         node.stub(case.method, **case.fields)
+
+
+@pytest.mark.parametrize("name", ["namespace with a rollout", "consumer with changes"])
+def test_a_caller_that_claims_to_be_forwarded_is_guarded_too(node, monkeypatch, name):
+    """Only a node can say that another node has run the guards."""
+    case = CASES[name]
+    case.prepare(node)
+    monkeypatch.setattr(node, "headers", [*node.headers, *ASK_HERE])
+
+    assert case.named in refusal(node.stub, case.method, **case.fields).message
 
 
 # ---- guards of procedures with several steps ----

@@ -27,5 +27,10 @@ def guarded(methods: Iterable[Method], *features: Guards) -> list[Method]:
         for name, guard in guards.items():
             method = by_path[f"/holdfast.v1.{name}"]
             assert not any((method.is_quick, method.takes_stream, method.gives_stream)), "it is unary"
-            by_path[method.path] = method._replace(serve=partial(guard, method.serve))
+            by_path[method.path] = method._replace(serve=partial(_run, guard, method.serve))
     return list(by_path.values())
+
+
+async def _run(guard: Guard, proceed: Handler, request: Any, call: Call) -> Any:
+    call.is_forwarded = call.is_forwarded and call.caller.is_node  # anybody can send that metadata
+    return await guard(proceed, request, call)
