@@ -31,6 +31,8 @@ from tests.integration.dev_cluster import free_base_port
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -55,7 +57,7 @@ def server():
         yield started
 
 
-@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+@pytest.fixture(params=["sqlite", "postgresql"])
 def url(request, tmp_path):
     if request.param == "postgresql":
         return request.getfixturevalue("server").url
@@ -63,7 +65,6 @@ def url(request, tmp_path):
     return found
 
 
-@pytest.mark.slow
 def test_a_database_that_is_down_or_read_only(client, server):
     """Cached rows are served; other reads and writes get their typed errors; all recovers."""
     db = Devices(server.url)
@@ -174,7 +175,6 @@ def test_warming_from_a_file_and_a_cluster(cluster, client, tmp_path):
     assert (client.get("f/7").value, client.get("f/8").ttl_ms // 600_000) == (b"newer", 5)
 
 
-@pytest.mark.slow
 def test_the_example_spares_its_database(tmp_path):
     """And draws its plot."""
     options = f"--devices 5 --rate 50 --seconds 4 --base-port {free_base_port()} --plot {tmp_path}/plot.png"
@@ -186,7 +186,6 @@ def test_the_example_spares_its_database(tmp_path):
     assert (tmp_path / "plot.png").read_bytes().startswith(b"\x89PNG")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_no_invalidation_is_lost_under_faults(tmp_path):
     """And no read is older than its bound."""

@@ -16,6 +16,8 @@ from holdfast.v1 import placement_pb2, types_pb2
 from tests.integration.direct import ASK_HERE, TIMEOUT_S, Node, error_of, text_key
 from tests.integration.process_cluster import NodeProcess, eventually, running, verified, with_client
 
+pytestmark = pytest.mark.slow
+
 PAUSES = (
     2  # stale answers are only possible for a moment: with local reads, one pause in three would show them
 )

@@ -21,6 +21,8 @@ from tests.integration.prefix_client import PrefixClient
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import all_connected
 
+pytestmark = pytest.mark.slow
+
 LARGE = 500_000
 
 
@@ -164,7 +166,6 @@ def test_each_change_arrives_once_through_a_split_a_move_a_merge_and_a_kill(
         away.until(lambda: parts_of(away.point) == 2)
 
 
-@pytest.mark.slow
 def test_a_stalled_client_holds_no_replica_and_misses_nothing(cluster, placement, channels):
     """If it stalls until the history is gone, it gets a snapshot or COMPACTED, as it has asked."""
     with created(cluster, placement, "stalled", replicas=1) as client:
@@ -217,7 +218,6 @@ def test_a_snapshot_starts_again_if_a_split_or_the_client_interrupts_it(cluster,
             assert (watch.catch_up().resets, watch.table.keys()) == (2, stored.keys())
 
 
-@pytest.mark.slow
 def test_a_frozen_replica_is_left_and_a_node_that_is_cut_off_sends_its_client_away(
     cluster, placement, channels
 ):

@@ -41,6 +41,8 @@ from tests.integration.prefix_client import PrefixClient
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 
+pytestmark = pytest.mark.slow
+
 OWN, NEAR, ALL = b"dev-1/", b"dev-10/", b""
 NAMESPACES = ("default", "hashed")
 # Caller -> what it may do with the keys of each of these prefixes. None: it is nobody.
@@ -200,7 +202,6 @@ def routed(reason):
     return "OK" if reason in (0, Reason.NOT_LEADER, Reason.WRONG_SHARD) else Reason(reason).name
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("caller", MAY)
 def test_operations_on_keys(cluster, caller):
     """Nothing leaks, and nothing allowed is refused."""

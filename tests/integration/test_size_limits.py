@@ -15,6 +15,8 @@ from tests.integration.command_line import Holdfast
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import ProcessCluster, eventually, running
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 VALUE = bytes(1024 - 64 - 8 - 6)  # with a key of 6 bytes and its hash, it counts for 1 KiB
 
