@@ -260,7 +260,8 @@ def test_what_a_stub_has_written_harms_no_other_job(cluster, keys):
     keys.changes.create("shared")
     for name in ("original", "copy"):
         create(cluster, name, kind="write-behind", consumer="shared", paused=True)
-    for key in (b"v1/jobs/default/a/b", b"v1/jobs/default/\xff"):
+    strays = (b"v1/jobs/default/a/b", b"v1/jobs/default/\xff")
+    for key in strays:
         with_jobs(cluster, lambda jobs, key=key: jobs.client.put(key, "{}"))
 
     cluster.run("job delete copy")
@@ -272,7 +273,8 @@ def test_what_a_stub_has_written_harms_no_other_job(cluster, keys):
     cluster.run("job delete original")
     assert (keys.changes.list(), unheld(cluster)) == ([], "")
     assert not any(job["problem"] for job in cluster.run("job list")["jobs"])
-    with_jobs(cluster, lambda jobs: jobs.client.delete_range(prefix="v1/jobs/default/"))
+    for key in strays:
+        with_jobs(cluster, lambda jobs, key=key: jobs.client.delete(key))
 
 
 def test_a_restore_brings_jobs_back_paused(cluster, keys, running, tmp_path):

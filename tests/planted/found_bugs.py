@@ -47,8 +47,8 @@ FOUND_BUGS = (
         (
             Edit(
                 "holdfast_node.eviction.driver",
-                "        if self._samples and self._touch_at > now:\n",
-                "        if self._samples:\n",
+                "        if self._samples and self._touch_at > now:\n            return min(",
+                "        if self._samples:\n            return min(",
             ),
             # A sleeping group would spin within one turn, which the simulator cannot end.
             Edit(

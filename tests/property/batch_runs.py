@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from google.protobuf.text_format import MessageToString
 from holdfast._fake_store import FakeStore
 from holdfast._shared.protocol import wire
+from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
@@ -284,17 +285,17 @@ class Made(Call):
 def request_for(rows: list[Asked]) -> tuple[str, Any]:
     first = rows[0]
     if len(rows) == 1:
-        method, request = request_of("default", first.operation)
+        request = request_of("default", first.operation)
     elif first.operation.HasField("get"):
-        method, request = "GetMany", pb.GetManyRequest(keys=[row.operation.key for row in rows])
+        request = pb.GetManyRequest(keys=[row.operation.key for row in rows])
     else:
         puts = [{"key": row.operation.key, "put": row.operation.put} for row in rows]
-        method, request = "PutMany", pb.PutManyRequest(rows=puts)
+        request = pb.PutManyRequest(rows=puts)
     if first.name:
         request.request_id.CopyFrom(first.name)
     if first.token:
         request.token.CopyFrom(first.token)
-    return method, request
+    return rpc_of(request).name, request
 
 
 async def call(node: Node, rows: list[Asked]) -> None:
