@@ -327,6 +327,38 @@ def test_a_second_mirror_says_that_another_has_taken_over(regions):
     assert us("mirror delete second")[0]["queue_dropped"]
 
 
+def test_a_promotion_does_not_fence_the_next_namespace_of_the_sources_name(regions):
+    """It may have another owner."""
+    eu, us = regions
+    eu("namespace create reused")
+    us("mirror create reused --from eu --no-wait")
+    (consumer,) = eu("consumer list -n reused")
+    eu(f"consumer drop {consumer['name']} -n reused --discard")
+    eu("namespace delete reused --confirm reused")
+    eu("namespace create reused")
+
+    (promoted,) = us("mirror promote reused --force")
+
+    assert not eu.is_read_only("reused")
+    assert not promoted["source_fenced"]
+    us("mirror delete reused")
+
+
+def test_a_mirror_is_created_where_an_earlier_namespace_has_left_its_job(regions):
+    """0.3.0 kept the job of a promoted mirror when its namespace was deleted."""
+    eu, us = regions
+    eu("namespace create left")
+    us("mirror create left --from eu --no-wait")
+    with us.client("holdfast.jobs") as jobs:
+        definition = jobs.get("v1/jobs/left/mirror").value
+        us("mirror delete left")
+        us("namespace delete left --confirm left")
+        jobs.put("v1/jobs/left/mirror", definition)
+
+    assert us("mirror create left --from eu --no-wait")[0]["job"] == "left/mirror"
+    us("mirror delete left")
+
+
 def test_a_source_that_returns_empty_stops_the_job_and_the_mirror_keeps_its_keys(regions, tmp_path):
     """Only --overwrite replaces them, and it saves them first."""
     eu, us = regions

@@ -236,6 +236,13 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
     if found is None:
         return f"the old primary has no namespace {source.namespace}, or gives no right to it"
     role = found.mirror.role
+    # A cluster that was built again may have drawn another home for the namespace of the same owner.
+    is_other = settings.source_home not in (None, found.home) and source.incarnation == settings.incarnation
+    if is_other and not role and not consumer_in(found, settings):
+        return (
+            f"the old primary has deleted {source.namespace}, and another namespace has its name. If nothing"
+            f" writes there in place of this one, run `holdfast mirror delete {source.namespace}` here"
+        )
     # With a role but without the consumer, the way back has begun, and it may be the primary again.
     if not role or (consumer_in(found, settings) and role != Role.ROLE_SUPERSEDED):
         await source.set_successor(settings.successor)

@@ -274,7 +274,8 @@ async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save
 
 
 async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked) -> Job:
-    mirror, stored = (await pair.here.status()).mirror, pair.stored
+    mirror = (await pair.here.status()).mirror
+    stored = await clusters.job(pair.here.namespace)  # a namespace that was created has lost the earlier one
     kept_ms = stored.settings.fence_after_ms if stored and pair.is_following else 0
     destination = asked.destination
     if stored and stored.settings.source == asked.source and not asked.is_destination_chosen:
@@ -287,6 +288,7 @@ async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked) -> Job:
         incarnation=mirror.incarnation,
         successor=pair.here.peer,
         fence_after_ms=asked.fence_after_ms or kept_ms or pair.lease_ms,  # a lease must be renewed
+        source_home=pair.theirs.home,
     )
     fields: dict[str, Any] = {"settings": asdict(settings), "destination": destination}
     if stored is not None:

@@ -32,6 +32,7 @@ class Settings:
         successor: how the source names this cluster to the writers that it refuses.
         fence_after_ms: the source refuses writes while the mirror is silent for so long. 0: never.
         drained: the mirror was promoted with all writes of the source.
+        source_home: `Namespace.home` of the source. None: 0.3.0 has written the job.
     """
 
     source: str
@@ -42,6 +43,7 @@ class Settings:
     successor: str
     fence_after_ms: int = 0
     drained: bool = False
+    source_home: int | None = None
 
     @property
     def pinned(self) -> Consumer:
