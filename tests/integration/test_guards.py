@@ -415,6 +415,56 @@ def test_a_new_namespace_starts_without_the_jobs_of_an_earlier_one(node):
     assert not node.job_keys("shop/")
 
 
+def test_a_restored_namespace_starts_without_the_jobs_of_an_earlier_one(node):
+    """With a home, and without one."""
+    a_rollout(node)
+    keys = node.job_keys("shop/")
+    node.run("job delete shop/wifi --confirm wifi")
+    node.run(f"backup create {node.folder}/other")
+    node.delete("shop")
+    node.put_job_keys(keys)
+    a_job("mqtt")(node)
+
+    node.run(f"backup restore {node.folder}/other -n default --as shop")
+
+    assert not node.job_keys("shop/")
+
+
+def test_jobs_that_are_restored_first_wait_for_their_namespace(node):
+    """The home or the consumer tells that they are its own."""
+    a_rollout(node)
+    a_consumer(node)
+    (consumer,) = node.stub("Placement/SetNamespace", name="shop").namespace.consumers
+    a_job("write-behind", consumer="search", settings={"consumer_id": consumer.id})(node)
+    node.run(f"backup create {node.folder}/first")
+    node.run("job delete shop/wifi --confirm wifi")
+    node.run("job delete shop/write-behind")
+    node.delete("shop")
+
+    node.run(f"backup restore {node.folder}/first -n {JOBS}")
+    node.run(f"backup restore {node.folder}/first -n shop")
+
+    assert set(node.job_keys("shop/")) == {b"v1/jobs/shop/wifi", b"v1/jobs/shop/write-behind"}
+
+
+@pytest.mark.parametrize("is_same", [True, False], ids=["the same namespace", "another of its name"])
+def test_jobs_are_restored_only_beside_their_own_namespace(node, is_same):
+    """The administrators of another one could read their settings, and resume them."""
+    a_rollout(node)
+    a_job("mqtt")(node)
+    node.run(f"backup create {node.folder}/{is_same}")
+    node.run("job delete shop/wifi --confirm wifi")
+    node.run("job delete shop/mqtt")
+    if not is_same:
+        node.delete("shop")
+        node.create("shop")
+
+    notes = node.run(f"backup restore {node.folder}/{is_same} -n {JOBS}")["notes"]
+
+    assert len(node.job_keys("shop/")) == 2 * is_same
+    assert any("jobs of shop are not restored" in note for note in notes) is not is_same
+
+
 def test_a_creation_that_is_refused_deletes_no_job(node):
     """The jobs of a name that is in use are no leftovers."""
     a_rollout(node)

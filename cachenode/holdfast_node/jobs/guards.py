@@ -3,7 +3,7 @@
 A job names its namespace, and a name can be used again. Three rules keep the two owners of a name apart:
 - A namespace is not deleted while one of its jobs has not ended. Those that have ended are deleted with it.
 - That check can race with the start of a job, and is skipped while jobs cannot be read. So the jobs that a
-  name still has are deleted before it is used again.
+  name still has are deleted before it is created or restored again.
 - That is skipped too if jobs cannot be read and rights are off. So a job that could go on in another
   namespace stores the `home` of its own (`Job.home`), and does nothing in any other.
 """
@@ -12,15 +12,17 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from copy import deepcopy
+from functools import partial
 from typing import Any, Final
 
 from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, PARTS, STATES
 from holdfast._shared.jobs.deletion import check_deletion, in_the_way
 from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.jobs.records import Job
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, NAMESPACE, KeyRange
 from holdfast.v1 import backup_pb2, cache_pb2, mirrors_pb2
@@ -64,6 +66,7 @@ class JobGuards:
             "Placement/SetNamespace": self._set,
             "Placement/DeleteNamespace": self._delete,
             "Backup/BeginRestore": self._begin_restore,
+            "Backup/StageNamespace": self._stage,
             "Mirrors/Follow": self._follow,
         }
 
@@ -74,32 +77,39 @@ class JobGuards:
             await self._context.formed()
             request = _creation(request, self._context.feature_level)
         elif NAMESPACE.match(name) and not call.is_forwarded:
-            removed = await self._remove_leftovers(proceed, request, call)
+            trial = deepcopy(request)
+            trial.dry_run = True
+            check_free = partial(proceed, trial, call)
+            removed = await self._remove_leftovers(name, check_free, call, dry_run=request.dry_run)
         response = await proceed(request, call)
         if removed:
             response.explanation += f". {_deleted_text(removed)} of an earlier namespace of this name"
         return response
 
     async def _remove_leftovers(
-        self, proceed: Handler, request: pb.CreateNamespaceRequest, call: Call
+        self, name: str, check_free: Callable[[], Awaitable[object]], call: Call, *, dry_run: bool
     ) -> int:
         """Returns their number. They are read before the name is found free, so none is of a new owner."""
-        name, trial = request.namespace.name, deepcopy(request)
-        trial.dry_run = True
         while True:
             try:
-                entries = await self._entries(name, call)
-            except HoldfastError as problem:
-                if not self._context.gate.enabled:
-                    return 0
-                await proceed(trial, call)
-                raise _unreadable(
-                    f"the administrators of {name} could read those of an earlier one", problem
-                ) from None
+                entries = await self._leftovers(name, call)
+            except HoldfastError:
+                await check_free()
+                raise
             if entries:
-                await proceed(trial, call)
-            if request.dry_run or await self._remove(entries, call):
+                await check_free()
+            if dry_run or await self._remove(entries, call):
                 return len(entries)
+
+    async def _leftovers(self, name: str, call: Call) -> list[Entry]:
+        """The jobs of a name that is about to be given out."""
+        try:
+            return await self._entries(name, call)
+        except HoldfastError as problem:
+            if not self._context.gate.enabled:
+                return []
+            risk = f"the administrators of {name} could read those of an earlier one"
+            raise _unreadable(risk, problem) from None
 
     async def _set(self, proceed: Handler, request: pb.SetNamespaceRequest, call: Call) -> Any:
         if request.name == JOBS_NAMESPACE:
@@ -132,9 +142,23 @@ class JobGuards:
         self, proceed: Handler, request: backup_pb2.BeginRestoreRequest, call: Call
     ) -> Any:
         """StageNamespace cannot check this: nothing reads a closed namespace, and workers have keys in it."""
-        is_open = self._context.gate.closed(JOBS_NAMESPACE, call.caller.name) is None
+        is_open = not _closes_jobs(self._context.gate.restore)
         if JOBS_NAMESPACE in request.namespaces and is_open and not call.is_forwarded:
             check_deletion(JOBS_NAMESPACE, await self._entries(JOBS_NAMESPACE, call))
+        return await proceed(request, call)
+
+    async def _stage(self, proceed: Handler, request: backup_pb2.StageNamespaceRequest, call: Call) -> Any:
+        """A restore into a free name is a creation. Nobody else can take the name while it lasts."""
+        restore, space = self._context.gate.restore, request.namespace
+        is_valid = restore is not None and restore.id == request.id and space.name in restore.namespaces
+        if is_valid and not _closes_jobs(restore) and not call.is_forwarded:
+            listed = await self._list_namespaces(pb.ListNamespacesRequest(), call)
+            if listed.warning:  # this node's own list may lack a namespace
+                raise error(Reason.NO_QUORUM, listed.warning)
+            is_ready = any(each.name == space.name for each in listed.namespaces)
+            while not is_ready:
+                found = await self._leftovers(space.name, call)
+                is_ready = await self._remove([each for each in found if not _is_of(each.job, space)], call)
         return await proceed(request, call)
 
     async def _follow(self, proceed: Handler, request: mirrors_pb2.MirrorsFollowRequest, call: Call) -> Any:
@@ -174,6 +198,18 @@ class JobGuards:
             if not await _if_unchanged(self._store(JOBS_NAMESPACE, call), some, steps):
                 return False
         return True
+
+
+def _closes_jobs(restore: backup_pb2.Restore | None) -> bool:
+    return restore is not None and (restore.whole_cluster or JOBS_NAMESPACE in restore.namespaces)
+
+
+def _is_of(job: Job, saved: pb.Namespace) -> bool:
+    """Whether the job is known to be of this namespace of a backup. It may have been restored first."""
+    if job.home is not None:
+        return job.home == saved.home
+    queues = [saved.mirror.consumer_id, *(each.id for each in saved.consumers)]
+    return job.settings.get("consumer_id") in list(filter(None, queues))
 
 
 def check_range(shard: Shard, keys: KeyRange) -> None:

@@ -6,16 +6,18 @@ A running job would write the old values of a backup over newer rows, perhaps fr
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import TypeAlias
 
 from holdfast._admin.jobs import Jobs
-from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, STATUSES, WORKERS
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, PARTS, STATUSES, WORKERS
 from holdfast._shared.jobs.deletion import check_deletion
-from holdfast._shared.jobs.entries import decoded, entry_of
+from holdfast._shared.jobs.entries import decoded, entries_in, entry_of
+from holdfast._shared.jobs.records import Job
 from holdfast.client import Client
 from holdfast.errors import Reason, error
+from holdfast.types import Item
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 
@@ -44,9 +46,42 @@ async def choose(
     return names, [PAUSED]
 
 
-def restored(pages: Iterable[tuple[pb.Records, int]]) -> list[tuple[pb.Records, int]]:
-    """The pages of the namespace of jobs without leases and workers, and with unfinished jobs paused."""
-    pages = list(pages)
+def of_other_namespaces(
+    pages: Iterable[tuple[pb.Records, int]], names: Mapping[str, str], saved: pb.Catalog, present: pb.Catalog
+) -> tuple[list[str], list[str]]:
+    """The paths of the jobs whose namespace's name will be that of another, and what to tell the operator.
+
+    The administrators of that one could read their settings, and resume them.
+    """
+    then, now = ({each.name: each.home for each in catalog.namespaces} for catalog in (saved, present))
+
+    def is_of_other(job: Job) -> bool:
+        if (name := job.namespace) in names.values():
+            return names.get(name) != name
+        home = then.get(name) if job.home is None else job.home
+        return home is not None and home != now.get(name, home)
+
+    items = (
+        Item(key, record[HEADER_BYTES:], 0, 0)
+        for page, _ in pages
+        for key, record in zip(page.places, page.records, strict=True)
+    )
+    found = [each.job for each in entries_in(items) if is_of_other(each.job)]
+    return [job.path for job in found], [
+        f"the jobs of {name} are not restored: they are of another namespace of this name, and come back only"
+        " with that one"
+        for name in sorted({job.namespace for job in found})
+    ]
+
+
+def restored(
+    pages: Iterable[tuple[pb.Records, int]], left_out: Collection[str]
+) -> list[tuple[pb.Records, int]]:
+    """The pages of the namespace of jobs without leases and workers, and with unfinished jobs paused.
+
+    left_out: the paths of jobs.
+    """
+    pages, dropped = list(pages), {part + path for part in PARTS for path in left_out}
     values = {
         key.decode(errors="replace"): record[HEADER_BYTES:]
         for page, _ in pages
@@ -57,7 +92,7 @@ def restored(pages: Iterable[tuple[pb.Records, int]]) -> list[tuple[pb.Records, 
         kept = pb.Records()
         for place, record in zip(page.places, page.records, strict=True):
             key = place.decode(errors="replace")
-            if not key.startswith((LEASES, WORKERS)):
+            if not key.startswith((LEASES, WORKERS)) and key not in dropped:
                 kept.places.append(place)
                 kept.records.append(record[:HEADER_BYTES] + _paused(key, values))
         changed.append((kept, stamp_ms))

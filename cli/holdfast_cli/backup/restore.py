@@ -51,11 +51,12 @@ class _Work(NamedTuple):
     names: Mapping[str, str]
     settings: list[access_pb2.NamespaceAccess]
     users: bool
+    jobs_left_out: Collection[str] = ()
 
     def records(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
         """The keys of a namespace in order, with the stamps of their images. Raises DamagedBackupError."""
         if self.names[namespace] == JOBS_NAMESPACE:
-            return iter(jobs.restored(self._saved(namespace)))
+            return iter(jobs.restored(self._saved(namespace), self.jobs_left_out))
         return self._saved(namespace)
 
     def _saved(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
@@ -100,6 +101,9 @@ async def restore(
     await steps.check_empty(set(names.values()) - {JOBS_NAMESPACE})
     notes += [] if known.restore.whole_cluster else _keep_limits(work, known.catalog)
     notes += _keep_consumers(work)
+    if names.get(JOBS_NAMESPACE) == JOBS_NAMESPACE:
+        paths, more = jobs.of_other_namespaces(work.records(JOBS_NAMESPACE), names, saved, known.catalog)
+        work, notes = work._replace(jobs_left_out=paths), notes + more
     keys = sum(len(records.places) for name in names for records, _ in work.records(name))
     if not dry_run:
         await steps.run(work, show)

@@ -118,6 +118,10 @@ class BackupServicer(object):
     def StageNamespace(self, request, context):
         """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
         restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+
+        If the name is free, the jobs that it still has are deleted first, as by CreateNamespace. Those stay that name the
+        home or a consumer of this namespace. Rights that name an earlier namespace apply to this one: if the owner is
+        another, the caller must revoke them before EndRestore.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -126,6 +130,7 @@ class BackupServicer(object):
     def WriteRecords(self, request, context):
         """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
         must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
+        It must also leave out the jobs of a namespace whose name is now that of another: only the backup tells that.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -51,10 +51,15 @@ class BackupStub:
     StageNamespace: _grpc.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]
     """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
     restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+
+    If the name is free, the jobs that it still has are deleted first, as by CreateNamespace. Those stay that name the
+    home or a consumer of this namespace. Rights that name an earlier namespace apply to this one: if the owner is
+    another, the caller must revoke them before EndRestore.
     """
     WriteRecords: _grpc.UnaryUnaryMultiCallable[_backup_pb2.WriteRecordsRequest, _backup_pb2.WriteRecordsResponse]
     """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
     must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
+    It must also leave out the jobs of a namespace whose name is now that of another: only the backup tells that.
     """
     EndRestore: _grpc.UnaryUnaryMultiCallable[_backup_pb2.EndRestoreRequest, _backup_pb2.EndRestoreResponse]
     """Opens the namespaces. Any node accepts it."""
@@ -82,10 +87,15 @@ class BackupAsyncStub(BackupStub):
     StageNamespace: _aio.UnaryUnaryMultiCallable[_backup_pb2.StageNamespaceRequest, _backup_pb2.StageNamespaceResponse]  # type: ignore[assignment]
     """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
     restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+
+    If the name is free, the jobs that it still has are deleted first, as by CreateNamespace. Those stay that name the
+    home or a consumer of this namespace. Rights that name an earlier namespace apply to this one: if the owner is
+    another, the caller must revoke them before EndRestore.
     """
     WriteRecords: _aio.UnaryUnaryMultiCallable[_backup_pb2.WriteRecordsRequest, _backup_pb2.WriteRecordsResponse]  # type: ignore[assignment]
     """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
     must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
+    It must also leave out the jobs of a namespace whose name is now that of another: only the backup tells that.
     """
     EndRestore: _aio.UnaryUnaryMultiCallable[_backup_pb2.EndRestoreRequest, _backup_pb2.EndRestoreResponse]  # type: ignore[assignment]
     """Opens the namespaces. Any node accepts it."""
@@ -140,6 +150,10 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_backup_pb2.StageNamespaceResponse, _abc.Awaitable[_backup_pb2.StageNamespaceResponse]]:
         """Replaces a closed namespace by one with new, empty shards. Any node accepts it. Refused if it has keys that no
         restore has put there; then end the restore with `abort`. Under a new name, leave out its consumers and its mirror.
+
+        If the name is free, the jobs that it still has are deleted first, as by CreateNamespace. Those stay that name the
+        home or a consumer of this namespace. Rights that name an earlier namespace apply to this one: if the owner is
+        another, the caller must revoke them before EndRestore.
         """
 
     @_abc_1.abstractmethod
@@ -150,6 +164,7 @@ class BackupServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_backup_pb2.WriteRecordsResponse, _abc.Awaitable[_backup_pb2.WriteRecordsResponse]]:
         """Stores keys in a shard of a staged namespace. Safe to repeat. Call the shard's leader. In `holdfast.jobs` the caller
         must leave out leases and workers, and pause the jobs that have not ended: they would write old values over newer.
+        It must also leave out the jobs of a namespace whose name is now that of another: only the backup tells that.
         """
 
     @_abc_1.abstractmethod
