@@ -229,7 +229,7 @@ def restore_backup(
         raise click.UsageError("give --no-users or --replace-users, not both")
     options.note_cluster()
     if backup is None:
-        opened = ask(options, restore.abort, continues=restore.UNFINISHED)
+        opened = ask(options, restore.abort, if_unknown=restore.UNFINISHED, continues=restore.UNFINISHED)
         print_result(options, {"namespaces": opened}, f"the restore of {', '.join(opened)} is undone")
         return
     names = {name: name if new_name is None else new_name for name in only}

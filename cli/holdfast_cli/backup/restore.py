@@ -151,10 +151,13 @@ async def abort(admin: Connection) -> list[str]:
         return list(known.restore.namespaces)
     steps = _Steps(admin, known)
     staged = (await steps.begin(known.restore.namespaces, access_enabled=False)).staged
-    for namespace in (await _catalog(admin)).catalog.namespaces:
-        if namespace.name in staged:
-            await steps.stage(namespace, [])
-    await steps.end(pb.EndRestoreRequest(abort=True, emptied=staged))
+    try:
+        for namespace in (await _catalog(admin)).catalog.namespaces:
+            if namespace.name in staged:
+                await steps.stage(namespace, [])
+        await steps.end(pb.EndRestoreRequest(abort=True, emptied=staged))
+    except HoldfastError as problem:  # earlier steps have had their effect, even if this one was refused
+        raise CommandError(f"{problem.message}; {UNFINISHED}", EXIT_UNKNOWN) from None
     return list(known.restore.namespaces)
 
 
