@@ -15,7 +15,7 @@ from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options, dry_run_option
 from holdfast_cli.lazy import admin_failures, survey
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import count_text, print_change, remark
+from holdfast_cli.output import count_text, print_change, remark, warn
 from holdfast_cli.parameters import ID
 
 if TYPE_CHECKING:
@@ -40,6 +40,7 @@ class DrainState(NamedTuple):
     replicas: int
     is_draining: bool
     node: Node | None
+    warnings: tuple[str, ...]
 
 
 async def read_state(admin: Connection, node: int) -> DrainState:
@@ -49,7 +50,7 @@ async def read_state(admin: Connection, node: int) -> DrainState:
     Raises HoldfastError when the placement group does not answer: only it knows whether the node is draining.
     """
     groups = await admin.get_map(pb.GetMapRequest())
-    known, _ = await survey.nodes(admin)
+    known, warnings = await survey.nodes(admin)
     # The list has the placement group's data of all nodes, or of none if its leader does not answer. A single
     # node may lack it: `is_placed` is false for an initial node that has never started.
     if not any(is_placed(entry) for entry in known):
@@ -58,7 +59,7 @@ async def read_state(admin: Connection, node: int) -> DrainState:
     mapped = sum(any(replica.node == node for replica in shard.replicas) for shard in groups.map.shards)
     counted = found.replicas if found is not None and is_placed(found) else 0
     own = any(replica.node == node for replica in groups.placement.replicas)
-    return DrainState(max(mapped, counted) + own, found is not None and found.draining, found)
+    return DrainState(max(mapped, counted) + own, found is not None and found.draining, found, warnings)
 
 
 def wait_until_drained(options: Options, node: int) -> DrainState:
@@ -77,6 +78,7 @@ def wait_until_drained(options: Options, node: int) -> DrainState:
         continues=f"node {node} continues to drain; `holdfast node drain {node} --wait` follows it,"
         f" `holdfast node uncordon {node}` cancels it",
     )
+    warn(options, *state.warnings)
     if state.replicas:
         raise CommandError(
             f"another command cancelled the drain of node {node}; it still has"

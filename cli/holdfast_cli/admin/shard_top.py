@@ -87,7 +87,7 @@ async def _measure(admin: Connection, over_s: float) -> tuple[Overview, dict[int
     }
 
 
-async def _hot_keys(admin: Connection) -> list[HotKey]:
+async def _hot_keys(options: Options, admin: Connection) -> list[HotKey]:
     """The sums over all nodes, the busiest first."""
 
     async def keys_of(node: Node) -> Iterable[HotKey]:
@@ -97,9 +97,10 @@ async def _hot_keys(admin: Connection) -> list[HotKey]:
             note(f"node {node.id} did not answer: its share is missing")
             return ()
 
-    nodes = [node for node in (await survey.nodes(admin))[0] if node.address]
+    nodes, warnings = await survey.nodes(admin)
+    warn(options, *warnings)
     sums: dict[tuple[int, bytes], HotKey] = {}
-    for keys in await asyncio.gather(*map(keys_of, nodes)):
+    for keys in await asyncio.gather(*(keys_of(node) for node in nodes if node.address)):
         for found in keys:
             known = sums.setdefault((found.group, found.key), found)
             if known is not found:
@@ -133,7 +134,8 @@ def top(
     A shard that was created during the measurement has no write rate.
     """
     if of_keys:
-        keys = [each for each in ask(options, _hot_keys) if namespace in (None, each.namespace)]
+        found = ask(options, lambda admin: _hot_keys(options, admin))
+        keys = [each for each in found if namespace in (None, each.namespace)]
         none = "no key stands out: one is listed from about 100 operations a second and 1 % of its shard's"
         print_rows(options, keys[:limit], _KEY_COLUMNS, _key_fields, empty=none)
         return

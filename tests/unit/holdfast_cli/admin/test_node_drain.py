@@ -128,3 +128,13 @@ def test_a_drain_waits_for_the_placement_groups_replica():
         "draining node 3: 0 of 1 replicas left",
     ]
     assert result.exit_code == 0
+
+
+def test_a_wait_prints_the_warnings_about_nodes_once():
+    """It asks for the nodes at each poll."""
+
+    class Warns(Draining):
+        def ListNodes(self, request, context):  # noqa: N802 gRPC's names
+            return pb.ListNodesResponse(nodes=super().ListNodes(request, context).nodes, warnings=["stale"])
+
+    assert drain(Warns((True, 1, True), (False, 0, True))).stderr.count("warning: stale") == 1

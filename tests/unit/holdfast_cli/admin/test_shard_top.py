@@ -61,3 +61,13 @@ def test_a_shard_without_an_answering_replica_has_no_rate(top):
     rows = top({2: 0})
 
     assert [(row["shard"], row["writes_per_s"]) for row in rows] == [(2, 0.0), (3, None)]
+
+
+@pytest.mark.parametrize("option", ["--keys", "--over=1ms"])
+def test_an_insecure_node_is_warned_of(option):
+    """As by every command that asks for the nodes."""
+    with serving(service := Growing({2: 0})) as address:
+        service._nodes[0].MergeFrom(pb.Node(address=address, insecure=True))
+        result = Console().run("shard", "top", option, "--endpoints", address)
+
+    assert "warning: INSECURE" in result.stderr
