@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.overview import Overview, node_state
+from holdfast._shared.status.overview import PLANS_MAX, Overview, node_state
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import cluster_check, cluster_health, cluster_slow, cluster_upgrade
@@ -124,7 +124,7 @@ def _content_text(rows: list[Fields]) -> str:
 async def _running_plans(admin: Connection) -> tuple[list[Plan] | None, str]:
     """The running plans. None: they are not known, and why. No reason: the server is too old for plans."""
     try:
-        return list((await admin.list_plans(pb.ListPlansRequest())).plans), ""
+        return list((await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans), ""
     except admin_failures.UnsupportedError:
         return None, ""
     except HoldfastError as problem:

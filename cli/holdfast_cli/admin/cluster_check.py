@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.overview import Overview
+from holdfast._shared.status.overview import PLANS_MAX, Overview
 from holdfast._shared.status.problems import (
     Problem,
     group_name,
@@ -77,7 +77,7 @@ async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
     Not checked if the placement group does not answer, or is too old to have a planner.
     """
     try:
-        running = (await admin.list_plans(pb.ListPlansRequest())).plans
+        running = (await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans
         settings = (await admin.get_planning(pb.GetPlanningRequest())).planning
     except HoldfastError as problem:
         note(f"plans and balance were not checked: {problem}")

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.overview import has_ended, word
+from holdfast._shared.status.overview import PLANS_MAX, has_ended, word
 
 from holdfast_cli.admin import planner
 from holdfast_cli.admin.plan_output import follow_plan, plan_fields, print_plan, report_plan, require_phase
@@ -111,7 +111,7 @@ def _get(options: Options, plan: int) -> Plan:
 @cluster_options
 def list_plans(options: Options) -> None:
     """Lists the running plans."""
-    answer = ask(options, lambda admin: admin.list_plans(pb.ListPlansRequest())).plans
+    answer = ask(options, lambda admin: admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))).plans
     running = [plan for plan in answer if not has_ended(plan)]
     print_rows(options, running, _COLUMNS, plan_fields)
     if not running:
@@ -124,10 +124,8 @@ def list_plans(options: Options) -> None:
 @cluster_options
 def history(options: Options, limit: int) -> None:
     """Lists plans that ended, the newest first."""
-    # The answer starts with the running plans: ask for some more.
-    answer = ask(
-        options, lambda admin: admin.list_plans(pb.ListPlansRequest(ended=True, limit=limit + 100))
-    ).plans
+    request = pb.ListPlansRequest(ended=True, limit=PLANS_MAX)  # the answer starts with the running plans
+    answer = ask(options, lambda admin: admin.list_plans(request)).plans
     print_rows(options, [plan for plan in answer if has_ended(plan)][:limit], _COLUMNS, plan_fields)
 
 

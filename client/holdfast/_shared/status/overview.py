@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from holdfast.shardmap import Shard
     from holdfast.v1.placement_pb2 import Node, Plan, ReplicaStatus
 
+PLANS_MAX: Final = 1000
+"""The highest limit that ListPlans accepts, in all releases."""
 _ROLES: Final = dict(enumerate(("unspecified", "follower", "candidate", "leader", "stopped")))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import click
+import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_cli.app import root
@@ -126,3 +127,12 @@ def test_op_is_the_former_name_and_is_offered_nowhere():
     assert "\n  op " not in Console().run("--help").stdout
     assert "holdfast op" not in Console().run("ops").stderr + Console().run("opp").stderr
     assert root.shell_complete(click.Context(root), "op") == []
+
+
+@pytest.mark.parametrize("words", [("list",), ("history", "--limit", "1000")])
+def test_a_list_asks_for_as_many_plans_as_a_node_gives(words):
+    """A node refuses a limit above 1000, and silently takes 100 for none."""
+    service = ScriptedAdmin(ListPlans=listed())
+    ask(service, "plan", *words)
+
+    assert [request.limit for request in service.requests("ListPlans")] == [1000]
