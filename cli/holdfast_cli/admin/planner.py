@@ -152,22 +152,29 @@ PERCENT = click.IntRange(1, 100)
 )
 @dry_run_option
 @cluster_options
-def limits(options: Options, /, dry_run: bool, **values: int | None) -> None:
+def limits(
+    options: Options, split_bytes: int | None, merge_bytes: int | None, plans_max: int | None,
+    copy_bytes_per_s: int | None, replace_after_ms: int | None, busy_percent: int | None,
+    idle_percent: int | None, skew_percent: int | None, dry_run: bool,
+) -> None:  # fmt: skip
     """Shows or sets the limits of the planner.
 
     Without an option it shows the limits and the paused policies.
     """
-    wanted: Fields = {name: number for name, number in values.items() if number is not None}
-    if not wanted:
-        _print(options, ask(options, lambda admin: admin.get_planning(pb.GetPlanningRequest())).planning)
-        return
-    if 0 in wanted.values():
+    if replace_after_ms == 0:
         raise click.UsageError(
             "--replace-after must be more than 0; `holdfast plan pause replace` turns replacing off"
         )
-    with sendable():
-        request = pb.SetPlanningRequest(limits=pb.Planning(**wanted), dry_run=dry_run)
-    _set(options, request)
+    with sendable():  # 0: it stays
+        wanted = pb.Planning(
+            split_bytes=split_bytes or 0, merge_bytes=merge_bytes or 0, plans_max=plans_max or 0,
+            copy_bytes_per_s=copy_bytes_per_s or 0, replace_after_ms=replace_after_ms or 0,
+            busy_percent=busy_percent or 0, idle_percent=idle_percent or 0, skew_percent=skew_percent or 0,
+        )  # fmt: skip
+    if wanted.ListFields():
+        _set(options, pb.SetPlanningRequest(limits=wanted, dry_run=dry_run))
+    else:
+        _print(options, ask(options, lambda admin: admin.get_planning(pb.GetPlanningRequest())).planning)
 
 
 def proposal_fields(proposal: Proposal) -> Fields:

@@ -13,7 +13,7 @@ from holdfast_cli.admin.waiting import wait_option
 from holdfast_cli.calls import Work, ask, sendable
 from holdfast_cli.commands import CommandError, Options, cluster_options, dry_run_option, verb
 from holdfast_cli.lazy import placement_pb2 as pb
-from holdfast_cli.output import Fields, parse_bytes, print_result
+from holdfast_cli.output import parse_bytes, print_result
 from holdfast_cli.parameters import HASH_BOUND, ID, NODE_IDS
 
 _SPLIT = """
@@ -104,13 +104,16 @@ def split(
     key = parse_bytes(at) if at is not None else None
     if key == b"":
         raise click.UsageError("--at: cannot split at the empty key, the first of all keys")
-    # The four are a oneof, in which False would count as set.
-    where: Fields = {"key": key, "place": at_hash, "middle": middle or None, "by_load": by_load or None}
+    with sendable():
+        request = pb.SplitShardRequest(group=shard, middle=True, dry_run=dry_run)
+    if key is not None:  # each of these replaces `middle`, which is in the same oneof
+        request.key = key
+    elif at_hash is not None:
+        request.place = at_hash
+    elif by_load:
+        request.by_load = True
     next_step = f"`holdfast shard show {shard}` shows its key range, `holdfast plan list` the running plans"
-    _start(
-        options, lambda admin: admin.split_shard(pb.SplitShardRequest(group=shard, dry_run=dry_run, **where)),
-        next_step, wait=wait, dry_run=dry_run,
-    )  # fmt: skip
+    _start(options, lambda admin: admin.split_shard(request), next_step, wait=wait, dry_run=dry_run)
 
 
 @click.argument("shard", type=ID)
@@ -158,14 +161,14 @@ def move(
         raise click.UsageError("--from needs one node in --to, such as --from 3 --to 4")
     if from_node is not None and from_node == to_nodes[0]:
         raise click.UsageError("--from and --to are the same node")
-    where: Fields = (
-        {"nodes": to_nodes} if from_node is None else {"from_node": from_node, "to_node": to_nodes[0]}
-    )
+    with sendable():
+        request = (
+            pb.MoveShardRequest(group=shard, nodes=to_nodes, dry_run=dry_run)
+            if from_node is None
+            else pb.MoveShardRequest(group=shard, from_node=from_node, to_node=to_nodes[0], dry_run=dry_run)
+        )
     next_step = f"`holdfast node list` shows the nodes, `holdfast shard show {shard}` the current replicas"
-    _start(
-        options, lambda admin: admin.move_shard(pb.MoveShardRequest(group=shard, dry_run=dry_run, **where)),
-        next_step, wait=wait, dry_run=dry_run,
-    )  # fmt: skip
+    _start(options, lambda admin: admin.move_shard(request), next_step, wait=wait, dry_run=dry_run)
 
 
 @click.argument("shard", type=ID)

@@ -251,11 +251,10 @@ def revoke(options: Options, certificate: str | None, device: str | None) -> Non
 
     Refused while a node of the cluster uses the key, or you do.
     """
-    found = _named(certificate, device)
+    request = _named(certificate, device)
     if device is not None:
         revoke_device(options, device)
     else:
-        request = pb.RevokeCertificateRequest(**found)
         change(options, lambda admin: admin.revoke_certificate(request), f"the key {request.key} is revoked")
 
 
@@ -273,24 +272,24 @@ def revoked(options: Options) -> None:
 @cluster_options
 def unrevoke(options: Options, certificate: str | None, device: str | None) -> None:
     """Undoes a revocation."""
-    request = pb.UnrevokeCertificateRequest(key=_named(certificate, device)["key"])
+    request = pb.UnrevokeCertificateRequest(key=_named(certificate, device).key)
     what = f"the key {request.key}" if device is None else f"device {device!r}"
     change(options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked")
 
 
-def _named(text: str | None, device: str | None) -> Fields:
+def _named(text: str | None, device: str | None) -> pb.RevokeCertificateRequest:
     """The key that is meant. For a file, also the name and the hosts of its first certificate."""
     if (text is None) == (device is None):
         raise click.UsageError("give one of FILE, KEY and --device NAME")
     if text is None:
-        return {"key": key_of(device or "")}
+        return pb.RevokeCertificateRequest(key=key_of(device or ""))
     if re.fullmatch("[0-9a-fA-F]{64}", text):
-        return {"key": text.lower()}
+        return pb.RevokeCertificateRequest(key=text.lower())
     if not Path(text).exists():
         raise click.UsageError(f"{text[:200]!r} is neither a file nor a key of 64 hex digits")
     found = authority.describe(Path(text))[0]
-    name = revocation_name(found["name"])
-    return {"key": found["key"], "name": name, "hosts": [host.lower() for host in found["hosts"]]}
+    hosts = [host.lower() for host in found["hosts"]]
+    return pb.RevokeCertificateRequest(key=found["key"], name=revocation_name(found["name"]), hosts=hosts)
 
 
 def _files_in(folder: Path) -> list[Path]:
