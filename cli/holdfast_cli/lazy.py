@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "access_pb2", "admin_failures", "asyncio", "cache_pb2", "cluster_pb2", "connection", "load_on_use",
-    "on_use", "placement_pb2", "polling", "recovery_pb2", "shard_messages", "survey", "tracing_pb2",
+    "older_nodes", "on_use", "placement_pb2", "polling", "recovery_pb2", "shard_messages", "survey",
+    "tracing_pb2",
 ]  # fmt: skip
 
 
@@ -61,7 +62,7 @@ class _SdkModule:
 if TYPE_CHECKING:
     import asyncio
 
-    from holdfast._admin import connection, polling, survey
+    from holdfast._admin import connection, older_nodes, polling, survey
     from holdfast._admin import failures as admin_failures
     from holdfast._shared.protocol import shard_messages
     from holdfast.v1 import access_pb2, cache_pb2, cluster_pb2, placement_pb2, recovery_pb2, tracing_pb2
@@ -69,6 +70,7 @@ else:
     asyncio = on_use("asyncio")
     admin_failures = _SdkModule("_admin.failures")
     connection = _SdkModule("_admin.connection")
+    older_nodes = _SdkModule("_admin.older_nodes")
     polling = _SdkModule("_admin.polling")
     survey = _SdkModule("_admin.survey")
     shard_messages = _SdkModule("_shared.protocol.shard_messages")

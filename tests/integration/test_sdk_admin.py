@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import re
+import signal
 import subprocess
 import sys
 
@@ -120,12 +121,31 @@ def test_a_namespace_is_created_changed_and_deleted(admin):
 
 
 def test_a_second_creation_is_refused_unless_it_is_accepted(admin):
-    """The namespace keeps its settings."""
+    """The namespace keeps its settings, so it must have the guarantees that are asked for."""
     admin.create_namespace("twice", eviction="lfu")
 
     with pytest.raises(holdfast.InvalidError, match="already exists: pass exist_ok=True"):
         admin.create_namespace("twice")
-    assert admin.create_namespace("twice", eviction="noevict", exist_ok=True).eviction == "lfu"
+    assert admin.create_namespace("twice", eviction="lru", exist_ok=True).eviction == "lfu"
+    for asked in ({"eviction": "noevict"}, {"strict_ttl": True}, {"hashed": True}, {"unit_parts": 1}):
+        with pytest.raises(holdfast.InvalidError, match="already exists without"):
+            admin.create_namespace("twice", exist_ok=True, **asked)
+
+
+def test_a_namespace_that_inherits_rights_is_warned_of(cluster, admin, caplog):
+    """The next tenant of a name may be another. The administrator of one namespace can change it."""
+    admin.create_namespace("tenant")
+    token = cluster.user("former", "admin -n tenant")
+    with holdfast.admin.connect_blocking(**arguments(cluster, api_token=token)) as former:
+        (shard,) = former.list_shards()
+        with pytest.raises(holdfast.PermissionDeniedError):
+            former.create_namespace("other")
+    admin.delete_namespace(shard.namespace)
+    assert "former" not in caplog.text
+
+    admin.create_namespace("tenant")
+
+    assert "have rights to this one, by the roles former" in caplog.text
 
 
 def test_shards_are_split_merged_and_moved_by_plans(admin):
@@ -146,7 +166,7 @@ def test_shards_are_split_merged_and_moved_by_plans(admin):
     move = done(admin.move_shard(merged.group, [other]))
 
     assert [replica.node for replica in admin.list_shards("shaped")[0].replicas] == [other]
-    assert [plan.kind for plan in admin.list_plans(ended=True, limit=3)] == ["move", "merge", "split"]
+    assert [plan.kind for plan in admin.list_plans(include_ended=True)[:3]] == ["move", "merge", "split"]
     assert admin.list_plans() == []
     with pytest.raises(holdfast.InvalidError):
         admin.get_plan(move.id + 1000)
@@ -184,6 +204,9 @@ def test_sizes_that_the_user_may_not_see_are_none(cluster, admin):
         (lambda admin: admin.create_namespace("x", limits=Limits(bytes="1GiB")), "limits.bytes: must be"),
         (lambda admin: admin.create_namespace("x", exist_ok="yes"), "True or False"),
         (lambda admin: admin.create_namespace("x", eviction="newest"), "lru"),
+        (lambda admin: admin.create_namespace("x", limits=Limits(keys=0)), "limits.keys: must be 1 to"),
+        (lambda admin: admin.create_namespace("x", unit_separator=""), "must be one byte"),
+        (lambda admin: admin.wait_for_plan(1, timeout_s=0), "must be more than 0"),
         (lambda admin: admin.change_namespace("default"), "nothing to change"),
         (lambda admin: admin.split_shard(admin.list_shards()[0]), "write shard.group"),
         (lambda admin: admin.move_shard(2, 3), "a list of node ids"),
@@ -244,6 +267,26 @@ def test_the_blocking_client_has_every_method():
         return {name for name in vars(kind) if not name.startswith("_")}
 
     assert names(AdminClient) ^ names(BlockingAdminClient) == {"aclose", "close"}
+
+
+def test_a_move_to_a_frozen_node_is_cancelled(cluster, admin):
+    """The calls pass by that node, although it was the last to answer."""
+    admin.create_namespace("stuck", replicas=1)
+    (shard,) = admin.list_shards("stuck")
+    frozen = cluster.nodes[next(node for node in (1, 2, 3) if node != shard.replicas[0].node)]
+    admin.transfer_leader(cluster.run("cluster status")["placement"]["shard"], shard.replicas[0].node)
+
+    with holdfast.admin.connect_blocking(**arguments(cluster, endpoints=frozen.address)) as own:
+        frozen.signal(signal.SIGSTOP)
+        try:
+            move = own.move_shard(shard.group, [frozen.number])
+            assert own.cancel_plan(move.id).phase == "cancelled"
+        finally:
+            frozen.signal(signal.SIGCONT)
+
+    assert [each.group for each in admin.list_shards("stuck")] == [shard.group]
+    with pytest.raises(holdfast.ConditionFailedError, match="cancelled by an administrator"):
+        admin.wait_for_plan(move.id)
 
 
 def test_work_goes_on_when_the_only_endpoint_is_lost(cluster):

@@ -6,6 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 import holdfast
+import holdfast.admin
 import pytest
 
 from tests.integration.process_cluster import ProcessCluster
@@ -34,7 +35,7 @@ def test_the_sdk_sends_no_option_that_the_release_would_ignore(tmp_path: Path) -
         assert command(cluster, "device list --count -n fleet") == {"count": 1}
 
 
-def test_the_command_looks_for_jobs_if_the_node_does_not(tmp_path: Path) -> None:
+def test_the_command_and_the_sdk_look_for_jobs_if_the_node_does_not(tmp_path: Path) -> None:
     """A node of 0.3.0 would delete both namespaces."""
     released.require("0.3.0")
     environment = released.environment("0.3.0", tmp_path / "released")
@@ -46,5 +47,28 @@ def test_the_command_looks_for_jobs_if_the_node_does_not(tmp_path: Path) -> None
         for name in ("fleet", "holdfast.jobs"):
             refused = command(cluster, f"namespace delete {name} --confirm {name}", 3)
             assert "`holdfast job delete fleet/wifi --confirm wifi`" in refused["error"]
+            with (
+                holdfast.admin.connect_blocking(cluster.endpoints, timeout_s=WITHIN_S) as admin,
+                pytest.raises(holdfast.ConditionFailedError, match="fleet/wifi"),
+            ):
+                admin.delete_namespace(name)
         command(cluster, "job delete fleet/wifi --confirm wifi")
         command(cluster, "namespace delete fleet --confirm fleet")
+
+
+def test_the_admin_client_changes_nothing_if_a_setting_would_be_ignored(tmp_path: Path) -> None:
+    """A node of 0.1.0 knows neither limits nor policies of eviction."""
+    released.require("0.1.0")
+    environment = released.environment("0.1.0", tmp_path / "released")
+    with closing(ProcessCluster(tmp_path, nodes=1, environment=environment)) as cluster:
+        cluster.start(init=True)
+        with holdfast.admin.connect_blocking(cluster.endpoints, timeout_s=WITHIN_S) as admin:
+            admin.create_namespace("old", eviction="noevict")
+            for limits, eviction in ((holdfast.admin.Limits(keys=1000), None), (None, "lru")):
+                with pytest.raises(holdfast.InvalidError, match="older release"):
+                    admin.create_namespace("new", limits=limits, eviction=eviction)
+                with pytest.raises(holdfast.InvalidError, match="older release"):
+                    admin.change_namespace("old", limits=limits, eviction=eviction, strict_ttl=True)
+            assert admin.get_namespace("new") is None
+            old = admin.change_namespace("old", limits=holdfast.admin.Limits())
+            assert (old.eviction, old.strict_ttl) == ("noevict", False)

@@ -12,8 +12,6 @@ import msgspec
 from holdfast._admin.clients import client_of
 from holdfast._admin.jobs import Jobs
 from holdfast._shared import rollouts
-from holdfast._shared.job_keys import JOBS_NAMESPACE
-from holdfast._shared.jobs.deletion import check_deletion
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.kinds import KINDS
 from holdfast._shared.jobs.matching import explain
@@ -154,19 +152,6 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
     lost = f", with about {count_text(discarded, 'change')} that it had not delivered" if discarded else ""
     document = {"namespace": job.namespace, "name": job.name, "deleted": True, "discarded": discarded}
     print_line(options, document, f"job {job.path} is deleted{lost}")
-
-
-async def check_for_old_node(options: Options, namespace: str) -> None:
-    """Refuses the deletion of a namespace as a node does. One of 0.3.0 does not look at the jobs."""
-    is_all = namespace == JOBS_NAMESPACE
-    try:
-        async with tracking.open_tracker(options) as tracker:
-            entries = await tracker.jobs.entries(None if is_all else namespace)
-    except HoldfastError:
-        if is_all:
-            raise
-        return  # other namespaces can be deleted while the jobs cannot be read
-    check_deletion(namespace, entries)
 
 
 async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 from holdfast.keys import NAMESPACE
@@ -18,8 +18,8 @@ from holdfast_cli.commands import (
 )
 from holdfast_cli.confirmation import confirm_deletion
 from holdfast_cli.consumers.command import consumer_fields, print_consumers
-from holdfast_cli.data.client import ask_cluster
-from holdfast_cli.jobs import managing
+from holdfast_cli.data.client import ask_cluster, open_client
+from holdfast_cli.lazy import older_nodes
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.namespace import advise, figures
 from holdfast_cli.namespace.settings import (
@@ -29,7 +29,7 @@ from holdfast_cli.namespace.settings import (
     limit_options,
     limit_texts,
     list_all,
-    take_limits,
+    set_limits,
     with_defaults,
 )
 from holdfast_cli.output import (
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
         CreateNamespaceResponse,
         DeleteNamespaceResponse,
         Namespace,
+        SetNamespaceRequest,
         SetNamespaceResponse,
     )
 
@@ -147,17 +148,16 @@ def _mirror_texts(namespace: Namespace) -> list[str]:
     return [f"{words[mirror.role]} {mirror.peer}"] if 0 < mirror.role < len(words) else []
 
 
-def _eviction_fields(name: str | None, noevict: bool | None) -> dict[str, str]:
-    """The fields of a request for --eviction and --noevict. The cluster knows the names of its policies."""
+def _set_eviction(message: Namespace | SetNamespaceRequest, name: str | None, noevict: bool | None) -> None:
+    """Sets the fields for --eviction and --noevict. The cluster knows the names of its policies."""
     if name is not None and noevict is not None and noevict != (name == "noevict"):
         raise click.UsageError(f"--eviction {name} contradicts {'--noevict' if noevict else '--evict'}")
     if name == "":
         raise click.UsageError("--eviction needs the name of a policy, such as lru")
     if noevict or name == "noevict":
-        return {"eviction": "EVICTION_NOEVICT"}
-    if name is None and noevict is None:
-        return {}
-    return {"eviction": "EVICTION_CLOCK", "eviction_policy": name or ""}
+        message.eviction = pb.Namespace.EVICTION_NOEVICT
+    elif name is not None or noevict is not None:
+        message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, name or ""
 
 
 def _policy_text(namespace: Namespace) -> str:
@@ -219,22 +219,16 @@ def show(options: Options, name: str) -> None:
 
 def _change(
     options: Options, work: Work[CreateNamespaceResponse | SetNamespaceResponse | DeleteNamespaceResponse],
-    text: str, policy: Fields, *, dry_run: bool,
+    text: str, asked: Namespace | SetNamespaceRequest | None, *, dry_run: bool,
 ) -> None:  # fmt: skip
-    """Changes a namespace. text: what to say if the server explains nothing. policy: what was asked for."""
+    """Changes a namespace. text: what to say if the server explains nothing."""
     changed = ask(
         options, work, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
     )
-    if policy.get("limits") and not changed.namespace.HasField("limits"):
+    if asked is not None and (ignored := older_nodes.ignored(asked, changed.namespace)):
         raise CommandError(
-            "the cluster has ignored the limits, because it runs an older release; the other settings apply."
+            f"the cluster {ignored}, because it runs an older release; the other settings apply."
             " See `holdfast cluster upgrade`"
-        )
-    asked = policy.get("eviction_policy")
-    if asked not in (None, "", "default", "clock", changed.namespace.eviction_policy):
-        raise CommandError(
-            f"the cluster evicts by clock and not by {asked}, because it runs an older release; the other"
-            " settings apply. See `holdfast cluster upgrade`"
         )
     found = namespace_fields(with_defaults(changed.namespace))
     print_change(options, found, changed.explanation, text, dry_run=dry_run)
@@ -294,16 +288,10 @@ EVICTION = click.option(
 @dry_run_option
 @cluster_options
 def create(
-    options: Options,
-    /,
-    name: str,
-    noevict: bool,
-    hashed: bool,
-    shards: int | None,
-    cuts: tuple[str, ...],
-    dry_run: bool,
-    **policy: Any,
-) -> None:
+    options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool,
+    strict_ttl: bool, replicas: int, unit_parts: int, unit_separator: bytes, hashed: bool, shards: int | None,
+    cuts: tuple[str, ...], dry_run: bool, **limits: int | None,
+) -> None:  # fmt: skip
     """Creates a namespace.
 
     NAME has 1 to 64 characters of a-z 0-9 . _ - and starts and ends with a letter or digit.
@@ -318,18 +306,18 @@ def create(
         raise click.UsageError("--cut does not work with --hashed, which splits by hash: use --shards")
     if not hashed and shards not in (None, len(at) + 1):
         raise click.UsageError(f"--shards {shards} needs {shards - 1} --cut options, or --hashed")
-    policy["limits"] = take_limits(policy)[0]
-    eviction = policy.pop("eviction")
-    policy.update(
-        _eviction_fields("default" if eviction is None and not noevict else eviction, noevict or None)
-    )
     with sendable():
-        wanted = pb.Namespace(name=name, hashed=hashed, **policy)
+        wanted = pb.Namespace(
+            name=name, budget_bytes=budget_bytes or 0, strict_ttl=strict_ttl, replicas=replicas,
+            unit_parts=unit_parts, unit_separator=unit_separator, hashed=hashed,
+        )  # fmt: skip
+        set_limits(wanted, limits)
+        _set_eviction(wanted, "default" if eviction is None and not noevict else eviction, noevict or None)
     request = pb.CreateNamespaceRequest(
         namespace=wanted, shards=shards or len(at) + 1, cuts=at, dry_run=dry_run
     )
     text = f"namespace {name} is created"
-    _change(options, lambda admin: admin.create_namespace(request), text, policy, dry_run=dry_run)
+    _change(options, lambda admin: admin.create_namespace(request), text, wanted, dry_run=dry_run)
 
 
 @click.argument("name")
@@ -345,19 +333,24 @@ def create(
 )
 @dry_run_option
 @cluster_options
-def set_policy(options: Options, /, name: str, noevict: bool | None, dry_run: bool, **policy: Any) -> None:
+def set_policy(
+    options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool | None,
+    strict_ttl: bool | None, replicas: int | None, dry_run: bool, **limits: int | None,
+) -> None:  # fmt: skip
     """Changes the policy of a namespace.
 
     Settings without an option stay as they are. --unit and --hashed of `namespace create` cannot be changed.
     """
-    if {noevict, *policy.values()} == {None}:
+    if {budget_bytes, eviction, noevict, strict_ttl, replicas, *limits.values()} == {None}:
         raise click.UsageError("nothing to change: give an option, such as --max-bytes or --replicas")
-    policy["limits"], policy["drop_limits"] = take_limits(policy)
-    policy.update(_eviction_fields(policy.pop("eviction"), noevict))
-    text = f"namespace {name} is changed"
     with sendable():
-        request = pb.SetNamespaceRequest(name=name, dry_run=dry_run, **policy)
-    _change(options, lambda admin: admin.set_namespace(request), text, policy, dry_run=dry_run)
+        request = pb.SetNamespaceRequest(
+            name=name, budget_bytes=budget_bytes, strict_ttl=strict_ttl, replicas=replicas, dry_run=dry_run
+        )
+        request.drop_limits.extend(set_limits(request, limits))
+        _set_eviction(request, eviction, noevict)
+    text = f"namespace {name} is changed"
+    _change(options, lambda admin: admin.set_namespace(request), text, request, dry_run=dry_run)
 
 
 @click.argument("name")
@@ -378,8 +371,8 @@ def delete(options: Options, name: str, confirm: str | None, dry_run: bool) -> N
         with sendable():
             request = pb.DeleteNamespaceRequest(name=name, confirm=name, dry_run=True)
         if not (planned := await admin.delete_namespace(request)).knows_jobs:
-            await managing.check_for_old_node(options, name)
+            await older_nodes.check_jobs(open_client(options, name), name)
         request.dry_run = False
         return planned if dry_run else await admin.delete_namespace(request)
 
-    _change(options, work, f"namespace {name} is deleted", {}, dry_run=dry_run)
+    _change(options, work, f"namespace {name} is deleted", None, dry_run=dry_run)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.status.overview import word
@@ -15,7 +15,7 @@ from holdfast_cli.parameters import BANDWIDTH_LIMIT, COUNT_LIMIT, RATE_LIMIT, SI
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast.v1.placement_pb2 import Namespace
+    from holdfast.v1.placement_pb2 import Namespace, SetNamespaceRequest
 
 # The field of NamespaceLimits -> its option, the type of that, and its help.
 _OPTIONS = {
@@ -59,17 +59,18 @@ def eviction_name(namespace: Namespace) -> str:
 
 
 def limit_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Adds an option for each limit. `take_limits` reads them."""
+    """Adds an option for each limit. `set_limits` reads them."""
     for field, (option, kind, text) in reversed(_OPTIONS.items()):
         command = click.option(option, f"max_{field}", type=kind, help=f"{text}, or none.")(command)
     return command
 
 
-def take_limits(arguments: dict[str, Any]) -> tuple[dict[str, int] | None, list[str]]:
-    """Removes the limits from a command's arguments. Returns those to set, and the names of those to drop."""
-    given = {field: arguments.pop(f"max_{field}") for field in _OPTIONS}
-    dropped = [field for field, value in given.items() if value == 0]
-    return {field: value for field, value in given.items() if value} or None, dropped
+def set_limits(message: Namespace | SetNamespaceRequest, given: Mapping[str, int | None]) -> list[str]:
+    """Sets the limits that the options of `limit_options` give. Returns the names of those to drop."""
+    for field in _OPTIONS:
+        if value := given[f"max_{field}"]:
+            setattr(message.limits, field, value)
+    return [field for field in _OPTIONS if given[f"max_{field}"] == 0]
 
 
 def limit_fields(namespace: Namespace) -> dict[str, int | None]:

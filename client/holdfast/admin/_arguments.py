@@ -6,9 +6,10 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
-from holdfast._shared.protocol.argument_types import flag, invalid, text, whole, wrong_type
-from holdfast.admin._results import NOEVICT, Limits
+from holdfast._shared.protocol.argument_types import flag, invalid, real, text, whole, wrong_type
+from holdfast.admin._results import NOEVICT, Limits, Namespace
 from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1.types_pb2 import NamespaceLimits
 
 
 def number(given: object, field: str, *, least: int = 1, bits: int = 32) -> int:
@@ -31,27 +32,52 @@ def several(given: object, field: str, of: str) -> list[Any]:
     return list(given)
 
 
-def settings(
-    eviction: str | None, limits: Limits | None, budget_bytes: int | None, replicas: int | None,
-    strict_ttl: bool | None,
-) -> dict[str, Any]:  # fmt: skip
-    """The fields that Namespace and SetNamespaceRequest share. None leaves one out."""
-    fields: dict[str, Any] = {}
+def seconds(given: object, field: str) -> float | None:
+    if given is None:
+        return None
+    if (found := real(given, field)) <= 0:
+        raise invalid(field, f"must be more than 0, or None for no limit, not {found:g}")
+    return found
+
+
+def set_settings(
+    message: pb.Namespace | pb.SetNamespaceRequest, eviction: str | None, limits: Limits | None,
+    budget_bytes: int | None, replicas: int | None, strict_ttl: bool | None,
+) -> None:  # fmt: skip
+    """Sets the fields that the two messages share. None leaves one out."""
     if eviction == NOEVICT:
-        fields["eviction"] = pb.Namespace.EVICTION_NOEVICT
+        message.eviction = pb.Namespace.EVICTION_NOEVICT
     elif eviction is not None:
         if not text(eviction, "eviction"):
             raise invalid("eviction", f"must be the name of a policy, such as 'lru', or {NOEVICT!r}")
-        fields |= {"eviction": pb.Namespace.EVICTION_CLOCK, "eviction_policy": eviction}
+        message.eviction, message.eviction_policy = pb.Namespace.EVICTION_CLOCK, eviction
     if limits is not None:
-        if not isinstance(limits, Limits):
-            raise wrong_type("limits", "holdfast.admin.Limits", limits, "Limits(bytes=..., keys=...)")
-        given = {name: value for name, value in asdict(limits).items() if value is not None}
-        fields["limits"] = {name: number(n, f"limits.{name}", least=0, bits=64) for name, n in given.items()}
+        _set_limits(message.limits, limits)
     if budget_bytes is not None:
-        fields["budget_bytes"] = number(budget_bytes, "budget_bytes", bits=64)
+        message.budget_bytes = number(budget_bytes, "budget_bytes", bits=64)
     if replicas is not None:
-        fields["replicas"] = number(replicas, "replicas")
+        message.replicas = number(replicas, "replicas")
     if strict_ttl is not None:
-        fields["strict_ttl"] = flag(strict_ttl, "strict_ttl")
-    return fields
+        message.strict_ttl = flag(strict_ttl, "strict_ttl")
+
+
+def _set_limits(message: NamespaceLimits, limits: object) -> None:
+    if not isinstance(limits, Limits):
+        raise wrong_type("limits", "holdfast.admin.Limits", limits, "Limits(bytes=..., keys=...)")
+    for name, value in asdict(limits).items():
+        if value is not None:
+            setattr(message, name, number(value, f"limits.{name}", bits=64))
+
+
+def check_serves(existing: Namespace, wanted: pb.Namespace) -> None:
+    """Refuses a namespace that lacks a guarantee that was asked for. Other settings are only tuning."""
+    units = (wanted.unit_parts, wanted.unit_separator)
+    kept = {
+        f"eviction={NOEVICT!r}": wanted.eviction != wanted.EVICTION_NOEVICT or existing.eviction == NOEVICT,
+        "strict_ttl=True": existing.strict_ttl or not wanted.strict_ttl,
+        "hashed=True": existing.hashed or not wanted.hashed,
+        "these units": not wanted.unit_parts or units == (existing.unit_parts, existing.unit_separator),
+    }
+    if lacking := " and ".join(setting for setting, is_kept in kept.items() if not is_kept):
+        advice = "change or delete it, or choose another name"
+        raise invalid("name", f"the namespace {existing.name!r} already exists without {lacking}: {advice}")

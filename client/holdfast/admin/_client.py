@@ -3,34 +3,40 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
-from holdfast._admin import polling
+from holdfast._admin import older_nodes, polling
 from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
 from holdfast._admin.failures import UnreachableError
 from holdfast._admin.methods import Admin, Method, Request, Response
-from holdfast._connect import Connecting, Settings, check_settings
+from holdfast._connect import Connecting, Settings, check_settings, open_client
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared import retry
 from holdfast._shared.any_node import call_any
 from holdfast._shared.network.settings import Tls
 from holdfast._shared.protocol import wire
-from holdfast._shared.protocol.argument_types import flag, invalid, octets, real
+from holdfast._shared.protocol.argument_types import flag, invalid, octets
 from holdfast._shared.protocol.arguments import checked_namespace, key_bytes
-from holdfast.admin._arguments import id_of, number, settings, several
+from holdfast._shared.status.overview import PLANS_MAX
+from holdfast.admin._arguments import check_serves, id_of, number, seconds, set_settings, several
 from holdfast.admin._results import Limits, Namespace, Node, Plan, namespace_of, node_of, plan_of
-from holdfast.errors import HoldfastError, InvalidError, Reason, error
+from holdfast.errors import HoldfastError, InvalidError, NoQuorumError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.shardmap import Shard
 from holdfast.types import Level, Outcome
 from holdfast.v1 import placement_pb2 as pb
 
+log = logging.getLogger("holdfast")
+
 MAP_POLL_S: Final = 0.02
 _POLICY: Final = retry.Policy(repeats_unknown=False, always_pauses=True)
+_Configure = TypeVar("_Configure", pb.CreateNamespaceRequest, pb.SetNamespaceRequest)
+_Configured = TypeVar("_Configured", pb.CreateNamespaceResponse, pb.SetNamespaceResponse)
 
 
 class AdminClient:
@@ -40,8 +46,11 @@ class AdminClient:
     after an UnknownOutcomeError, look before you repeat it. A shard is named by its `Shard.group`.
     """
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection, self._home = connection, HomeLoop()
+    def __init__(self, settings: Settings) -> None:
+        self._home, self._settings = HomeLoop(), settings
+        self._connection = Connection(
+            settings.addresses, settings.timeout_s, settings.credentials, settings.api_token
+        )
 
     # ---- namespaces ----
 
@@ -50,7 +59,7 @@ class AdminClient:
         name: str,
         *,
         exist_ok: bool = False,
-        eviction: str = "default",
+        eviction: str | None = None,
         limits: Limits | None = None,
         budget_bytes: int | None = None,
         replicas: int | None = None,
@@ -65,12 +74,13 @@ class AdminClient:
 
         Args:
             name: 1 to 64 of a-z, 0-9, '.', '_' and '-', starting and ending with a letter or digit.
-            exist_ok: return a namespace that has this name already, with the settings that it has.
-            eviction: which keys a full namespace evicts: "default", or a policy such as "lru". "noevict": it
-                refuses writes instead, as locks and devices need.
+            exist_ok: return a namespace that has this name already, with the settings that it has. It is
+                refused if it lacks the "noevict", `strict_ttl`, `hashed` or units that are asked for.
+            eviction: which keys a full namespace evicts: a policy such as "lru". Default: the cluster's best.
+                "noevict": it refuses writes instead, as locks and devices need.
             limits: what it may use. Default: no limits.
             budget_bytes: the memory for the keys of each shard. Default: the cluster's.
-            replicas: of each shard. Default: 3.
+            replicas: of each shard, as far as there are nodes. Default: 3.
             strict_ttl: never return a key that has expired.
             hashed: spread the keys by the hash of their unit, instead of keeping them in order.
             shards: how many a hashed namespace starts with. Default: 1.
@@ -86,8 +96,11 @@ class AdminClient:
             hashed=flag(hashed, "hashed"),
             unit_parts=number(unit_parts, "unit_parts", least=0),
             unit_separator=octets(unit_separator, "unit_separator"),
-            **settings(eviction, limits, budget_bytes, replicas, strict_ttl),
         )
+        if len(wanted.unit_separator) != 1:
+            raise invalid("unit_separator", f"must be one byte, not {unit_separator!r}")
+        policy = "default" if eviction is None else eviction
+        set_settings(wanted, policy, limits, budget_bytes, replicas, strict_ttl)
         starts = sorted(key_bytes(cut, "cuts") for cut in several(cuts, "cuts", "keys"))
         if hashed and starts:
             raise invalid("cuts", "a hashed namespace is split by hash: pass shards= instead")
@@ -97,7 +110,7 @@ class AdminClient:
         flag(exist_ok, "exist_ok")
         request = pb.CreateNamespaceRequest(namespace=wanted, shards=count, cuts=starts)
         try:
-            found = namespace_of((await self._call(Admin.create_namespace, request)).namespace)
+            found = await self._configure(Admin.create_namespace, request, wanted)
         except InvalidError as problem:
             if "already exists" not in problem.message:
                 raise
@@ -105,8 +118,8 @@ class AdminClient:
                 raise invalid("name", f"{problem.message}: pass exist_ok=True to accept that") from None
             if (existing := await self.get_namespace(name)) is None:
                 raise  # it was deleted meanwhile
-            found = existing
-        await self._wait_until_known(name)
+            check_serves(found := existing, wanted)
+        await self._wait_for_nodes(name, exists=True)
         return found
 
     async def get_namespace(self, name: str) -> Namespace | None:
@@ -117,8 +130,7 @@ class AdminClient:
     async def list_namespaces(self) -> list[Namespace]:
         """Those in which the user has a right, by name."""
         answer = await self._call(Admin.list_namespaces, pb.ListNamespacesRequest())
-        found = (namespace_of(each, has_sizes=not answer.warning) for each in answer.namespaces)
-        return sorted(found, key=lambda each: each.name)
+        return sorted(map(namespace_of, answer.namespaces), key=lambda each: each.name)
 
     async def change_namespace(
         self,
@@ -131,17 +143,40 @@ class AdminClient:
         strict_ttl: bool | None = None,
     ) -> Namespace:
         """Changes the settings that are given; see `create_namespace`. `limits` replaces all limits."""
-        fields = settings(eviction, limits, budget_bytes, replicas, strict_ttl)
-        if not fields:
+        request = pb.SetNamespaceRequest(name=checked_namespace(name))
+        set_settings(request, eviction, limits, budget_bytes, replicas, strict_ttl)
+        if limits is not None:
+            request.drop_limits.extend(limit for limit, value in asdict(limits).items() if value is None)
+        if request == pb.SetNamespaceRequest(name=name):
             raise invalid("settings", "nothing to change: pass one, such as limits= or replicas=")
-        dropped = [limit for limit, value in asdict(limits).items() if value is None] if limits else []
-        request = pb.SetNamespaceRequest(name=checked_namespace(name), drop_limits=dropped, **fields)
-        return namespace_of((await self._call(Admin.set_namespace, request)).namespace)
+        return await self._configure(Admin.set_namespace, request, request)
 
     async def delete_namespace(self, name: str) -> None:
         """Deletes a namespace with all its keys, for good. A refusal names what still needs it."""
-        request = pb.DeleteNamespaceRequest(name=checked_namespace(name), confirm=name)
+        request = pb.DeleteNamespaceRequest(name=checked_namespace(name), confirm=name, dry_run=True)
+        if not (await self._call(Admin.delete_namespace, request)).knows_jobs:
+            opening = open_client(self._settings._replace(namespace=name), wait=True)
+            await older_nodes.check_jobs(Connecting(opening), name)
+        request.dry_run = False
         await self._call(Admin.delete_namespace, request)
+        await self._wait_for_nodes(name, exists=False)
+
+    async def _configure(
+        self, method: Method[_Configure, _Configured], request: _Configure,
+        asked: pb.Namespace | pb.SetNamespaceRequest,
+    ) -> Namespace:  # fmt: skip
+        """An older node skips the settings that it does not know. A dry run shows that in time."""
+        for outcome in (Outcome.REFUSED, Outcome.UNKNOWN):  # the second only if the leader has just changed
+            request.dry_run = outcome is Outcome.REFUSED
+            answer = await self._call(method, request)
+            if ignored := older_nodes.ignored(asked, answer.namespace):
+                why = (
+                    f"the cluster {ignored}, because it runs an older release: see `holdfast cluster upgrade`"
+                )
+                raise error(Reason.INVALID, why, outcome=outcome)
+        if warning := answer.explanation.partition("Warning: ")[2]:
+            log.warning("%s", warning)
+        return namespace_of(answer.namespace)
 
     # ---- nodes and shards ----
 
@@ -194,9 +229,9 @@ class AdminClient:
 
     # ---- plans ----
 
-    async def list_plans(self, *, ended: bool = False, limit: int = 100) -> list[Plan]:
-        """The plans that are running, also the planner's. ended: also those that have ended, newest first."""
-        request = pb.ListPlansRequest(ended=flag(ended, "ended"), limit=number(limit, "limit"))
+    async def list_plans(self, *, include_ended: bool = False) -> list[Plan]:
+        """The running plans, also the planner's, newest first. include_ended: then the latest ended ones."""
+        request = pb.ListPlansRequest(ended=flag(include_ended, "include_ended"), limit=PLANS_MAX)
         return [plan_of(each) for each in (await self._call(Admin.list_plans, request)).plans]
 
     async def get_plan(self, plan: int) -> Plan:
@@ -205,31 +240,53 @@ class AdminClient:
         return plan_of((await self._call(Admin.get_plan, request)).plan)
 
     async def wait_for_plan(self, plan: int, *, timeout_s: float | None = None) -> Plan:
-        """Returns the plan when it has ended. Its `phase` says whether it is "done" or "cancelled".
+        """Returns the plan when it is done.
 
         Raises:
-            DeadlineError: it has not ended within `timeout_s`, and continues. Default: no limit.
+            ConditionFailedError: it was cancelled, and the shards are unchanged.
+            DeadlineError: no end was seen within `timeout_s`. That stops nothing. Default: no limit.
         """
+        ended = await self._ended(plan, seconds(timeout_s, "timeout_s"))
+        if ended.phase != "done":
+            why = ended.progress or "no reason given"
+            raise error(
+                Reason.CONDITION_FAILED, f"plan {plan} was cancelled: {why}; the shards are unchanged"
+            )
+        return ended
 
+    async def cancel_plan(self, plan: int, *, timeout_s: float | None = None) -> Plan:
+        """Cancels a plan, and returns it when it is cancelled. The shards are then unchanged.
+
+        Raises:
+            ConditionFailedError: it had ended, or was too far to be cancelled.
+            UnknownOutcomeError: no end was seen within `timeout_s`. Default: no limit.
+        """
+        request, timeout_s = (
+            pb.CancelPlanRequest(id=id_of(plan, "plan", "id")),
+            seconds(timeout_s, "timeout_s"),
+        )
+        await self._call(Admin.cancel_plan, request)
+        try:
+            ended = await self._ended(plan, timeout_s)
+        except HoldfastError as problem:  # a refusal would claim that the request had no effect
+            raise error(problem.reason, problem.message, outcome=Outcome.UNKNOWN) from None
+        if ended.phase != "cancelled":
+            raise error(Reason.CONDITION_FAILED, f"plan {plan} is done: it was too late to cancel it")
+        return ended
+
+    async def _ended(self, plan: int, timeout_s: float | None) -> Plan:
         async def read() -> Plan | None:
             return None if self._home.is_closed else await self.get_plan(plan)
 
         self._home.check()
         try:
-            async with asyncio.timeout(None if timeout_s is None else real(timeout_s, "timeout_s")) as limit:
+            async with asyncio.timeout(timeout_s) as limit:
                 found = await polling.poll(read, lambda found: found is None or found.has_ended)
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise error(
-                Reason.DEADLINE, f"plan {plan} has not ended in {timeout_s:g} s; it goes on"
-            ) from None
+            raise error(Reason.DEADLINE, f"plan {plan} was not seen to end in {timeout_s:g} s") from None
         return found or await self.get_plan(plan)  # which says that the client is closed
-
-    async def cancel_plan(self, plan: int) -> Plan:
-        """Asks to cancel a plan. One that is far enough is refused, or done anyway: wait for its end."""
-        request = pb.CancelPlanRequest(id=id_of(plan, "plan", "id"))
-        return plan_of((await self._call(Admin.cancel_plan, request)).plan)
 
     # ---- the connection ----
 
@@ -256,7 +313,7 @@ class AdminClient:
         async def send(_address: str, _left_s: float) -> Response:
             # Each attempt has its full time: a change that is cut short would have an unknown outcome.
             try:
-                return await self._connection.call(method, request)
+                return await self._attempt(method, request)
             except asyncio.CancelledError:  # also if its channel is closed
                 if not self._home.is_closed or ((task := asyncio.current_task()) and task.cancelling()):
                     raise
@@ -268,15 +325,40 @@ class AdminClient:
 
         return await call_any(endpoints, send, _POLICY, timeout_s, is_write=is_change)
 
-    async def _wait_until_known(self, name: str) -> None:
-        """Nodes learn of a namespace a moment after it is stored, and a client may ask any of them.
+    async def _attempt(self, method: Method[Request, Response], request: Request) -> Response:
+        connection = self._connection
+        try:
+            # A change goes to one node only. A query finds one that still answers, however long ago the last
+            # call was: a frozen node or a forgotten connection would leave the outcome unknown.
+            if method.changes(request):
+                self._learn(await connection.get_map(pb.GetMapRequest(namespace=DEFAULT_NAMESPACE)))
+            answer = await connection.call(method, request)
+            if isinstance(answer, pb.ListNamespacesResponse) and answer.warning:
+                raise error(Reason.NO_QUORUM, answer.warning)  # the node's own copy may lack namespaces
+        except NoQuorumError:  # perhaps only this node is cut off
+            connection.endpoints = [*connection.endpoints[1:], connection.endpoints[0]]
+            raise
+        return answer
 
-        The namespace exists by now, so a node that fails or stays behind is no error.
+    def _learn(self, known: pb.GetMapResponse) -> None:
+        """Adds the nodes of the map to the endpoints."""
+        if not self._settings.addresses[0].startswith("unix:"):  # its user has no rights at the other nodes
+            others = (
+                each.address for shard in (known.placement, *known.map.shards) for each in shard.replicas
+            )
+            self._connection.endpoints = list(
+                dict.fromkeys([*self._connection.endpoints, *filter(None, others)])
+            )
+
+    async def _wait_for_nodes(self, name: str, *, exists: bool) -> None:
+        """Nodes learn of a new or deleted namespace a moment later, and a client may ask any of them.
+
+        The change is stored by now, so a node that fails or stays behind is no error.
         """
 
         async def wait_for(node: Node) -> None:
             at_node, request = self._connection.at(node.address), pb.GetMapRequest(namespace=name)
-            while not (self._home.is_closed or (await at_node.get_map(request)).map.shards):  # noqa: ASYNC110 - it polls a node
+            while not self._home.is_closed and bool((await at_node.get_map(request)).map.shards) != exists:  # noqa: ASYNC110 - it polls a node
                 await asyncio.sleep(MAP_POLL_S)
 
         with suppress(HoldfastError, TimeoutError):
@@ -320,17 +402,13 @@ def checked(
 
 async def open_admin(given: Settings) -> AdminClient:
     """Waits until a node has answered, and learns the others from it."""
-    connection = Connection(given.addresses, given.timeout_s, given.credentials, given.api_token)
-    client = AdminClient(connection)
+    client = AdminClient(given)
     try:
-        known = await client._call(Admin.get_map, pb.GetMapRequest())
+        client._learn(await client._call(Admin.get_map, pb.GetMapRequest()))
     except BaseException as problem:
         await client.aclose()
         if isinstance(problem, UnreachableError):
             source = f" (endpoints: {given.source})" if given.source else ""
             raise error(Reason.DEADLINE, problem.message + source) from None
         raise
-    if not connection.endpoints[0].startswith("unix:"):  # its user has no rights at the other nodes
-        others = (each.address for shard in (known.placement, *known.map.shards) for each in shard.replicas)
-        connection.endpoints = list(dict.fromkeys([*connection.endpoints, *filter(None, others)]))
     return client

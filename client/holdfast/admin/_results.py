@@ -97,9 +97,9 @@ class Plan:
     progress: str
 
 
-def namespace_of(found: pb.Namespace, *, has_sizes: bool = True) -> Namespace:
+def namespace_of(found: pb.Namespace) -> Namespace:
     """Older nodes send 0 for a setting that has its default."""
-    is_counted = has_sizes and not found.uncounted_shards
+    is_counted = not found.uncounted_shards
     limits = {field.name: value for field, value in found.limits.ListFields()}
     return Namespace(
         name=found.name,

@@ -16,6 +16,7 @@ from tests.unit.holdfast_cli.console import serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
 
 MERGED = pb.MergeShardsResponse(plan=plan())
+CANCELLING = pb.CancelPlanResponse(plan=plan(pb.Plan.PHASE_CANCELLING))
 RUNNING = pb.GetPlanResponse(plan=plan())
 
 
@@ -41,25 +42,41 @@ def test_a_change_with_an_unknown_outcome_is_sent_once():
     assert len(service.requests("MergeShards")) == 1
 
 
-def test_a_wait_returns_a_cancelled_plan_with_the_reason():
+def test_a_wait_for_a_plan_that_is_cancelled_raises_with_the_reason():
     """Also after a node has failed to answer."""
     cancelled = pb.GetPlanResponse(plan=plan(pb.Plan.PHASE_CANCELLED, "asked for"))
-    service = ScriptedAdmin(
-        CancelPlan=pb.CancelPlanResponse(plan=plan(pb.Plan.PHASE_CANCELLING)),
-        GetPlan=[RUNNING, grpc.StatusCode.UNAVAILABLE, cancelled],
-    )
-    with connected(service) as admin:
-        assert not admin.cancel_plan(7).has_ended
-        ended = admin.wait_for_plan(7)
-
-    assert (ended.phase, ended.progress) == ("cancelled", "asked for")
+    service = ScriptedAdmin(GetPlan=[RUNNING, grpc.StatusCode.UNAVAILABLE, cancelled])
+    with connected(service) as admin, pytest.raises(holdfast.ConditionFailedError, match="cancelled: asked"):
+        admin.wait_for_plan(7)
 
 
-def test_a_wait_that_runs_out_says_that_the_plan_goes_on():
-    """It is a DeadlineError."""
-    with connected(ScriptedAdmin(GetPlan=RUNNING)) as admin:  # noqa: SIM117 - the second is the assertion
-        with pytest.raises(holdfast.DeadlineError, match=r"plan 7 has not ended in 0\.1 s; it goes on"):
+def test_a_cancellation_that_is_accepted_too_late_raises():
+    """The cluster accepts it until the map has the new shards, but their logs may have decided before."""
+    service = ScriptedAdmin(CancelPlan=CANCELLING, GetPlan=pb.GetPlanResponse(plan=plan(pb.Plan.PHASE_DONE)))
+    with connected(service) as admin, pytest.raises(holdfast.ConditionFailedError, match="too late"):
+        admin.cancel_plan(7)
+
+
+def test_a_wait_that_runs_out_claims_no_end():
+    """A cancellation has been sent by then, so it is not refused."""
+    with connected(ScriptedAdmin(CancelPlan=CANCELLING, GetPlan=RUNNING)) as admin:
+        with pytest.raises(holdfast.DeadlineError, match=r"plan 7 was not seen to end in 0\.1 s"):
             admin.wait_for_plan(7, timeout_s=0.1)
+        with pytest.raises(holdfast.UnknownOutcomeError, match="not seen to end"):
+            admin.cancel_plan(7, timeout_s=0.1)
+
+
+def test_the_copy_of_a_node_that_is_cut_off_is_not_believed():
+    """It would say that a new namespace does not exist. Another node is asked."""
+    cut_off = ScriptedAdmin(ListNamespaces=pb.ListNamespacesResponse(warning="no majority"))
+    other = ScriptedAdmin(ListNamespaces=pb.ListNamespacesResponse(namespaces=[{"name": "new"}]))
+    with serving(cut_off) as first, serving(other) as second:
+        with holdfast.admin.connect_blocking([first, second], timeout_s=30) as admin:
+            assert admin.get_namespace("new") is not None
+        with holdfast.admin.connect_blocking(first, timeout_s=30) as admin:
+            admin._inner._connection.timeout_s = 1
+            with pytest.raises(holdfast.NoQuorumError, match="no majority"):
+                admin.get_namespace("new")
 
 
 def test_closing_the_client_ends_a_wait():
@@ -76,21 +93,25 @@ def test_closing_the_client_ends_a_wait():
         asyncio.run(work(address))
 
 
-def test_a_creation_waits_until_the_nodes_have_the_namespace():
-    """A client that asked one of them before would be told that there is none."""
+@pytest.mark.parametrize("exists", [True, False])
+def test_a_creation_or_deletion_waits_until_the_nodes_know_it(exists):
+    """A client that asked one of them before would find no namespace, or write to a deleted one."""
 
     class Late(ScriptedAdmin):
         asked_for_it = 0
 
         def GetMap(self, request, context):  # noqa: N802 - the name in the proto
             self.asked_for_it += request.namespace == "new"
-            return pb.GetMapResponse(map={"shards": [{"group": 9}] * (self.asked_for_it >= 3)})
+            return pb.GetMapResponse(map={"shards": [{"group": 9}] * ((self.asked_for_it >= 3) == exists)})
 
         def ListNodes(self, request, context):  # noqa: N802 - the name in the proto
             return pb.ListNodesResponse(nodes=[{"id": 1, "address": address, "state": "STATE_UP"}])
 
-    service = Late(CreateNamespace=pb.CreateNamespaceResponse(namespace={"name": "new"}))
+    service = Late(
+        CreateNamespace=pb.CreateNamespaceResponse(namespace={"name": "new"}),
+        DeleteNamespace=pb.DeleteNamespaceResponse(knows_jobs=True),
+    )
     with serving(service) as address, holdfast.admin.connect_blocking(address, timeout_s=30) as admin:
-        admin.create_namespace("new")
+        (admin.create_namespace if exists else admin.delete_namespace)("new")
 
     assert service.asked_for_it == 3

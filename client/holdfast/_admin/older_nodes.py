@@ -1,0 +1,34 @@
+"""What a caller must check itself, because a node of an older release does not."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+
+from holdfast._admin.jobs import Jobs
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.jobs.deletion import check_deletion
+from holdfast.client import Client
+from holdfast.errors import HoldfastError
+from holdfast.v1 import placement_pb2 as pb
+
+
+def ignored(asked: pb.Namespace | pb.SetNamespaceRequest, answered: pb.Namespace) -> str:
+    """What became of a setting that the node does not know, to follow "the cluster". Empty: all apply."""
+    if asked.limits.ListFields() and not answered.HasField("limits"):
+        return "has ignored the limits"
+    if asked.eviction_policy not in ("", "default", "clock", answered.eviction_policy):
+        return f"evicts by clock and not by {asked.eviction_policy}"
+    return ""
+
+
+async def check_jobs(connecting: AbstractAsyncContextManager[Client], namespace: str) -> None:
+    """Refuses the deletion of a namespace as a node does. One of 0.3.0 does not look at the jobs."""
+    is_all = namespace == JOBS_NAMESPACE
+    try:
+        async with connecting as client:
+            entries = await Jobs(client).entries(None if is_all else namespace)
+    except HoldfastError:
+        if is_all:
+            raise
+        return  # other namespaces can be deleted while the jobs cannot be read
+    check_deletion(namespace, entries)
