@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import builtins
 import re
-import secrets
 from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import timedelta
 from numbers import Integral
+from secrets import token_hex
 from typing import Any, Final
 
 from holdfast._blocking.adapters import Adapter, blocking, iterating
@@ -107,14 +107,10 @@ class Rollouts:
             **_canary(canary),
         )
         # Without a cluster, this fails in the usual time. Start itself would try for minutes.
-        await self._call(
-            pb.RolloutsListRequest(), min(self._client._timeout(timeout_s), self._client.timeout_s)
-        )
+        usual_s = min(self._client._timeout(timeout_s), self._client.timeout_s)
+        await self._call(pb.RolloutsListRequest(), usual_s)
         request = pb.RolloutsStartRequest(
-            name=text(name, "name"),
-            plan=plan,
-            dry_run=flag(dry_run, "dry_run"),
-            request_id=secrets.token_hex(8),
+            name=text(name, "name"), plan=plan, dry_run=flag(dry_run, "dry_run"), request_id=token_hex(8)
         )
         return rollout_of((await self._call(request, timeout_s)).rollout)
 
