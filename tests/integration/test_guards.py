@@ -19,7 +19,10 @@ import pytest
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message_factory import GetMessageClass
 from holdfast._shared.protocol import wire
+from holdfast.v1.backup_pb2 import BeginRestoreRequest
+from holdfast.v1.backup_pb2_grpc import BackupStub
 from holdfast.v1.types_pb2 import Error
+from holdfast_node.node.forwarder import NODE_KEY
 
 from tests.integration.direct import ASK_HERE
 from tests.integration.http_channel import HttpChannel
@@ -329,6 +332,23 @@ def test_a_restore_replaces_neither_queues_nor_jobs(node, prepare, namespace):
     node.stub("Backup/BeginRestore", **fields)
 
 
+def test_a_restore_replaces_no_job_that_its_beginning_has_missed(node):
+    """A job can be created just after that check, and a node of 0.3.0 forwards the call without it."""
+    a_job("mqtt")(node)
+    before = node.job_keys()
+    as_node = holdfast.Tls(*node.cluster.certificates.node().values())
+    with node.cluster.nodes[1].channel(as_node) as channel:
+        BackupStub(channel).BeginRestore(
+            BeginRestoreRequest(id=2000, namespaces=[JOBS]), metadata=[*ASK_HERE, (NODE_KEY, "x")], timeout=30
+        )
+
+    problem = same_refusal(node, "Backup/StageNamespace", {"id": 2000, "namespace": {"name": JOBS}})
+
+    assert "shop/mqtt" in problem.message
+    node.run("backup restore --abort")
+    assert node.job_keys() == before
+
+
 def test_a_mirror_replaces_no_keys_unasked(node):
     """tests/integration/test_regions.py has the command, which needs two clusters."""
     a_key(node)
@@ -413,6 +433,17 @@ def test_a_new_namespace_starts_without_the_jobs_of_an_earlier_one(node):
 
     assert "1 job of an earlier namespace" in node.create("shop").explanation
     assert not node.job_keys("shop/")
+
+
+def test_a_new_namespace_starts_without_what_a_deleted_job_has_left(node):
+    """A stub has deleted only the definition."""
+    node.put_job_keys({"v1/state/shop/wifi": '{"old": "secret"}', "v1/status/shop/mqtt": "{}"})
+    node.delete("shop")
+
+    node.create("shop")
+
+    with node.client(JOBS) as jobs:
+        assert [item.key for item in jobs.scan(prefix="v1/") if item.key.endswith((b"wifi", b"mqtt"))] == []
 
 
 def test_a_restored_namespace_starts_without_the_jobs_of_an_earlier_one(node):

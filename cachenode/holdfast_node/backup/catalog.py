@@ -194,11 +194,11 @@ class CatalogCalls:
         return pb.StageNamespaceResponse(epoch=answer.epoch)
 
     async def _check_empty(self, leading: Leading, restore: pb.Restore, name: str) -> None:
-        # Running workers have keys in the namespace of jobs. BeginRestore has found no job there.
-        if name in restore.staged or name == JOBS_NAMESPACE:
+        if name in restore.staged:
             return
         for shard in leading.controller.map().shards:
-            if shard.namespace == name and await self._count(restore.id, shard):
+            # Running workers have keys in the namespace of jobs. There the count itself refuses a job.
+            if shard.namespace == name and await self._count(restore.id, shard) and name != JOBS_NAMESPACE:
                 raise not_empty(name)
 
     async def _end(self, leading: Leading, request: pb.EndRestoreRequest) -> pb.EndRestoreResponse:

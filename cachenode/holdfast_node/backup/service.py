@@ -132,6 +132,8 @@ class BackupService:
                 (await call_any([each.address for each in entry.replicas], send, Policy(), COUNT_S)).keys
             )
         except HoldfastError as problem:  # its NOT_LEADER would pass for that of the placement group
+            if problem.reason is Reason.CONDITION_FAILED:
+                raise
             message = f"cannot tell whether namespace {entry.namespace} is empty: {problem.message}"
             raise error(Reason.BUSY, message) from None
 
@@ -147,6 +149,9 @@ class BackupService:
             raise from_raft(outcome, shard.entry)
         if not outcome.result:
             raise error(Reason.WRONG_SHARD, f"group {request.group} has ended")
+        guard, restore = self._context.range_guards.get(shard.entry.namespace), self._context.gate.restore
+        if guard and not keys.places and restore and shard.entry.namespace not in restore.staged:
+            guard(shard, shard.entry.range)  # this was the last count before all its keys are replaced
         return pb.WriteRecordsResponse(keys=outcome.result[0][0].number)
 
     def _check_write(self, shard: Shard, request: pb.WriteRecordsRequest, keys: RestoredKeys) -> None:

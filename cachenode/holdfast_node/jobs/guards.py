@@ -104,7 +104,7 @@ class JobGuards:
     async def _leftovers(self, name: str, call: Call) -> list[Entry]:
         """The jobs of a name that is about to be given out."""
         try:
-            return await self._entries(name, call)
+            return await self._entries(name, call, with_remains=True)
         except HoldfastError as problem:
             if not self._context.gate.enabled:
                 return []
@@ -141,7 +141,7 @@ class JobGuards:
     async def _begin_restore(
         self, proceed: Handler, request: backup_pb2.BeginRestoreRequest, call: Call
     ) -> Any:
-        """StageNamespace cannot check this: nothing reads a closed namespace, and workers have keys in it."""
+        """Refuses before anything is closed. StageNamespace looks again, with `check_range`."""
         is_open = not _closes_jobs(self._context.gate.restore)
         if JOBS_NAMESPACE in request.namespaces and is_open and not call.is_forwarded:
             check_deletion(JOBS_NAMESPACE, await self._entries(JOBS_NAMESPACE, call))
@@ -180,14 +180,16 @@ class JobGuards:
             log.warning("jobs.not_moved namespace=%s: %s", before.name, problem)
         return response
 
-    async def _entries(self, namespace: str, call: Call) -> list[Entry]:
+    async def _entries(self, namespace: str, call: Call, *, with_remains: bool = False) -> list[Entry]:
         """Its jobs; for the namespace of jobs, all."""
         if JOBS_NAMESPACE not in self._core.namespaces:
             return []
         now = self._context.now()
         brief = Call(call.caller, now, min(WAIT_S_MAX, (call.deadline - now) / 2))
         prefixes = PARTS if namespace == JOBS_NAMESPACE else [f"{part}{namespace}/" for part in PARTS]
-        return (await read_jobs(self._store(JOBS_NAMESPACE, brief), prefixes)).entries
+        return (
+            await read_jobs(self._store(JOBS_NAMESPACE, brief), prefixes, with_remains=with_remains)
+        ).entries
 
     async def _remove(self, entries: Sequence[Entry], call: Call) -> bool:
         """False: one of them has changed since it was read, and some are left."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents.store import Store
-from holdfast._shared.job_keys import JOBS_NAMESPACE, PARTS, WORKERS
+from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, PARTS, WORKERS
 from holdfast._shared.jobs.entries import Entry, Workers, decoded, entries_in, workers_of
 from holdfast._shared.jobs.matching import explain
 from holdfast._shared.jobs.records import Progress
@@ -37,9 +37,17 @@ class StoredJobs(NamedTuple):
     workers: Workers
 
 
-async def read_jobs(store: Store, prefixes: Iterable[str] = ("",)) -> StoredJobs:
-    """What the keys with these prefixes tell. store: of the namespace of jobs. Raises HoldfastError."""
+async def read_jobs(
+    store: Store, prefixes: Iterable[str] = ("",), *, with_remains: bool = False
+) -> StoredJobs:
+    """What the keys with these prefixes tell. store: of the namespace of jobs. Raises HoldfastError.
+
+    with_remains: also the jobs that have lost their definition but not their other keys, at revision 0.
+    """
     items = [item for prefix in prefixes for item in await _scan(store, prefix)]
+    if with_remains:
+        definitions = {DEFINITIONS.encode() + item.key.split(b"/", 2)[2] for item in items}
+        items += [Item(key, b"", 0, 0) for key in sorted(definitions - {item.key for item in items})]
     found = StoredJobs([], workers_of(items))
     for entry in entries_in(items):
         found.entries.append(entry)
