@@ -7,8 +7,8 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-import grpc
 import pytest
+from holdfast.errors import Reason, error
 from holdfast_chaos.cluster.admin import CANCELLED, SEAL, PlanResult, Replica
 from holdfast_chaos.cluster.links import Links
 from holdfast_chaos.nemesis import fault_context, late_messages
@@ -63,7 +63,7 @@ class World:
     async def split(self, group: int) -> int:
         self._note(f"split {group}")
         if not self._grants:
-            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata())
+            raise error(Reason.NO_QUORUM, "no majority")
         return 7
 
     async def wait_for_phase(self, plan: int, phases: list[int], within_s: float) -> bool:
