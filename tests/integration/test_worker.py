@@ -212,6 +212,7 @@ def test_pause_returns_when_the_job_rests_and_a_stopped_job_waits_for_resume(clu
     keys.put("obeying/order", "end")
     assert cluster.run("job resume obeying")["phase"] == "done"
     assert "is done" in str(cluster.run("job resume obeying", 1))
+    cluster.run("job delete obeying")
     assert unheld(cluster) == ""
 
 

@@ -66,7 +66,7 @@ async def _propose(leading: Any, command: commands.Command, dry_run: bool) -> An
 _HANDLERS = PlacementAdmin(
     SimpleNamespace(cluster_id="test", node=1, is_connected=bool, address_of=str),
     SimpleNamespace(addresses=SimpleNamespace(replicas_of=lambda _: ())),
-    SimpleNamespace(handler=lambda _, act: act, propose=_propose),
+    SimpleNamespace(handler=lambda act: act, propose=_propose),
 ).handlers()
 _CONTROLLER = SimpleNamespace(
     progress={}, memory=NO_MEMORY, last_reports={}, metadata=lambda: ClusterMetadata(MAP, (), ())

@@ -97,9 +97,9 @@ def test_waiting_slices_share_a_message_if_the_client_supports_it(tmp_path: Path
     watching(tmp_path, scenario)
 
 
-def test_a_message_of_many_slices_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_message_of_many_batches_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The remaining slices are sent in the next message."""
-    monkeypatch.setattr(watch_service, "MESSAGE_BYTES", 3 * watch_service.SLICE_BYTES_MIN)
+    monkeypatch.setattr(watch_service, "MESSAGE_BYTES", 3 * watch_service.BATCH_BYTES_MIN)
 
     async def scenario(call: Any, stub: Any) -> None:
         for watch in range(1, 11):
@@ -306,7 +306,7 @@ def test_a_stalled_client_does_not_block_snapshots_of_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its own watch ends with BUSY when others wait for memory."""
-    monkeypatch.setattr(limits, "NODE_REPLAY_BYTES_MAX", limits.SLICE_BYTES)
+    monkeypatch.setattr(limits, "NODE_REPLAY_BYTES_MAX", limits.WATCH_BATCH_BYTES)
     monkeypatch.setattr(watch_service, "STALLED_S", 0.01)
     config = config_of(tmp_path)
 
