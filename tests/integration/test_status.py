@@ -67,7 +67,8 @@ def kinds(status):
 
 
 def space(status, name):
-    return next(each for each in status.namespaces if each.namespace.name == name)
+    """Empty if the status was gathered before the namespace existed."""
+    return next((each for each in status.namespaces if each.namespace.name == name), pb.NamespaceStatus())
 
 
 def health(cluster, node=1):
