@@ -258,19 +258,23 @@ def test_a_write_in_doubt_says_so_by_its_deadline(cluster, web):
     """It is never 503, which proxies and clients repeat by themselves. Its id makes the repeat safe."""
     session, until_ms = request_id(web)
     headers = {"Holdfast-Request-Id": f"{session.hex()}:1:{until_ms}", "If-None-Match": "*"}
-    leader = cluster.leader()
-    with HttpChannel(leader.address) as direct, ExitStack() as frozen:
-        for node in cluster.nodes.values():
-            if node is not leader:
-                node.signal(signal.SIGSTOP)
-                frozen.callback(node.signal, signal.SIGCONT)
-        late = direct.key("PUT", "doubt", b"1", {**headers, "Connect-Timeout-Ms": "200"})
+    statuses = {}
 
-    assert (late.status, late.error["outcome"]) in (
-        (504, "OUTCOME_UNKNOWN"),
-        (409, "OUTCOME_UNKNOWN"),
-        (503, "OUTCOME_REFUSED"),
-    )
+    def is_in_doubt():
+        """Not if the leader has changed, or the time was over before the write was proposed."""
+        leader = cluster.leader()
+        with HttpChannel(leader.address) as direct, ExitStack() as frozen:
+            for node in cluster.nodes.values():
+                if node is not leader:
+                    node.signal(signal.SIGSTOP)
+                    frozen.callback(node.signal, signal.SIGCONT)
+            late = direct.key("PUT", "doubt", b"1", {**headers, "Connect-Timeout-Ms": "200"})
+        statuses[late.error["outcome"]] = late.status
+        return "OUTCOME_UNKNOWN" in statuses
+
+    eventually(is_in_doubt, "a write in doubt")
+    assert statuses["OUTCOME_UNKNOWN"] in (409, 504)
+    assert statuses.get("OUTCOME_REFUSED", 503) in (503, 504)
     assert web.key("PUT", "doubt", b"1", {**headers, **PATIENT}).status == 201
 
 
