@@ -25,7 +25,8 @@ OTHER_FIELDS: Final = {"mode": "eco", "net": {"mtu": 1400}}
 LABELS: Final = {"model": "new"}
 OTHERS: Final = 20
 """Devices with the same prefix, but other labels."""
-OFFLINE_SHARE: Final = 0.1
+OFFLINE_EVERY, FIRST_OFFLINE = 10, 3
+"""In the order of the writes. Chance could take most of a small canary, and then a rollout waits."""
 OWN_DOCUMENTS_MAX: Final = 10_000
 """A larger fleet gets copies of a hundred documents, which is much faster."""
 FETCHING_SHARE: Final = 0.05
@@ -46,8 +47,7 @@ class Fleet:
         self._rng = random.Random(f"{prefix} {seed}")
         self._names = [f"{prefix}{number}" for number in range(size)]
         self._others = {f"{prefix}old-{number}" for number in range(OTHERS)}
-        self._offline = set(self._rng.sample(self._names, int(size * OFFLINE_SHARE)))
-        seen.offline = len(self._offline)
+        self._offline: set[str] = set()
         self._revisions: dict[str, int] = {}
         self._points: dict[str, str] = {}
         self._woken: asyncio.Queue[str] = asyncio.Queue()
@@ -129,7 +129,11 @@ class Fleet:
         self._revisions[name] = revision
         values.append(value)
         if values[1:] and histories is self._seen.desired:
+            is_first = name not in self.written
             self.written[name], self.writes = None, self.writes + 1
+            if is_first and len(self.written) % OFFLINE_EVERY == FIRST_OFFLINE:
+                self._offline.add(name)
+                self._seen.offline += 1
             self._wake([name])
 
     def _wake(self, names: Iterable[str]) -> None:
