@@ -16,9 +16,11 @@ Invariants:
   snapshot, because a watch cannot resume in the middle of one.
 - What waits for a receiver is bounded: a replay pauses, a live watcher is cancelled with its resume point.
 
-Snapshots: each page is read at the revision that the shard has then. The events that follow are sent too,
-except those that the page of their key already contains. At `caught_up` the receiver has exactly the state of
-that batch's revision.
+Snapshots: one begins when the replica has proven that it is up to date, so it has every write that was
+acknowledged before. If the proof fails, it begins all the same: a service must be able to start while a shard
+has no majority. Each page is read at the revision that the shard has then. The events that follow are sent
+too, except those that the page of their key already contains. At `caught_up` the receiver has exactly the
+state of that batch's revision.
 
 Resume points: a point names a group and a revision. It may come from a group whose keys this shard has taken
 over. If that group ended in a merge, the rest of its history is replayed first, with resume points of that
@@ -143,10 +145,12 @@ class WatchHub:
         self.budget.count += 1
         self._all[watcher] = None
         self._marks.append((now + MARK_EVERY, watcher))
-        if ahead is None:
-            self.resume(watcher)
-        else:
+        if ahead is not None:
             self._source.prove(lambda problem: self._proven(watcher, ahead, problem))
+        elif watcher.snapshot is not None:
+            self._prove_for_snapshot(watcher)
+        else:
+            self.resume(watcher)
         return watcher
 
     def cancel(self, watcher: Watcher) -> None:
@@ -186,6 +190,14 @@ class WatchHub:
                 return
             watcher.line, watcher.snapshot = self._group, SnapshotUnderWay(watcher.keys.start)
         self.resume(watcher)
+
+    def _prove_for_snapshot(self, watcher: Watcher) -> None:
+        def begin(_: HoldfastError | None) -> None:
+            watcher.queued = False
+            self.resume(watcher)
+
+        watcher.queued = True  # so nothing else queues it
+        self._source.prove(begin)
 
     def _position(self, watcher: Watcher, point: tuple[int, int]) -> bool:
         """Places a watcher at a point. False: later events are gone, or the point is not in this history."""
@@ -390,7 +402,7 @@ class WatchHub:
         if watcher.or_snapshot and not watcher.started:
             watcher.snapshot = SnapshotUnderWay(watcher.keys.start)
             watcher.line = self._group
-            self._advance_snapshot(watcher, watcher.snapshot)
+            self._prove_for_snapshot(watcher)
         else:
             self._end(watcher, self._compacted())
 

@@ -215,7 +215,7 @@ class Watcher:
         self.replayed_bytes = 0  # the part of `pending_bytes` that counts in `rooms`
         self.started = False
         self.live = False
-        self.queued = False  # for a turn of the hub
+        self.queued = False  # for a turn of the hub, or for the proof before its snapshot
         self.closed = False
 
     def wants(self, key: bytes) -> bool:

@@ -35,6 +35,7 @@ class Source:
         self.events: list[Event] = []
         self.ancestor = 0  # counts the own revisions
         self.ended = RemainingEvents(0, [], 0, (GROUP, 0))
+        self.may_lag = False  # then proofs wait in `proofs`
         self.proofs: list[Callable[[HoldfastError | None], None]] = []
         self.watched: list[bool] = []
         self.turns_requested = 0
@@ -58,7 +59,10 @@ class Source:
         return self.ended._replace(events=[event for event in self.ended.events if event.revision > revision])
 
     def prove(self, done: Callable[[HoldfastError | None], None]) -> None:
-        self.proofs.append(done)
+        if self.may_lag:
+            self.proofs.append(done)
+        else:
+            done(None)
 
     def page(self, start: bytes, end: bytes, keys_max: int, bytes_max: int) -> tuple[list[Event], bytes]:
         keys = sorted(key for key in self.records if key in KeyRange(start, end))
@@ -448,6 +452,27 @@ def test_or_snapshot_sends_the_present_keys_and_then_changes() -> None:
         ]
 
 
+@pytest.mark.parametrize("point", [None, 0])
+@pytest.mark.parametrize("outcome", [None, HoldfastError(Reason.NO_QUORUM, "no majority")])
+def test_a_snapshot_waits_until_the_replica_is_up_to_date(
+    point: int | None, outcome: HoldfastError | None
+) -> None:
+    """It has the writes that were acknowledged before. Without a majority it has what the replica has."""
+    stage = Stage()
+    stage.write(b"a", value=b"old")
+    stage.source.compact()
+    stage.source.may_lag = True
+    receiver = stage.watch(point=point, or_snapshot=True)
+    stage.hub.turn()
+    stage.write(b"a", value=b"new")
+    assert receiver.batches == []
+
+    stage.source.proofs[0](outcome)
+    stage.settle(receiver)
+
+    assert receiver.events == [b"5|a|2|new|"]
+
+
 def test_an_empty_snapshot_ends_with_caught_up() -> None:
     """Even if there are no keys."""
     stage = Stage()
@@ -491,6 +516,7 @@ def test_a_point_of_an_earlier_group_needs_a_snapshot() -> None:
 def test_a_point_of_a_later_group_is_wrong_shard() -> None:
     """This shard never serves a session that has seen a later group."""
     stage, receiver = Stage(), Receiver()
+    stage.source.may_lag = True
     stage.hub.subscribe(ALL, receiver, point=(GROUP + 1, 1))
     stage.hub.turn()
     assert receiver.batches == []
@@ -508,6 +534,7 @@ def test_a_point_ahead_of_this_replica_waits_for_it() -> None:
     """A replica that lags delivers nothing that the client has already seen elsewhere."""
     stage = Stage()
     stage.write(b"a")
+    stage.source.may_lag = True
     receiver = stage.watch(point=3)
     stage.hub.turn()
     for key in (b"b", b"c", b"d"):
@@ -525,7 +552,7 @@ def test_a_point_ahead_of_this_replica_waits_for_it() -> None:
 def test_a_point_ahead_of_the_whole_group_is_compacted(point: tuple[int, int]) -> None:
     """The cluster was created again. No event may be skipped, so the client must start over."""
     stage, told, anew = Stage(), Receiver(), Receiver()
-    stage.source.ancestor = GROUP - 1
+    stage.source.ancestor, stage.source.may_lag = GROUP - 1, True
     stage.source.ended = RemainingEvents(GROUP - 2, [], 5, (GROUP, 0))
     stage.write(b"a")
     reasons = []
@@ -546,6 +573,7 @@ def test_a_point_ahead_of_the_whole_group_is_compacted(point: tuple[int, int]) -
 def test_a_watch_that_ended_before_its_proof_stays_ended() -> None:
     """The proof may arrive later."""
     stage = Stage()
+    stage.source.may_lag = True
     receiver = stage.watch(point=3)
     stage.hub.cancel(receiver.watcher)
 
