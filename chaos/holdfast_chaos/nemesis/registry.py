@@ -18,6 +18,7 @@ from holdfast_chaos.nemesis import (
     late_messages,
     partitions,
     pauses,
+    returning_leader,
 )
 from holdfast_chaos.nemesis.fault_context import Nemesis
 from holdfast_chaos.nemesis.maintenance import hosts, upgrades
@@ -33,6 +34,7 @@ NEMESES: Final[Mapping[str, Nemesis]] = {
     "pause-leader": pauses.pause_leader,
     "pause-follower": pauses.pause_follower,
     "pause-all-but-one": pauses.pause_all_but_one,
+    "lead-again": returning_leader.lead_again,
     "isolate-leader": partitions.isolate_leader,
     "isolate-briefly": partitions.isolate_briefly,
     "partition-halves": partitions.partition_halves,
@@ -88,6 +90,7 @@ MOVES_SHARDS: Final = frozenset(
         "upgrade",
         "downgrade",
         "reshape",
+        "lead-again",
         "take-back",
         "late-orders",
         "kill-receiver",
