@@ -157,6 +157,14 @@ groups:
           runbook_url: docs/operations/runbooks.md#holdfastslowsync
           summary: "1 % of WAL syncs on {{ $labels.instance }} of cluster {{ $labels.cluster }} take over 50 ms: writes wait for them"
           action: "holdfast cluster slow; move other writers off its disk, or use a faster one."
+      - alert: HoldfastDiskFault
+        # A disk that hangs again and again is one alert.
+        expr: max_over_time(holdfast_disk_fault[2m]) == 1
+        labels: {severity: critical}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastdiskfault
+          summary: "The disk of {{ $labels.instance }} of cluster {{ $labels.cluster }} hangs, or its data directory is gone or read-only"
+          action: "holdfast cluster health names the cause; stop no other node meanwhile."
       - alert: HoldfastDiskFull
         expr: holdfast_wal_disk_full == 1
         labels: {severity: critical}

@@ -49,6 +49,8 @@ NETWORK: Final = (
 DISKS: Final = (
     "slow-disk",
     "slow-disks",
+    "hung-disk",
+    "lost-directory",
     "fsync-error",
     "disk-full",
     "failpoint",

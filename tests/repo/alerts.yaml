@@ -29,6 +29,7 @@ tests:
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="0.05"}', values: "0+100x120"}
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="+Inf"}', values: "0+100x120"}
       - {series: 'holdfast_wal_disk_full{cluster="blue", instance="n1"}', values: "0x120"}
+      - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x120"}
       - {series: 'holdfast_shard_evicts{cluster="blue", instance="n1", shard="2"}', values: "0x120"}
@@ -217,6 +218,7 @@ tests:
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="0.1"}', values: "0+100x60"}
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="+Inf"}', values: "0+100x60"}
       - {series: 'holdfast_wal_disk_full{cluster="blue", instance="n1"}', values: "1x60"}
+      - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x44 1 0x15"}
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "91x60"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x60"}
       - {series: 'holdfast_clock_offset_seconds{cluster="blue", instance="n1"}', values: "-0.6x60"}
@@ -236,6 +238,7 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastLeaderChurn", alertstate="firing", severity="warning", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastReplicaLagging", alertstate="firing", severity="warning", cluster="blue", instance="n1", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastSlowSync", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastDiskFault", alertstate="firing", severity="critical", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastDiskFull", alertstate="firing", severity="critical", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastShardNearlyFull", alertstate="firing", severity="warning", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastClockOff", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}

@@ -7,6 +7,7 @@ means that there was nothing to damage; then the fault does not count.
 from __future__ import annotations
 
 import errno
+import itertools
 import random
 import sys
 from collections.abc import Callable
@@ -271,6 +272,17 @@ def _slow_disk(schedule: Schedule, act: Act) -> Heal | None:
     return heal
 
 
+def _hung_disk(schedule: Schedule, act: Act) -> Heal | None:
+    """Lets no job of one thread, or of both, end for up to 10 s: on one node, or on all."""
+    world, rng = schedule.cluster.world, random.Random(act.how)
+    nodes = list(schedule.cluster.nodes.values()) if rng.random() < 0.2 else [schedule.target(act)]
+    threads = rng.choice((("wal",), ("files",), ("wal", "files"), ("wal", "files")))
+    until = world.now + rng.choice((1.5, 4.0, 6.0, 10.0))
+    for place in itertools.product((node.number for node in nodes), threads):
+        world.hangs_until[place] = max(until, world.hangs_until.get(place, 0.0))
+    return _nothing
+
+
 def _eio(schedule: Schedule, act: Act) -> Heal | None:
     """Lets one of the next writes, syncs or renames fail. The process ends, and the page cache no longer
     matches the disk.
@@ -478,6 +490,7 @@ FAULTS: dict[str, Fault] = {
     "reset": _reset,
     "slow-link": _slow_link,
     "slow-disk": _slow_disk,
+    "hung-disk": _hung_disk,
     "eio": _eio,
     "full": _full,
     "transfer": _transfer,

@@ -206,6 +206,13 @@ PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
     seconds=5.0,
     groups=(4, 6),
 )
+PROFILES["hangs"] = Profile(
+    {"hung-disk": 8, "power": 2, "kill": 1, "transfer": 2, "snapshot": 2, "isolate": 1, "pause": 1},
+    Workload(think_seconds=0.2),
+    acts=(6, 9),
+    seconds=12.0,
+    log_limits=LogLimits(snapshot_after_bytes=4000, trailing_bytes=0),
+)
 
 # Replicas of the schedules in a campaign that selects no number.
 REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)

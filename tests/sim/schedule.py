@@ -126,6 +126,8 @@ class Schedule:
     def _run(self) -> None:
         end = max([self.plan.seconds, *(act.at + act.lasts for act in self.plan.acts)])
         self._run_for(end)
+        world = self.cluster.world
+        self._run_for(max(world.hangs_until.values(), default=0.0) - world.now)
         self._heal()
         before = self._acknowledged()
         within = self.cluster.world.now + PATIENCE

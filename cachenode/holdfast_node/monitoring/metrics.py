@@ -248,6 +248,12 @@ METRICS: tuple[Described, ...] = (
         "1 while writes are refused because the data disk is full.",
     ),
     Described(
+        "holdfast_disk_fault",
+        "gauge",
+        (),
+        "1 while a write has not ended for 8 s, or the data directory is gone, replaced or read-only.",
+    ),
+    Described(
         "holdfast_backup_timestamp_seconds",
         "gauge",
         (),

@@ -23,7 +23,7 @@ Invariants:
 
 Only the owner can read the directory. Writes go file, fsync, rename, directory fsync, on the calling thread.
 They happen only at the first start, at the first contact with a node, in a recovery, and when an upgrade is
-finalized.
+finalized. While the disk lags, hints are written on the file thread, so that they do not block the loop.
 """
 
 from __future__ import annotations
@@ -36,12 +36,14 @@ import os
 import shutil
 import threading
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
+from holdfast_raft.node.disk_supervisor import DiskSupervisor
 
 from holdfast_node.feature_levels import LEVEL_MAX
 
@@ -135,6 +137,9 @@ class DataDirectory:
         self._updating = threading.Lock()
         self._members = members
         self._unwritten: set[int] = set()  # peers whose incarnation could not be written
+        self._waiting_hints: dict[str, bytes] = {}
+        self.disk: DiskSupervisor | None = None
+        """Set once the node runs."""
         self.is_new = False
         """Whether this process has created the node."""
 
@@ -292,6 +297,24 @@ class DataDirectory:
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""
+        if name in self._waiting_hints:
+            self._waiting_hints[name] = data
+        elif self.disk is not None and self.disk.is_lagging:
+            self._write_hint_later(self.disk, name, data)
+        else:
+            self._write_hint(name, data)
+
+    def _write_hint_later(self, disk: DiskSupervisor, name: str, data: bytes) -> None:
+        def ended(error: BaseException | None) -> None:
+            if error is not None:
+                log.warning("node.hint_not_kept: %s", error)
+            if (latest := self._waiting_hints.pop(name)) is not data:
+                self._write_hint_later(disk, name, latest)
+
+        self._waiting_hints[name] = data
+        disk.on_file_thread(partial(self._write_hint, name, data), ended)
+
+    def _write_hint(self, name: str, data: bytes) -> None:
         temporary = self.path / (name + _TEMPORARY)
         try:
             temporary.touch(mode=0o600)

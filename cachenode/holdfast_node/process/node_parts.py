@@ -16,6 +16,7 @@ from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
+from holdfast_raft.node.disk_supervisor import STALLED_AFTER
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.asyncio_runner import AsyncioRunner
 from holdfast_raft.platform.clock import SystemClock
@@ -38,7 +39,7 @@ from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
 from holdfast_node.jobs.guards import JobGuards, check_range
 from holdfast_node.mirror.service import MirrorsService
-from holdfast_node.monitoring import health, heap_trim, memory, stopped_replicas
+from holdfast_node.monitoring import disk_watch, health, heap_trim, memory, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.namespace_traffic import MARK_S
 from holdfast_node.monitoring.spare_cpu import SpareCpu
@@ -50,6 +51,7 @@ from holdfast_node.node import addresses as address_book
 from holdfast_node.node import initial_cluster, outdated_copy
 from holdfast_node.node.access_sync import AccessSync, stored_table
 from holdfast_node.node.data_directory import (
+    NODE,
     ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
@@ -124,6 +126,7 @@ class NodeParts:
         self.displaced: DirectoryRefusedError | None = None
         self.restart_reason = ""  # why it shuts down by itself
         self._stopping = stopping
+        self._fatal = fatal
         self._stack = stack
         self._loop = asyncio.get_running_loop()
         self._clock = SystemClock()
@@ -136,7 +139,8 @@ class NodeParts:
         stack.push_async_callback(self._forwarder.close)
         self._is_open = False  # whether the gRPC port is open
         self._transport = self._make_transport(directory)
-        self._driver = self._make_driver(stored, fatal)
+        self._driver = self._make_driver(stored)
+        directory.disk = self._driver.disk
         self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
@@ -295,13 +299,13 @@ class NodeParts:
             level=lambda: self._context.feature_level,
         )
 
-    def _make_driver(
-        self, stored: tuple[Disk, Wal, CommittedIndexes], fatal: Callable[[BaseException], None]
-    ) -> Driver:
+    def _make_driver(self, stored: tuple[Disk, Wal, CommittedIndexes]) -> Driver:
         disk, wal, committed = stored
         store = SnapshotStore(disk)
         runner = AsyncioRunner(self._loop)
-        self._stack.callback(runner.close)
+        self._directory_check = disk_watch.DirectoryCheck(self.config.data_dir, NODE)
+        self._stack.callback(self._directory_check.close)
+        self._stack.callback(self._close_threads, runner)
         driver = Driver(
             self.config.node,
             clock=self._clock,
@@ -311,7 +315,7 @@ class NodeParts:
             transport=self._transport,
             runner=runner,
             rng=random.Random(os.urandom(16)),
-            fatal=fatal,
+            fatal=self._fatal,
             timing=Timing(
                 self.config.election_min_ms / 1000,
                 self.config.election_max_ms / 1000,
@@ -322,6 +326,12 @@ class NodeParts:
         driver.on_stall = self._traffic.loop_stall_seconds.add
         self._stack.callback(driver.close)
         return driver
+
+    def _close_threads(self, runner: AsyncioRunner) -> None:
+        """A disk that hangs must not keep the process from ending."""
+        fault = self._driver.disk.fault
+        if not runner.close(TRANSFER_S if fault else STALLED_AFTER):
+            self._fatal(TimeoutError(fault or f"a write has not ended within {STALLED_AFTER:g} s"))
 
     def _make_transport(self, directory: DataDirectory) -> TcpTransport:
         config = self.config
@@ -476,7 +486,8 @@ class NodeParts:
             self._core, self._directory, self._measure_memory, self._reads_memory_reports, self._fit_buffers
         )
         background.append(keeper.run())
-        background.append(self._mark_namespaces())
+        background += [self._mark_namespaces(), disk_watch.watch_loop(self.config.data_dir)]
+        background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         for work in background:

@@ -133,10 +133,14 @@ class NodeStats:
     def own_problems(self) -> Mapping[str, str]:
         shortage = self._driver.disk_shortage()
         found = {"disk-full": [shortage] if shortage else [], **self._warnings()}
+        found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
         return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
 
-    def disk_free_bytes(self) -> int:
-        return self._driver.store.disk.free_bytes()
+    def disk_free_bytes(self) -> int | None:
+        try:  # the question might hang too
+            return None if self._driver.disk.is_lagging else self._driver.store.disk.free_bytes()
+        except OSError:
+            return None
 
     def backup_ms(self) -> int:
         return 1000 * self.backups.whole
@@ -235,6 +239,7 @@ class NodeStats:
                 *self._memory_warnings(),
             ),
             knows_rights=self._gate.is_known.is_set(),
+            disk_fault=driver.disk.fault,
         )
 
     def _facts_of(self, number: int) -> ReplicaFacts | None:
@@ -299,6 +304,7 @@ class NodeStats:
     def node_figures(self) -> Mapping[str, float]:
         figures = {
             "wal_disk_full": float(self._driver.disk_is_full()),
+            "disk_fault": float(bool(self._driver.disk.fault)),
             "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
             "backup_timestamp_seconds": self.backups.whole,
             "backup_partial_timestamp_seconds": self.backups.partial,

@@ -58,7 +58,11 @@ class Picture:
         self.rates: defaultdict[str, Sums] = defaultdict(Sums)
         self.hot_keys = _hot_keys(reports.values())
         self._totals: dict[int, tuple[float, dict[str, Sums]]] = {}
-        self._full_disks = {node for node, each in reports.items() if "disk-full" in each.answer.own_problems}
+        self._bad_disks = {
+            node
+            for node, each in reports.items()
+            if {"disk-full", "disk-fault"} & {*each.answer.own_problems}
+        }
         before = before if before is not None and before.at < at < before.next_at + RECENT_S else None
         for shard in overview.groups:
             found = list(problems.shard_problems(overview, shard))
@@ -96,7 +100,7 @@ class Picture:
         if any(problem.kind in UNAVAILABLE for problem in found):
             row.state = row.STATE_UNAVAILABLE
         else:
-            is_degraded = found or min(lag) < 0 or not self._full_disks.isdisjoint(lags)
+            is_degraded = found or min(lag) < 0 or not self._bad_disks.isdisjoint(lags)
             row.state = row.STATE_DEGRADED if is_degraded else row.STATE_HEALTHY
             row.leader = best.node if best.role == "leader" else status.shard.leader
         if before is not None and (earlier := before.overview.best.get(shard.group)):

@@ -50,6 +50,8 @@ NEMESES: Final[Mapping[str, Nemesis]] = {
     "half-open": connections.half_open,
     "slow-disk": disks.slow_disk,
     "slow-disks": disks.slow_disks,
+    "hung-disk": disks.hung_disk,
+    "lost-directory": disks.lost_directory,
     "fsync-error": disks.fsync_error,
     "disk-full": disks.disk_full,
     "power-loss": disks.power_loss,
@@ -117,6 +119,8 @@ NEEDS_CONTROL: Final = NEEDS_UNSYNCED_DISK | frozenset(
     {
         "slow-disk",
         "slow-disks",
+        "hung-disk",
+        "lost-directory",
         "fsync-error",
         "disk-full",
         "clock-jump",

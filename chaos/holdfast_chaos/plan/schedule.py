@@ -54,6 +54,8 @@ KINDS: Final[dict[str, Kind]] = {
         Kind("half-open", 1, 5, True),
         Kind("slow-disk", 1, 5, True),
         Kind("slow-disks", 1, 4, False),
+        Kind("hung-disk", 4, 11, True),
+        Kind("lost-directory", 1, 5, True),
         Kind("fsync-error", 0.5, 3, True),
         Kind("disk-full", 1, 5, True),
         Kind("torn-tail", 0.5, 3, True),

@@ -38,9 +38,9 @@ $ holdfast cluster health -o json | jq .healthy
 def health(ctx: click.Context, options: Options) -> None:
     """Checks that all nodes are up and all shards have a leader.
 
-    The leader of each shard, and of the placement group, must also have a quorum. Further problems are a full
-    disk, a wrong clock, a replica that has stopped, lags or differs, and a second cluster of this name. Exit
-    code 1: there is a problem.
+    The leader of each shard, and of the placement group, must also have a quorum. Further problems are a disk
+    that is full, hangs or is lost, a wrong clock, a replica that has stopped, lags or differs, and a second
+    cluster of this name. Exit code 1: there is a problem.
 
     Like the console, it also warns about memory, limits, queues, jobs, rollouts, certificates and backups.
     These warnings do not change the exit code.

@@ -38,6 +38,15 @@ class Notices(Protocol):
     def tell(self, peer: int, group: int, term: int, commit_index: int) -> None: ...
 
 
+class DiskState(Protocol):
+    """How the node's disk keeps up; see node/disk_supervisor.py."""
+
+    fault: str
+    refusal: str
+    is_lagging: bool
+    is_slow: bool
+
+
 class Sleep(Protocol):
     """The latest heartbeat exchange of some sleeping groups; see node/sleep.py."""
 
@@ -130,6 +139,8 @@ class GroupContext(Protocol):
 
     @property
     def commits(self) -> Notices: ...
+    @property
+    def disk(self) -> DiskState: ...
     def send(self, peer: int, group: int, term: int, body: MessageBody, lsn: int, bulk: bool) -> bool:
         """Queues a message that leaves once `lsn` is durable (0: immediately). False: not connected."""
         ...
@@ -166,6 +177,7 @@ class GroupContext(Protocol):
     def call_at(self, when: float, act: Callable[[], None]) -> None: ...
     def call_later(self, delay: float, act: Callable[[], None]) -> None: ...
     def when_durable(self, lsn: int, act: Callable[[], None]) -> None: ...
+    def is_durable(self, lsn: int) -> bool: ...
     def disk_is_full(self) -> bool: ...
     def disk_shortage(self) -> str:
         """What the disk lacks, for the error of a refused write."""

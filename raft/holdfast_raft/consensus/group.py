@@ -228,6 +228,9 @@ class Group:
         elif self._node.disk_is_full():
             refusal = DiskFull(self._node.disk_shortage())
             self._is_machine_waiting = True  # no event tells it that there is room again, so it needs ticks
+        elif self._node.disk.refusal:
+            refusal = Busy(f"node {self._node.me} refuses writes: {self._node.disk.refusal}", 200)
+            self._is_machine_waiting = True
         elif not self.is_leader:
             refusal = Busy("the new leader still applies earlier entries", 20)
         elif self._transfer.under_way:
@@ -386,7 +389,7 @@ class Group:
             self.engine.step_down(self.term)
             self.update_role()
         elif now >= self._election.due_at:
-            self._candidacy.ask_for_support(now)
+            self._candidacy.time_out(now)
             self.update_role()
 
     # ---- the turn ------------------------------------------------------------------------------------

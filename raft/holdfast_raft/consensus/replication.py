@@ -257,7 +257,8 @@ class Replication:
         receiving = self._receiving
         if chunk.number == 0 and (receiving is None or not receiving.finishing):
             self._abort_receiving()
-            receiving = self._start_receiving(leader, chunk) if self._room.may_begin() else None
+            may_begin = not self._node.disk.fault
+            receiving = self._start_receiving(leader, chunk) if may_begin and self._room.may_begin() else None
         if receiving is None or not receiving.belongs(leader, chunk):
             if receiving is None or not receiving.finishing:
                 self._abort_receiving()

@@ -361,7 +361,7 @@ class Copy:
         elif not body.entries and not body.has_leader:
             self._ask_next_node(f"node {sender} does not know the leader")
         elif body.entries and not self._node.entries_fit(size + 64 * len(body.entries)):
-            self.problem = "the disk is full"
+            self.problem = self._node.disk.refusal or "the disk is full"
             self._node.call_later(REPLY_WITHIN, self._ask)
         else:
             for term, command in body.entries:

@@ -30,6 +30,7 @@ from holdfast_raft.errors import DeadlinePassed
 from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
+from holdfast_raft.node.disk_supervisor import DiskSupervisor
 from holdfast_raft.node.heartbeats import HeartbeatExchange
 from holdfast_raft.node.log_retention import LogRetention
 from holdfast_raft.node.outbox import Outbox
@@ -59,6 +60,7 @@ logger = logging.getLogger(__name__)
 
 LATE_AFTER = 0.1  # a turn is late if it comes this many seconds after its timer
 STALL_AFTER = 0.01  # a tick reports a stall if it comes this many seconds too late
+PAUSED_AFTER = 0.5  # if a tick comes more seconds too late, the process has not run meanwhile
 RETENTION_EVERY = 1.0
 RETENTION_PAUSE = 0.01  # seconds between two slices while entries are copied to newer segments
 DATA_BYTES_MAX = 4 * 1024 * 1024  # of one `Driver.send_data`
@@ -100,7 +102,8 @@ class Driver:
         self.groups, with_closed = self._replicas.groups, self._replicas.all
         self.read_snapshot = self._replicas.read_snapshot
         self._copies = Copies(self, wal, self._replicas)
-        self.files = runner.on_file_thread
+        self.disk = DiskSupervisor(wal, runner, self.groups, transport.is_connected)
+        self.files = self.disk.on_file_thread
         # Set by the owner; called within a turn.
         self.on_sync: Callable[[float], None] = lambda _seconds: None
         self.on_stall: Callable[[float], None] = lambda _seconds: None
@@ -109,13 +112,12 @@ class Driver:
         self.fits_twice: Callable[[int], bool] = lambda _group: True
         self.drop_state: Callable[[int], None] = lambda _group: None
         self._wal = wal
-        self._transport = transport
-        self.is_connected = transport.is_connected
+        self._transport, self.is_connected = transport, transport.is_connected
         self._runner = runner
         self._fatal = fatal
         self._inbox: deque[tuple[int, PeerMessage]] = deque()
         self._events: deque[Callable[[], None]] = deque()
-        self._outbox = Outbox(wal, transport)
+        self._outbox = Outbox(wal, transport, self.disk)
         self.post: Post = self._outbox.post
         self.commits = CommitNotices(clock, self.post)
         self.when_durable = self._outbox.when_durable
@@ -128,8 +130,8 @@ class Driver:
         self._turn_soon = self._in_turn = self._closed = False
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
-        self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)
-        self._retention = LogRetention(wal, with_closed, self._copies.table, clock, runner.on_wal_thread)
+        self._wal_sync = WalSync(wal, self.disk.on_wal_thread, clock, self._synced, self._fail)
+        self._retention = LogRetention(wal, with_closed, self._copies.table, clock, self.disk.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
         now = clock.monotonic()
         self._next_tick = now
@@ -294,7 +296,10 @@ class Driver:
         return next(self._requests)
 
     def entries_fit(self, size_bytes: int) -> bool:
-        return self._wal.entries_fit(size_bytes)
+        return not self.disk.refusal and self._wal.entries_fit(size_bytes)
+
+    def is_durable(self, lsn: int) -> bool:
+        return lsn <= self._wal.durable_lsn
 
     def disk_is_full(self) -> bool:
         return self._wal.disk_full
@@ -454,6 +459,7 @@ class Driver:
                 group.advance()
 
     def _tick(self, now: float) -> None:
+        self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)
@@ -517,6 +523,8 @@ class Driver:
         self._fatal(error)
 
     def _retain_log(self) -> None:
+        if self.disk.fault:  # its jobs would pile up
+            return
         self._replicas.tidy()
         self._copies.sweep()
         if self._retention.run():

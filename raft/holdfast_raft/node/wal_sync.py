@@ -2,7 +2,8 @@
 
 A sync that lacks disk space is tried again once there is room. Any other failure ends the process and is
 never tried again. The kernel may have marked pages as clean that never reached the disk, so a second sync
-could succeed without writing them (Rebello et al., ATC 2020).
+could succeed without writing them (Rebello et al., ATC 2020). A sync that does not end is the
+matter of disk_supervisor.py.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import logging
 from collections.abc import Callable
 
 from holdfast_raft.platform.clock import Clock
-from holdfast_raft.platform.runner import Runner
+from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.wal.wal import SyncJob, Wal
 
 logger = logging.getLogger(__name__)
@@ -31,7 +32,7 @@ class WalSync:
     def __init__(
         self,
         wal: Wal,
-        runner: Runner,
+        on_wal_thread: RunJob,
         clock: Clock,
         synced: Callable[[int, float], None],
         fatal: Callable[[BaseException], None],
@@ -40,7 +41,7 @@ class WalSync:
         self.mark_at = float("inf")
         self.closed = False
         self._wal = wal
-        self._runner = runner
+        self._on_wal_thread = on_wal_thread
         self._clock = clock
         self._synced = synced
         self._fatal = fatal
@@ -57,7 +58,7 @@ class WalSync:
             return
         self._is_running = True
         self.mark_at = float("inf")
-        self._runner.on_wal_thread(job.run, lambda error: self._ended(job, now, error))
+        self._on_wal_thread(job.run, lambda error: self._ended(job, now, error))
 
     def _ended(self, job: SyncJob, started: float, error: BaseException | None) -> None:
         self._is_running = False

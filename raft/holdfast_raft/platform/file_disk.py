@@ -2,6 +2,7 @@
 
 Invariants:
 - A call returns only after the operating system has confirmed all of it. A partial write raises OSError.
+- Names change only in the directory that was opened, not in another one that has taken its path.
 - Preallocated files are overwritten in place, also on btrfs. By default btrfs writes changed blocks to a new
   place, which can fail on a full disk although the file has its size.
 
@@ -100,19 +101,27 @@ class FileDisk:
     def __init__(self, root: Path) -> None:
         self.root = root
         _make_durably(root)
+        self._opened = root.stat()
         self._removal = FileRemoval(root / GONE)
 
     def __repr__(self) -> str:
         return f"<FileDisk {self.root}>"
 
+    def _to_change(self, path: str) -> Path:
+        """The full path. Raises OSError if the root is gone or replaced."""
+        with contextlib.suppress(FileNotFoundError):  # callers take that for a file which is already removed
+            if os.path.samestat(self.root.stat(), self._opened):
+                return self.root / path
+        raise OSError(errno.ESTALE, "the data directory is gone or was replaced", str(self.root))
+
     def make_dir(self, path: str) -> None:
-        _make_durably(self.root / path)
+        _make_durably(self._to_change(path))
 
     def names(self, folder: str) -> list[str]:
         return sorted(path.name for path in (self.root / folder).iterdir())
 
     def create(self, path: str, size: int) -> RealFile:
-        full = self.root / path
+        full = self._to_change(path)
         descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
             if size:
@@ -129,10 +138,10 @@ class FileDisk:
         return RealFile(os.open(full, os.O_RDWR | os.O_CLOEXEC), full)
 
     def rename(self, old: str, new: str) -> None:
-        (self.root / old).replace(self.root / new)
+        self._to_change(old).replace(self.root / new)
 
     def unlink(self, path: str) -> None:
-        full = self.root / path
+        full = self._to_change(path)
         if full.stat().st_size > LARGE_BYTES:
             try:
                 self._removal.take(full)

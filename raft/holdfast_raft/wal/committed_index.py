@@ -43,6 +43,7 @@ _CRC = struct.Struct("<I")
 _USED_BYTES = _SLOT.size + _CRC.size
 _SLOT_BYTES = 64
 _SLOTS_AT_FIRST = 63
+_Change = tuple[int, bytes]  # offset and data
 
 
 class CommittedEntry(NamedTuple):
@@ -124,22 +125,21 @@ class CommittedIndexes:
 
     def write(self) -> None:
         """Writes the recorded entries of all groups in one call. Call it at the end of each turn."""
-        if self._syncing:
-            return
+        if not self._syncing and (change := self._take_change()) is not None and self._file is not None:
+            _write(self._file, change)
+
+    def _take_change(self) -> _Change | None:
         groups, self.unwritten = self.unwritten, set()
         if self._file is None or not groups:
-            return
+            return None
         image, first, last = self._image, sys.maxsize, 0
         for group in groups:
             offset = self._slots.get(group) or self._new_slot(group)
             fields = _SLOT.pack(group, *self._notes[group])
             image[offset : offset + _USED_BYTES] = fields + _CRC.pack(crc32(fields, self._seed))
             first, last = min(first, offset), max(last, offset)
-        try:
-            self._file.write_at(first, (bytes(image[first : last + _USED_BYTES]),))
-        except OSError as problem:  # on a full disk the older values remain, and are still true
-            logger.debug("the committed indexes were not noted: %s", problem)
         self._unsynced = True
+        return first, bytes(image[first : last + _USED_BYTES])
 
     def _new_slot(self, group: int) -> int:
         if not self._free:
@@ -159,12 +159,24 @@ class CommittedIndexes:
                 self._free.append(offset)
 
     def save(self, on_file_thread: RunJob) -> None:
-        """Syncs the file if it has changed. Call it once a second."""
-        self.write()
-        if self._file is not None and self._unsynced and not self._syncing:
-            self._unsynced = False
-            self._syncing = True
-            on_file_thread(self._file.sync, self._synced)
+        """Writes and syncs the file if it has changed. Call it once a second.
+
+        The write is on the thread too. So the loop writes only just after the disk has completed a job, and a
+        disk that begins to hang seldom blocks it.
+        """
+        if self._syncing:
+            return
+        file, change = self._file, self._take_change()
+        if file is None or not self._unsynced:
+            return
+
+        def job() -> None:
+            if change is not None:
+                _write(file, change)
+            file.sync()
+
+        self._unsynced, self._syncing = False, True
+        on_file_thread(job, self._synced)
 
     def _synced(self, error: BaseException | None) -> None:
         """After a failed sync the file is unreliable, so it is not used any more."""
@@ -179,3 +191,10 @@ class CommittedIndexes:
         if self._file is not None:
             self._file.close()
             self._file = None
+
+
+def _write(file: File, change: _Change) -> None:
+    try:
+        file.write_at(change[0], change[1:])
+    except OSError as problem:  # on a full disk the older values remain, and are still true
+        logger.debug("the committed indexes were not noted: %s", problem)

@@ -253,6 +253,13 @@ class Wal:
     def durable_lsn(self) -> int:
         return self._durable
 
+    @property
+    def buffered_bytes(self) -> int:
+        """About how many bytes wait for the next sync."""
+        if not self._batch:
+            return 0
+        return (len(self._batch) - 1) * self._options.segment_bytes + self._offset - self._batch[0].offset
+
     # ---- syncing -------------------------------------------------------------------------------------
 
     def begin_sync(self) -> SyncJob | None:

@@ -28,6 +28,7 @@ class NodeLoad(NamedTuple):
             placement leader has not waited long enough yet.
         busy_percent: load of its event loop.
         bytes: of its replicas.
+        disk_full: its disk is full, or slow or unusable. It gets no replicas and no leaderships.
         spare_cpu_percent: how much more of a core it could get; None: it does not report that.
         memory: its limit is 0 if it does not report that.
     """

@@ -12,6 +12,10 @@ CRITICAL, WARNING, NOTICE = "critical", "warning", "notice"
 # Each table lists causes before their effects. Words in braces are fields of the problem.
 _CRITICAL: Final = {
     "conflict": "Keep all data directories. `holdfast cluster check` compares the replicas.",
+    "disk-fault": (
+        "Check the disk, its mount and the kernel's log, and stop no other node meanwhile. If the disk is"
+        " lost for good, stop node {node}: then its replicas are replaced."
+    ),
     "no-majority": (
         "Start these nodes, or repair the network. If they are lost for good, `holdfast recover plan` shows"
         " what a recovery would lose."
