@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import shutil
 
 import grpc
@@ -53,9 +52,9 @@ def check_out_of_service(cluster: ProcessCluster, node: NodeProcess, why: str) -
     with node.channel() as channel:
         ask, stopped = health_pb2_grpc.HealthStub(channel).Check, health_pb2.HealthCheckResponse.NOT_SERVING
         eventually(lambda: ask(health_pb2.HealthCheckRequest()).status == stopped, "gRPC health says so")
-    done = Holdfast(cluster.endpoints).run("cluster", "health", "-o", "json")
-    found = [each for each in json.loads(done.stdout)["findings"] if each["kind"] == "disk-fault"]
-    assert (done.returncode, [each["node"] for each in found]) == (1, [node.number])
+    done = Holdfast(cluster.endpoints)("cluster", "health", "-o", "json")
+    found = [each for each in done.json()["findings"] if each["kind"] == "disk-fault"]
+    assert (done.status, [each["node"] for each in found]) == (1, [node.number])
     assert why in found[0]["text"]
     with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
         client.put("k", why)

@@ -229,7 +229,7 @@ class Group:
             refusal = DiskFull(self._node.disk_shortage())
             self._is_machine_waiting = True  # no event tells it that there is room again, so it needs ticks
         elif self._node.disk.refusal:
-            refusal = Busy(f"node {self._node.me} refuses writes: {self._node.disk.refusal}", 200)
+            refusal = Busy(f"node {self._node.me} refuses writes: {self._node.disk.refusal}", 50)
             self._is_machine_waiting = True
         elif not self.is_leader:
             refusal = Busy("the new leader still applies earlier entries", 20)

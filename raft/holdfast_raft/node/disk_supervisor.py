@@ -24,6 +24,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from holdfast_raft.consensus.group import Group
+from holdfast_raft.errors import DeadlinePassed, RaftError
 from holdfast_raft.platform.runner import Done, Job, RunJob, Runner
 from holdfast_raft.wal.wal import Wal
 
@@ -37,9 +38,10 @@ TRUSTED_AFTER = 10.0
 BUFFERED_BYTES_MAX = 32 << 20
 """Of records that wait behind a sync which has been running for BUSY_AFTER."""
 BUSY_AFTER = 0.25
-OFFER_WITHIN = 1.0
-OFFER_PAUSE_MAX = 15.0
-"""Writes wait during an offer. So the pause between two grows by a second each time, up to this."""
+OFFER_WITHIN, OFFER_PAUSE, OFFER_GROWTH_MAX = 0.2, 1.5, 8
+"""Seconds for one member to take over, and between two rounds of offers. Writes wait during an offer, so the
+first is short. The n-th round has n times as much of both.
+"""
 
 _NEVER = float("-inf")
 
@@ -149,10 +151,7 @@ class DiskSupervisor:
         if is_slow and not self.is_slow:
             self._offers, self._offer_at = 0, _NEVER
             if not self._suspended:
-                logger.warning(
-                    "node.disk_slow: a write has not ended within %g s; other nodes lead if they can",
-                    SLOW_AFTER,
-                )
+                logger.warning("node.disk_slow: a write has taken %g s; others lead if they can", SLOW_AFTER)
         self.is_slow = is_slow
 
     def _set_fault(self, fault: str) -> None:
@@ -163,11 +162,20 @@ class DiskSupervisor:
         self.fault = fault
 
     def _offer_leaderships(self, now: float) -> None:
-        """Each round asks another member, since one whose disk lags too does not answer."""
+        self._offers = min(self._offers + 1, OFFER_GROWTH_MAX)
+        self._offer_at = now + self._offers * OFFER_PAUSE
         for group in list(self._groups.values()):
             others = [node for node in group.others() if self._is_connected(node)]
             if group.is_leader and 2 * len(others) > len(group.members):  # this node's vote would be late
-                target = others[(group.id + self._offers) % len(others)]
-                group.transfer(target, now + OFFER_WITHIN, lambda _: None)
-        self._offers += 1
-        self._offer_at = now + OFFER_WITHIN + min(self._offers, OFFER_PAUSE_MAX)
+                first = group.id % len(others)
+                self._offer(group, others[first:] + others[:first], now)
+
+    def _offer(self, group: Group, members: list[int], now: float) -> None:
+        """Asks one member after the other, because one whose disk lags too does not answer."""
+        deadline = now + self._offers * OFFER_WITHIN
+
+        def ended(outcome: int | RaftError) -> None:
+            if isinstance(outcome, DeadlinePassed) and members[1:] and self.is_slow:
+                self._offer(group, members[1:], deadline)
+
+        group.transfer(members[0], deadline, ended)

@@ -99,6 +99,19 @@ def test_a_node_with_a_slow_disk_lets_another_win_the_election(slow):
     assert cluster.elect() is others[1 - slow]
 
 
+@pytest.mark.parametrize("lagging", [0, 1])
+def test_an_offer_that_is_declined_goes_to_the_next_member_at_once(lagging):
+    cluster, leader = led()
+    others = cluster.others(leader)
+    hang(others[lagging], 3)
+    cluster.world.run_for(4)
+
+    disk(leader).suspend("it is gone")
+    cluster.world.run_for(0.5)
+
+    assert cluster.leader() is others[1 - lagging]
+
+
 def test_a_leader_keeps_a_group_that_has_no_majority_without_it():
     cluster, leader = led()
     cluster.others(leader)[0].kill()
