@@ -44,6 +44,7 @@ from typing import Any, NamedTuple, Self
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
+from holdfast_raft.platform.file_disk import SameDirectory
 
 from holdfast_node.feature_levels import LEVEL_MAX
 
@@ -131,6 +132,7 @@ class DataDirectory:
 
     def __init__(self, path: Path, lock: int, document: dict[str, Any], members: dict[int, int]) -> None:
         self.path = path
+        self._to_change = SameDirectory(path).path_of
         self.identity = _identity(document)
         self._document = document
         self._lock = lock
@@ -181,7 +183,7 @@ class DataDirectory:
         with self._updating:
             document = {**self._document, **changes, "format": FORMAT + max(level, self.stored_level)}
             if document != self._document:
-                _write_durably(self.path / NODE, document)
+                _write_durably(self._to_change(NODE), document)
                 self._document = document
 
     @property
@@ -251,7 +253,7 @@ class DataDirectory:
 
     def save_access(self, table: bytes) -> None:
         """Stores the access table durably. Raises OSError. May run in a thread."""
-        _replace_durably(self.path / ACCESS, table)
+        _replace_durably(self._to_change(ACCESS), table)
 
     def saved_backup_times(self) -> bytes:
         """What `save_backup_times` wrote last. Raises OSError."""
@@ -293,7 +295,7 @@ class DataDirectory:
     def save_recovery(self, attempt: bytes, level: int) -> None:
         """Stores a recovery durably. Programs below `level` then refuse the directory. Raises OSError."""
         self._update(level)
-        _replace_durably(self.path / RECOVERY, attempt)
+        _replace_durably(self._to_change(RECOVERY), attempt)
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""
@@ -315,7 +317,7 @@ class DataDirectory:
         disk.on_file_thread(partial(self._write_hint, name, data), ended)
 
     def _write_hint(self, name: str, data: bytes) -> None:
-        temporary = self.path / (name + _TEMPORARY)
+        temporary = self._to_change(name + _TEMPORARY)
         try:
             temporary.touch(mode=0o600)
             temporary.write_bytes(data)
@@ -388,7 +390,7 @@ class DataDirectory:
         members = {**self._members, node: incarnation}
         document = {"format": FORMAT, "incarnations": {str(n): f"{i:016x}" for n, i in members.items()}}
         try:
-            _write_durably(self.path / MEMBERS, document)
+            _write_durably(self._to_change(MEMBERS), document)
         except OSError as problem:  # for example a full disk: it is admitted once there is space
             if node not in self._unwritten:
                 log.warning(

@@ -95,24 +95,32 @@ class RealFile:
             self._descriptor = -1
 
 
+class SameDirectory:
+    """Gives the paths for changes in a directory, for as long as its own path leads to it."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._opened = root.stat()
+
+    def path_of(self, name: str) -> Path:
+        """Raises OSError if the directory is gone or replaced."""
+        with contextlib.suppress(FileNotFoundError):  # callers take that for a file which is already removed
+            if os.path.samestat(self._root.stat(), self._opened):
+                return self._root / name
+        raise OSError(errno.ESTALE, "the data directory is gone or was replaced", str(self._root))
+
+
 class FileDisk:
     """A directory of the operating system. Creates it, and its parents, if necessary."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         _make_durably(root)
-        self._opened = root.stat()
+        self._to_change = SameDirectory(root).path_of
         self._removal = FileRemoval(root / GONE)
 
     def __repr__(self) -> str:
         return f"<FileDisk {self.root}>"
-
-    def _to_change(self, path: str) -> Path:
-        """The full path. Raises OSError if the root is gone or replaced."""
-        with contextlib.suppress(FileNotFoundError):  # callers take that for a file which is already removed
-            if os.path.samestat(self.root.stat(), self._opened):
-                return self.root / path
-        raise OSError(errno.ESTALE, "the data directory is gone or was replaced", str(self.root))
 
     def make_dir(self, path: str) -> None:
         _make_durably(self._to_change(path))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_raft.consensus.proposals import Applied
-from holdfast_raft.errors import Busy
+from holdfast_raft.errors import Busy, NotLeader
 from holdfast_raft.node import disk_supervisor, outbox
 from holdfast_raft.node.disk_supervisor import STALLED_AFTER, TRUSTED_AFTER, DiskSupervisor
 
@@ -110,6 +110,18 @@ def test_an_offer_that_is_declined_goes_to_the_next_member_at_once(lagging):
     cluster.world.run_for(0.5)
 
     assert cluster.leader() is others[1 - lagging]
+
+
+def test_a_follower_whose_disk_lags_sends_linearizable_reads_to_the_leader():
+    cluster, leader = led()
+    follower = cluster.others(leader)[0]
+    hang(follower, 60)
+    write_for(cluster, 2, every=0.02)
+    outcomes: list[object] = []
+
+    follower.group().barrier(follower.monotonic() + 5, outcomes.append)
+
+    assert [(type(each), each.leader) for each in outcomes] == [(NotLeader, leader.number)]
 
 
 def test_a_leader_keeps_a_group_that_has_no_majority_without_it():
