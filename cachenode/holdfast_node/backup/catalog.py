@@ -114,13 +114,13 @@ class CatalogCalls:
         )
 
     async def _get(self, leading: Leading, _: Any) -> pb.GetCatalogResponse:
-        state = leading.state
+        state, loads = leading.state, leading.loads.current_shards()
         catalog = pb.Catalog(
             cluster_id=self._context.cluster_id,
             incarnation=state.incarnation,
             feature_level=state.level,
             namespaces=[
-                convert.namespace_message(space, state.row(name), leading.loads.shards)
+                convert.namespace_message(space, state.row(name), loads)
                 for name, space in sorted(state.namespaces.items())
             ],
             planning=convert.planning_message(state.planning),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
@@ -16,7 +17,6 @@ from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
-from holdfast_raft.consensus.group import Group
 from holdfast_raft.errors import RaftError
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.node.nap_cache import NapCache
@@ -39,6 +39,7 @@ from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
+from holdfast_node.node.replica import is_catching_up
 from holdfast_node.placement.node_messages import NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.quotas.tenants.tenants import Tenants
@@ -247,7 +248,7 @@ class NodeStats:
         if self._has_ended(number):
             return None
         is_placement = isinstance(self._core.local_replicas.replicas.get(number), PlacementReplica)
-        return ReplicaFacts(number, group.has_quorum(), group.stopped, _is_catching_up(group), is_placement)
+        return ReplicaFacts(number, group.has_quorum(), group.stopped, is_catching_up(group), is_placement)
 
     def _is_in_cluster(self) -> bool:
         """Whether it has received metadata and is connected to a majority of the placement group."""
@@ -305,7 +306,6 @@ class NodeStats:
         figures = {
             "wal_disk_full": float(self._driver.disk_is_full()),
             "disk_fault": float(bool(self._driver.disk.fault)),
-            "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
             "backup_timestamp_seconds": self.backups.whole,
             "backup_partial_timestamp_seconds": self.backups.partial,
             "placement_leading": float(self._core.controller is not None and self._core.controller.leads),
@@ -317,9 +317,13 @@ class NodeStats:
             "feature_level": self._core.level,
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
-            "auth_enabled": float(self._gate.enabled),
             "auth_stale": float(self._gate.is_stale),
         }
+        offsets = self._clock_offsets()
+        if len(offsets) > 1 or not self._core.addresses.peers_of(self._config.node):
+            figures["clock_offset_seconds"] = offsets[self._config.node] / 1000
+        if self._gate.enabled or self._gate.is_off:
+            figures["auth_enabled"] = float(self._gate.enabled)
         if use := memory.nearest_limit(setting_bytes=self._config.memory_limit_bytes):
             figures["memory_used_bytes"], figures["memory_limit_bytes"] = use
             figures["memory_resident_bytes"] = memory.resident_bytes()
@@ -365,7 +369,11 @@ class NodeStats:
         }
 
     def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
-        """Only leaders count their content, so that the sum over all nodes has each key once."""
+        """Only leaders count their content, so that the sum over all nodes has each key once.
+
+        Other nodes give no sample, or the sum would be 0 while no leader is left.
+        """
+        shard_counts = Counter(shard.namespace for shard in self._core.routing.map.shards)
         led: dict[str, list[State]] = {name: [] for name in self._core.namespaces}
         queues: dict[int, QueueFigures] = {}
         for shard in self._core.routing.local_shards():
@@ -376,14 +384,18 @@ class NodeStats:
         for state in led.get(JOBS_NAMESPACE, ()):
             yield from job_samples(state._space.buckets)
         for name, space in sorted(self._core.namespaces.items()):
-            yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
-            yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
-            yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
+            yield "namespace_shards", (name,), shard_counts[name]
+            yield "namespace_led_shards", (name,), len(led[name])
             yield "namespace_watches", (name,), self._tenants.watch_count(name)
             yield "namespace_evicts", (name,), float(space.eviction != Eviction.NOEVICT)
             for limit, value in space.limits._asdict().items():
                 if value:
                     yield "namespace_limit", (name, limit), value
+            if not led[name]:
+                continue
+            yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
+            yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
+            yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
             for consumer in space.consumers:
                 yield from _queue_samples((name, consumer.name), queues.get(consumer.id, QueueFigures(0)))
 
@@ -399,13 +411,9 @@ def _queue_samples(
     yield "queue_uncopied_keys", labels, queue.uncopied_keys
 
 
-def _is_catching_up(group: Group) -> bool:
-    """Whether it still applies old entries. Until then it cannot lead or serve reads."""
-    return group.is_recovering() or (group.engine.is_leader and not group.is_leader)
-
-
 def _figures(figures: ShardFigures) -> dict[str, float | None]:
     status, stats, age_ms = figures.status, figures.stats, figures.staleness_ms
+    lag = status.commit_index - status.applied_index  # without a leader, the commit index may be old
     return {
         "keys": stats["keys"],
         "bytes": stats["bytes"],
@@ -421,7 +429,7 @@ def _figures(figures: ShardFigures) -> dict[str, float | None]:
         "term": status.term,
         "leader_changes": status.leader_changes,
         "commit_index": status.commit_index,
-        "lag_entries": status.commit_index - status.applied_index,
+        "lag_entries": lag if lag or status.has_quorum else None,
         "staleness_seconds": None if age_ms is None else age_ms / 1000,
         "log_bytes": status.log_bytes,
     }

@@ -26,9 +26,11 @@ from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.gate import NODE
 from holdfast_node.access.identity import Holder
+from holdfast_node.access.table import RECOVERED
 from holdfast_node.jobs import listing as jobs
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.cluster import REPLICAS_USUAL
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
@@ -170,6 +172,8 @@ class Gatherer:
         yield from checks.node_problems(picture.overview.nodes, picture.reports)
         yield from checks.backup_problems(picture.reports.values(), now_ms)
         yield from checks.spread_problems(picture.overview)
+        if (group := picture.overview.placement) is not None:
+            yield from checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], picture)
         for space in spaces:
             own = shards.overlapping(space.name, KeyRange(b"", b""))
             yield from checks.namespace_problems(space, own, picture)
@@ -187,8 +191,11 @@ class Gatherer:
             yield from plan_problems(self._stored.plans, now_ms)
             for space in self._stored.namespaces:
                 yield from checks.queue_problems(space)
-        elif any(space.consumers for space in spaces):
-            unchecked.append("the queues of consumers")
+        else:
+            has_queues = any(space.consumers for space in spaces)
+            unchecked.append(
+                "plans, memory and the queues of consumers" if has_queues else "plans and memory"
+            )
         for what in unchecked:
             yield Problem("unchecked", f"{what} are not checked: the cluster did not answer in time")
 
@@ -201,7 +208,9 @@ class Gatherer:
         found, _ = await asyncio.gather(asyncio.gather(*map(self._report_of, numbers)), stored)
         answers = dict(zip(numbers, found, strict=True))
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
-        return Picture(self._overview(shards, answers), reports, at, self._last), shards
+        overview, was_recovered = self._overview(shards, answers), RECOVERED in context.gate.table.rows
+        due = checks.due_replicas(self._core.namespaces.values(), overview.nodes, was_recovered=was_recovered)
+        return Picture(overview, reports, at, self._last, due), shards
 
     def _overview(self, shards: ShardMap, answers: dict[int, Report | str]) -> Overview:
         nodes = self._placement.nodes_with(self._stored.nodes if self._stored else {})

@@ -23,6 +23,10 @@ _CRITICAL: Final = {
     "no-quorum": "`holdfast shard show {group}` names its other nodes. Check them, and the network to them.",
     "no-leader": "An election takes a few seconds. If it takes longer, see `holdfast shard show {group}`.",
     "disk-full": "Free space, but delete nothing in the data directory. The node continues by itself.",
+    "no-redundancy": (
+        "Stop no node. `holdfast plan explain` shows what the planner waits for, such as more nodes. If so"
+        " few are intended, lower the `--replicas` of the namespace."
+    ),
     "source-fenced": (
         "Repair the mirror's workers, or the link to them. If the mirror is lost, and was not promoted,"
         " `holdfast mirror promote {namespace} --force` lifts the fence."
