@@ -111,8 +111,11 @@ FRAME_BYTES_MAX: Final = 4 * MIB
 # One gRPC message: a frame, or a full page of answers, with room to spare. The SDK's channels have the same
 # limit.
 MESSAGE_BYTES_MAX: Final = 16 * MIB
-# The fields of a request other than a frame, at any depth. Those of a small request are not counted.
+# The fields of a request, at any depth. Those of a small request are not counted. A frame and each of its
+# operations count separately.
 REQUEST_FIELDS_MAX: Final = 100_000
+# In the methods of Backup: a restore brings all namespaces and a whole access table, 3 fields for each row.
+RESTORE_FIELDS_MAX: Final = 2 * REQUEST_FIELDS_MAX
 UNCOUNTED_FIELDS_BYTES: Final = MIB
 FRAME_OPERATIONS_MAX: Final = 4096
 # Enough to keep a stream busy over many round trips. Further frames are not read.

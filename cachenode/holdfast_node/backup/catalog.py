@@ -43,6 +43,8 @@ from holdfast_node.rpc.placement.leader import Act, Leading
 
 ALL_NODES_S = 3.0
 ENTRY_BYTES = 256 << 10
+ROW_BYTES_MAX = 256 << 10
+"""Twice the largest role. A larger row of a backup is not parsed."""
 _SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE, t.REVOKED)
 
 
@@ -250,9 +252,12 @@ class CatalogCalls:
         kinds = tuple(kind for kind in _SAVED if is_new or kind != t.NAMESPACE)
         change = Change(leading.state.access, (), leading.now_ms)
         change.rows = {key: row for key, row in catalog.access.items() if key.startswith(kinds)}
+        if max(map(len, change.rows.values()), default=0) > ROW_BYTES_MAX:
+            raise invalid("catalog.access", f"is damaged: a row may have {ROW_BYTES_MAX} bytes")
         try:
             for kind in _SAVED:
-                list(AccessTable(1, change.rows).each(kind))
+                for _ in AccessTable(1, change.rows).each(kind):
+                    pass
         except WireError:
             raise invalid("catalog.access", "is damaged") from None
         self._writer.check_unused(AccessTable(1, change.rows).revoked_keys())

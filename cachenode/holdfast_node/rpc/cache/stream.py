@@ -40,6 +40,7 @@ from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply, take_apart
+from holdfast_node.requests.field_count import parse
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache.queued_frame import Frame, QueuedFrame
@@ -394,7 +395,7 @@ class CacheStream:
             frame.spans = {}
             for data in raw.traces[:TRACES_MAX]:
                 with contextlib.suppress(WireError):
-                    found = pb.OperationTrace.FromString(data)
+                    found = parse(pb.OperationTrace, data)
                     if span := tracer.start(found.traceparent, frame.began):
                         frame.spans.setdefault(found.sequence, []).append(span)
 
