@@ -167,6 +167,7 @@ async def _started(
     stack.callback(wal.close)
     committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
     stack.callback(committed.close)
+    stack.callback(committed.write)
     server = NodeParts(config, directory, (disk, wal, committed), http, tls, fatal, stack, stopping)
     await server.open_replicas()
     await server.meet_peers()

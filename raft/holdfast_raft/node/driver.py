@@ -130,7 +130,9 @@ class Driver:
         self._turn_soon = self._in_turn = self._closed = False
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
-        self._wal_sync = WalSync(wal, self.disk.on_wal_thread, clock, self._synced, self._fail)
+        self._wal_sync = WalSync(
+            wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
+        )
         self._retention = LogRetention(wal, with_closed, self._copies.table, clock, self.disk.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
         now = clock.monotonic()
@@ -407,9 +409,9 @@ class Driver:
             self.post(peer, confirm, 0)
         self.commits.send(now)
         self._transport.flush()
-        if self.committed.unwritten:
-            self.committed.write()
         self._wal_sync.start(now)  # last, because its thread competes for the interpreter
+        if self.committed.unwritten and self._wal_sync.is_idle:
+            self.committed.save(self.files, syncs=False)
 
     def _drain(self) -> None:
         while self._inbox:

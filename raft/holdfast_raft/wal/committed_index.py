@@ -15,10 +15,11 @@ Invariants:
 - The file is a hint. Slots that are missing, damaged or from another WAL are ignored, and a failed write does
   not stop the node.
 
-Durability: a slot is in the page cache at the end of its turn, so it survives kill -9. The file is
-synced about once a second while it changes, so a power loss can lose the last second. During a sync (some ms)
-new values wait in memory, because a write would block the loop. A lost value means only that the node serves
-an older state until it hears from a leader, and it reports that state's age.
+Durability: a slot is written with the next sync of the WAL, usually within 10 ms, or if none is due, on
+the file thread. From then on it survives kill -9. The loop never writes, because a disk that hangs would
+block it. The file is synced about once a second while it changes, so a power loss can lose the last second.
+During that sync (some ms) new values wait in memory, because a write would hold up the WAL. A lost value
+means only that the node serves an older state until it hears from a leader, and it reports that state's age.
 """
 
 from __future__ import annotations
@@ -27,11 +28,12 @@ import logging
 import struct
 import sys
 from collections.abc import Container
+from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
 from holdfast_raft.platform.disk import Disk, File
-from holdfast_raft.platform.runner import RunJob
+from holdfast_raft.platform.runner import Job, RunJob
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +45,6 @@ _CRC = struct.Struct("<I")
 _USED_BYTES = _SLOT.size + _CRC.size
 _SLOT_BYTES = 64
 _SLOTS_AT_FIRST = 63
-_Change = tuple[int, bytes]  # offset and data
 
 
 class CommittedEntry(NamedTuple):
@@ -72,7 +73,7 @@ class CommittedIndexes:
         self._end = _SLOT_BYTES
         self._notes: dict[int, tuple[int, int, int]] = {}
         self._unsynced = False
-        self._syncing = False
+        self._is_busy = self._has_failed = False
         self.unwritten: set[int] = set()  # groups
         self._image = bytearray(data)  # of the file
         for offset in range(_SLOT_BYTES, len(data) - _USED_BYTES + 1, _SLOT_BYTES):
@@ -119,18 +120,21 @@ class CommittedIndexes:
         return CommittedEntry(*self._notes[group]) if group in self._notes else None
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
-        """Keeps an entry that is applied and durable here for the next `write`."""
+        """Keeps an entry that is applied and durable here for the next write."""
         self._notes[group] = index, term, complete_at_ms
         self.unwritten.add(group)
 
     def write(self) -> None:
-        """Writes the recorded entries of all groups in one call. Call it at the end of each turn."""
-        if not self._syncing and (change := self._take_change()) is not None and self._file is not None:
-            _write(self._file, change)
+        """Writes the recorded entries. Blocks."""
+        if (job := self.write_job()) is not None:
+            job()
 
-    def _take_change(self) -> _Change | None:
+    def write_job(self) -> Job | None:
+        """A job for any thread that writes the recorded entries of all groups in one call. It never fails."""
+        if self._is_busy:
+            return None
         groups, self.unwritten = self.unwritten, set()
-        if self._file is None or not groups:
+        if self._file is None or self._has_failed or not groups:
             return None
         image, first, last = self._image, sys.maxsize, 0
         for group in groups:
@@ -139,7 +143,7 @@ class CommittedIndexes:
             image[offset : offset + _USED_BYTES] = fields + _CRC.pack(crc32(fields, self._seed))
             first, last = min(first, offset), max(last, offset)
         self._unsynced = True
-        return first, bytes(image[first : last + _USED_BYTES])
+        return partial(_write, self._file, image, first, last + _USED_BYTES)
 
     def _new_slot(self, group: int) -> int:
         if not self._free:
@@ -158,33 +162,27 @@ class CommittedIndexes:
             if offset is not None:
                 self._free.append(offset)
 
-    def save(self, on_file_thread: RunJob) -> None:
-        """Writes and syncs the file if it has changed. Call it once a second.
-
-        The write is on the thread too. So the loop writes only just after the disk has completed a job, and a
-        disk that begins to hang seldom blocks it.
-        """
-        if self._syncing:
-            return
-        file, change = self._file, self._take_change()
-        if file is None or not self._unsynced:
+    def save(self, on_file_thread: RunJob, *, syncs: bool = True) -> None:
+        """Writes and syncs the file if it has changed. Call it once a second."""
+        file, write = self._file, self.write_job()
+        if file is None or self._is_busy or not (write or (syncs and self._unsynced)):
             return
 
         def job() -> None:
-            if change is not None:
-                _write(file, change)
-            file.sync()
+            if write is not None:
+                write()
+            if syncs:
+                file.sync()
 
-        self._unsynced, self._syncing = False, True
-        on_file_thread(job, self._synced)
+        self._unsynced, self._is_busy = not syncs, True
+        on_file_thread(job, self._saved)
 
-    def _synced(self, error: BaseException | None) -> None:
+    def _saved(self, error: BaseException | None) -> None:
         """After a failed sync the file is unreliable, so it is not used any more."""
-        self._syncing = False
+        self._is_busy = False
         if error is not None:
             logger.warning("the committed indexes are not stored for the next start any more: %s", error)
-            self.close()
-        self.write()
+            self._has_failed = True
 
     def close(self) -> None:
         """Closes the file. No job may be running."""
@@ -193,8 +191,9 @@ class CommittedIndexes:
             self._file = None
 
 
-def _write(file: File, change: _Change) -> None:
+def _write(file: File, image: bytearray, start: int, end: int) -> None:
+    """Takes the bytes only now, so that a job which has waited does not undo one of the other thread."""
     try:
-        file.write_at(change[0], change[1:])
+        file.write_at(start, (bytes(image[start:end]),))
     except OSError as problem:  # on a full disk the older values remain, and are still true
         logger.debug("the committed indexes were not noted: %s", problem)

@@ -190,6 +190,20 @@ def test_nothing_grows_on_a_node_whose_disk_has_a_fault(monkeypatch):
     assert held() == before
 
 
+def test_the_loop_makes_no_call_on_the_disk_for_a_write():
+    """It would hang there, and the node could not say why."""
+    cluster, _ = led()
+    write_for(cluster, 1, every=0.003)
+    calls: list[str] = []
+    for node in cluster.nodes.values():
+        node.disk.fail = node.notes.fail = lambda what, _path: calls.append(what)
+        hang(node, 60)
+
+    write_for(cluster, 3)
+
+    assert calls == []
+
+
 def test_a_pause_of_the_process_does_not_count_against_the_disk():
     cluster, node = led(nodes=1)
     cluster.propose(node, b"x")
