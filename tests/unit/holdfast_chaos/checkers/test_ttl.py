@@ -19,6 +19,7 @@ def violations(script: Script, *wrong_ms: tuple[float, float]) -> list[str]:
 
 
 def test_a_key_lives_its_whole_time_from_the_sending_of_its_write():
+    """A touch that finds nothing shows as much as a read."""
     assert violations(given().get(None, at=(900, 998))) == ["early"]
     assert violations(given().op("touch", at=(900, 998), revision=0, ttl_ms=5)) == ["early"]
     assert violations(given().get(None, at=(900, 1000))) == []
@@ -26,6 +27,7 @@ def test_a_key_lives_its_whole_time_from_the_sending_of_its_write():
 
 
 def test_a_key_is_missed_200_ms_after_its_time_from_the_answer_of_its_write():
+    """Only the start of the call counts, not its answer."""
     assert violations(given().get("a", at=(1209, 5000), revision=1)) == []
     assert violations(given().get("a", at=(1210, 1211), revision=1)) == ["late"]
     assert violations(given().op("touch", at=(1210, 1211), revision=2, ttl_ms=5000)) == ["late"]
@@ -55,6 +57,8 @@ def test_a_touch_sets_a_new_time_to_live():
 
 
 def test_a_touch_of_unknown_outcome_excuses_only_what_it_could_cause():
+    """It may take effect at any later time, but not before it was sent."""
+
     def touched() -> Script:
         return given().op("touch", at=(20, None), ttl_ms=700)
 
@@ -70,6 +74,7 @@ def test_the_remaining_time_is_at_most_the_time_to_live():
 
 
 def test_one_wrong_clock_excuses_a_small_error_for_a_while():
+    """Not before the fault, and not long after it."""
     a_little, much = given().get(None, at=(900, 901)), given().get(None, at=(100, 101))
 
     assert violations(a_little, (-2000, -1000)) == violations(a_little, (800, 5000)) == []
@@ -78,10 +83,13 @@ def test_one_wrong_clock_excuses_a_small_error_for_a_while():
 
 
 def test_two_wrong_clocks_excuse_any_error():
+    """They may be the majority."""
     assert violations(given().get(None, at=(100, 101)), (0, 50), (40, 90)) == []
 
 
 def test_a_run_is_void_without_answers_close_to_both_limits():
+    """Answers far from them would pass with a wrong clock too."""
+
     def verdict(*times_ms: int) -> Verdict:
         script = given()
         for at in times_ms * CLOSE_MIN:
