@@ -54,10 +54,13 @@ class Site:
         survivor = self.cluster.nodes[self.near]
         survivor.kill()
         survivor.start()
+        eventually(lambda: self.run("shard list").exit_code == 0, "it answers")
 
     def recover(self):
         plan = self.json("recover plan")["plan"]
+        self.status()  # the node shares this for a second
         self.json(f"recover apply {plan} --confirm-off {self.far},{self.third}")
+        self.first_health = self.health()
 
     def accept_one_replica(self):
         self.json("namespace set default --replicas 1")
@@ -172,6 +175,7 @@ SCENES = {
     },
     Site.recover: {
         "health": (Site.health, (1, False, {"no-redundancy"})),
+        "health at once": (lambda s: "no-redundancy" in s.first_health[2], True),
         "check": (lambda s: "only 1 of 3 replicas" in s.run("cluster check").stderr, True),
         "status": (lambda s: s.status()["default"], ("DEGRADED", 20, 20)),
     },
@@ -192,7 +196,7 @@ def site(tmp_path_factory):
 
 @pytest.mark.parametrize(("scene", "read", "wanted"), ROWS)
 def test_a_figure_is_true_or_not_known(site, scene, read, wanted):
-    """Nodes need some seconds to notice a change, and a node that starts refuses calls."""
+    """Nodes need some seconds to notice a change, and may refuse a command meanwhile."""
     for step in list(SCENES)[site.scene + 1 : scene + 1]:
         step(site)
         site.scene += 1

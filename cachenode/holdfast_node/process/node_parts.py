@@ -545,7 +545,7 @@ class NodeParts:
         queues = Queues(context, self._core, self._gateway)
         placement = PlacementService(context, self._node, self._core, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
-        gatherer = Gatherer(context, self._core, placement, self._forwarder, devices.store)
+        gatherer = Gatherer(context, self._core, placement, self._forwarder, devices.store, self._survivor)
         admin = placement.admin.handlers()
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         context.range_guards[JOBS_NAMESPACE] = check_range

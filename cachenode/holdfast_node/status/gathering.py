@@ -26,11 +26,11 @@ from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.access.gate import NODE
 from holdfast_node.access.identity import Holder
-from holdfast_node.access.table import RECOVERED
 from holdfast_node.jobs import listing as jobs
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import REPLICAS_USUAL
+from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
@@ -102,9 +102,11 @@ class Gatherer:
         placement: PlacementService,
         forwarder: Forwarder,
         store: Callable[[str, Call], Store],
+        survivor: Survivor,
     ) -> None:
         self._context, self._core, self._placement = context, core, placement
-        self._forwarder, self._store = forwarder, store
+        self._forwarder, self._store, self._survivor = forwarder, store, survivor
+        self._incarnation = context.incarnation
         self._caller = context.caller(Credentials(holder=Holder(NODE)))
         self._task: asyncio.Task[Gathered] | None = None
         self._last: Picture | None = None
@@ -128,6 +130,8 @@ class Gatherer:
 
     def _is_due(self) -> bool:
         now = self._context.now()
+        if self._incarnation != self._context.incarnation:
+            return True
         return now >= self._shared_until and (now >= self._calm_until or self._local_signs() != self._signs)
 
     def _local_signs(self) -> object:
@@ -139,6 +143,7 @@ class Gatherer:
 
     async def _gather(self) -> Gathered:
         context, signs, began = self._context, self._local_signs(), self._context.now()
+        self._incarnation = context.incarnation
         asks_stored = began >= self._stored_until or signs != self._signs
         others = [self._ask_placement()] if asks_stored else []
         wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
@@ -208,7 +213,7 @@ class Gatherer:
         found, _ = await asyncio.gather(asyncio.gather(*map(self._report_of, numbers)), stored)
         answers = dict(zip(numbers, found, strict=True))
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
-        overview, was_recovered = self._overview(shards, answers), RECOVERED in context.gate.table.rows
+        overview, was_recovered = self._overview(shards, answers), bool(self._survivor.latest().incarnation)
         due = checks.due_replicas(self._core.namespaces.values(), overview.nodes, was_recovered=was_recovered)
         return Picture(overview, reports, at, self._last, due), shards
 
