@@ -42,6 +42,7 @@ FEATURES: Final = {
         "versions and imports of device documents, and full syncs after they were copied",
         "tokens and certificates that name a device",
     ),
+    5: ("a merge does not prolong times to live",),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
@@ -64,6 +65,7 @@ ROLLOUTS_LEVEL: Final = 4
 DEVICE_SEARCH_LEVEL: Final = 4
 VERSIONS_LEVEL: Final = 4
 DEVICE_CREDENTIALS_LEVEL: Final = 4
+REAL_TIME_LEVEL: Final = 5
 
 
 def known(level: int) -> int:

@@ -180,6 +180,26 @@ def _pause(schedule: Schedule, act: Act) -> Heal | None:
     return heal
 
 
+def _pause_and_lead(schedule: Schedule, act: Act) -> Heal | None:
+    """Pauses a process, and then gives it all leaderships while it still applies old entries."""
+    node, world = schedule.target(act), schedule.cluster.world
+    if node.driver is None:
+        return None
+    world.pause(node.number)
+
+    def hand_over() -> None:
+        for other in schedule.cluster.others(node):
+            for group in list(other.driver.groups.values()) if other.driver is not None else ():
+                if group.is_leader and node.number in group.members and not world.is_paused(other.number):
+                    group.transfer(node.number, other.monotonic() + 0.5, lambda _: None)
+
+    def heal() -> None:
+        world.resume(node.number)
+        schedule.later(0.005, hand_over)
+
+    return heal
+
+
 def _cut(schedule: Schedule, act: Act) -> Heal | None:
     a, b = schedule.pair(act)
     if a == b:
@@ -281,6 +301,19 @@ def _hung_disk(schedule: Schedule, act: Act) -> Heal | None:
     for place in itertools.product((node.number for node in nodes), threads):
         world.hangs_until[place] = max(until, world.hangs_until.get(place, 0.0))
     return _nothing
+
+
+def _slow_disks(schedule: Schedule, act: Act) -> Heal | None:
+    """Slows down the WALs of all nodes: reads are confirmed as before, but entries commit late."""
+    nodes = schedule.cluster.nodes.values()
+    for node in nodes:
+        node.seconds["wal"] = (0.2, 0.5)
+
+    def heal() -> None:
+        for node in nodes:
+            node.seconds["wal"] = usual_seconds()["wal"]
+
+    return heal
 
 
 def _eio(schedule: Schedule, act: Act) -> Heal | None:
@@ -484,6 +517,7 @@ FAULTS: dict[str, Fault] = {
     "crash-loop": _crash_loop,
     "crash-point": _crash_point,
     "pause": _pause,
+    "pause-and-lead": _pause_and_lead,
     "cut": _cut,
     "isolate": _isolate,
     "stall": _stall,
@@ -491,6 +525,7 @@ FAULTS: dict[str, Fault] = {
     "slow-link": _slow_link,
     "slow-disk": _slow_disk,
     "hung-disk": _hung_disk,
+    "slow-disks": _slow_disks,
     "eio": _eio,
     "full": _full,
     "transfer": _transfer,

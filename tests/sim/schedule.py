@@ -309,6 +309,7 @@ class Schedule:
         counts["messages coalesced"] = network.coalesced
         counts["messages split"] = network.splits
         counts["keys expired"] = sum(book.expired for book in oracle.books.values())
+        counts["ends of keys judged"] = sum(book.lifetimes.judged for book in oracle.books.values())
         counts["keys evicted"] = sum(book.evicted for book in oracle.books.values())
         for client in self.clients:
             counts.update({f"reads {level.lower()}": n for level, n in client.read.items()})

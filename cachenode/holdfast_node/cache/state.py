@@ -48,7 +48,7 @@ from holdfast_node.cache.keyspace.history import Change, Event, Piece, Remaining
 from holdfast_node.cache.mirror import mirror_state
 from holdfast_node.cache.mirror import steps as mirror_steps
 from holdfast_node.cache.mirror.mirror_state import MirrorState
-from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, TAKE, Columns, Op
+from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, SCAN, TAKE, Columns, Op
 from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.cache.queues import consuming
@@ -463,15 +463,27 @@ class State:
 
     # ---- reads -----------------------------------------------------------------------------------------
 
-    def read(self, op: Op, hide_expired_at: int | None = None, now_ms: int = 0) -> OpResult:
+    def read(self, op: Op, hide_expired_at: int = 0, now_ms: int = 0) -> OpResult:
         """Serves a Get, Scan or Take from the present state.
 
-        hide_expired_at: the time by which strict_ttl hides expired keys.
+        hide_expired_at: keys whose deadline is at or before this time are hidden.
         now_ms: the group's time, from which the time to live counts; 0: the last stamp.
         """
         if op.kind == TAKE:
             return consuming.take(self._space, op, now_ms)
         return operations.read(self._space, op, hide_expired_at, now_ms)
+
+    def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
+        """Whether these reads may return a key whose deadline is at or before `due_ms`."""
+        space = self._space
+        for op in ops:
+            if op.kind == SCAN:
+                return True
+            if op.kind != TAKE:
+                for record in space.buckets.get_all(op.keys()):
+                    if record is not None and space.stamp_ms < HEADER.unpack_from(record)[2] <= due_ms:
+                        return True
+        return False
 
     def get(self, key: bytes) -> Record | None:
         """One key's present value."""
@@ -509,9 +521,12 @@ class State:
         limit: int = limits.SCAN_ITEMS_MAX,
         max_bytes: int = limits.SCAN_BYTES_MAX,
         keys_only: bool = False,
+        *,
+        hide_expired: bool = False,
     ) -> Page:
-        """A page of keys of [start, end)."""
-        return operations.scan(self._space, start, end, limit, max_bytes, keys_only)
+        """A page of keys of [start, end). hide_expired: without those that only wait for their removal."""
+        hide_at = self.stamp_ms if hide_expired else 0
+        return operations.scan(self._space, start, end, limit, max_bytes, keys_only, hide_at)
 
     # ---- changes ---------------------------------------------------------------------------------------
 
@@ -579,9 +594,9 @@ class State:
         """
         assert all(state.sealed is not None for state in states), "targets start from sealed states"
         whole = State()
-        whole._space, whole._sessions = handover.joined(
-            [state._space for state in states], [state._sessions for state in states], groups, policy
-        )
+        spaces, tables = [state._space for state in states], [state._sessions for state in states]
+        aheads_ms = [state.sealed.ahead_ms for state in states if state.sealed]
+        whole._space, whole._sessions = handover.joined(spaces, tables, aheads_ms, groups, policy)
         return whole
 
     def recovered(self, start: bytes, end: bytes, revision: int) -> tuple[State, Iterator[None]]:

@@ -293,9 +293,9 @@ class NodeStats:
 
     def _clock_offsets(self) -> dict[int, int]:
         """The difference of each node's wall clock from the median, ms; positive: ahead."""
-        walls = {self._config.node: self._driver.clock.wall_ms(), **self._driver.peer_walls_ms()}
+        walls = self._driver.wall_offsets_ms()
         middle = median(list(walls.values()))
-        return {node: wall_ms - middle for node, wall_ms in walls.items()}
+        return {node: round(wall_ms - middle) for node, wall_ms in walls.items()}
 
     # ---- metrics.Facts ------------------------------------------------------------------
 

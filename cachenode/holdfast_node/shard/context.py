@@ -45,6 +45,10 @@ class ShardContext(Replica, Protocol):
         """The group's clock now. It also runs while no entry is applied."""
         ...
 
+    def stamp_ms(self) -> int:
+        """As `time_ms`, but at least the wall clock while the voters' time is not known."""
+        ...
+
     def latest_ms(self) -> int:
         """As `time_ms`, but never behind the wall clock, as that is after a restart without a leader."""
         ...

@@ -373,7 +373,7 @@ class Writes:
         self.entries += 1
         number = self.entries
         self._proposed_at[number] = self._clock.monotonic()
-        stamp_ms = self._tasks.next_stamp_ms()
+        stamp_ms = self._tasks.estimated_ms()
         victims, done = self._tasks.eviction.with_victims(
             entry.context, partial(self._proposed, number, parts)
         )

@@ -1908,6 +1908,7 @@ class Namespace(_message.Message):
     eviction: Global___Namespace.Eviction.ValueType
     """UNSPECIFIED: CLOCK."""
     strict_ttl: _builtins.bool
+    """No read returns a key that has expired by the clock of the replica that answers."""
     replicas: _builtins.int
     """Replicas of each shard. 0: 3."""
     unit_parts: _builtins.int

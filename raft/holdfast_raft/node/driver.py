@@ -334,10 +334,12 @@ class Driver:
         """Sleeping groups whose state is proven to be less than that many seconds old."""
         return self._heartbeats.naps(within)
 
-    def peer_walls_ms(self) -> dict[int, int]:
-        """The current wall clock of each connected peer in ms, derived from its heartbeats and replies."""
-        walls = self._heartbeats.walls_ms()
-        return {peer: wall_ms for peer, wall_ms in walls.items() if self._transport.is_connected(peer)}
+    def wall_offsets_ms(self) -> dict[int, float]:
+        """The wall clocks of this node and its connected peers, each minus this node's `Clock.elapsed`."""
+        walls = self._heartbeats.walls
+        own_ms, is_connected = walls.own_offset_ms(), self._transport.is_connected
+        offsets = {peer: ms for peer, ms in walls.peer_offsets_ms(own_ms).items() if is_connected(peer)}
+        return {self.me: own_ms, **offsets}
 
     # ---- Receiver: what the transport reports --------------------------------------------------------
 
@@ -348,6 +350,7 @@ class Driver:
 
     def connected(self, peer: int) -> None:
         self._inbox = deque(item for item in self._inbox if item[0] != peer)
+        self._heartbeats.walls.connected(peer)
         for group in list(self.groups.values()):  # callbacks may create or end replicas
             group.peer_connected(peer)
         self.wake_soon()
@@ -359,9 +362,10 @@ class Driver:
         self.wake_soon()
 
     def _peer_gone(self, peer: int, closed_by_peer: bool) -> None:
-        if self._transport.is_connected(peer):
-            closed_by_peer = False
         self._heartbeats.disconnected(peer)
+        if self._transport.is_connected(peer):  # again
+            closed_by_peer = False
+            self._heartbeats.walls.connected(peer)
         self._copies.disconnected(peer)
         for group in list(self.groups.values()):
             group.peer_disconnected(peer, closed_by_peer=closed_by_peer)

@@ -158,6 +158,8 @@ class SimClock:
     def monotonic(self) -> float:
         return self._world.now + self._offset
 
+    elapsed = monotonic
+
     def wall_ms(self) -> int:
         return 1_790_000_000_000 + int(self._world.now * 1000) + self._world.wall_offset_ms.get(self._node, 0)
 
