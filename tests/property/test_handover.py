@@ -295,12 +295,12 @@ class WatchedShard(NamedTuple):
 
 
 def watch(shard: WatchedShard, keys: KeyRange, point: tuple[int, int], batches_max: int) -> list[WatchBatch]:
-    """Starts a watch and ends it after `batches_max` batches, or when it is live."""
+    """Starts a watch and ends it after `batches_max` batches, or when it is live or over."""
     got: list[WatchBatch] = []
     source = Watched(shard.state, shard.group)
     hub = WatchHub(shard.group, source, lambda event, *_: b"%b@%d" % (event.key, event.revision))
     watcher = hub.subscribe(keys, got.append, point=point)
-    while not watcher.live and len(got) < batches_max:
+    while not (watcher.live or watcher.closed) and len(got) < batches_max:
         hub.turn()
     return got
 

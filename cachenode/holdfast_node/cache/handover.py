@@ -44,7 +44,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     # If the hand is outside the range, eviction starts with the first key.
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.buckets = space.buckets.cut(start, end)
-    part.history = space.history.cut(start, end, source)
+    part.history = space.history.cut(start, end, source, space.level)
     part.mirrored = space.mirrored.cut(KeyRange(start, end))
     part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
     shares = zip(space.policy.slice, part.used(), space.used(), strict=True)
@@ -92,6 +92,7 @@ def joined(
     whole.history = History.joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
         whole.revision,
+        whole.level,
     )
     _join_mirrors(whole, spaces)
     return whole, Sessions.joined(list(zip(tables, shifts, strict=True)))

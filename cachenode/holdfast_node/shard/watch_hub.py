@@ -57,6 +57,9 @@ PAGE_KEYS = 1000
 REPLAY_EVENTS = 16 * 1024
 # Previous values of a revision beyond this are left out, so that a message stays within gRPC's limit.
 PREVIOUS_BYTES_MAX = 2 * limits.MIB
+# Shards that were merged again have counted the same revisions, and a batch has whole revisions. One that
+# gRPC would refuse by default (4 MiB) ends the watch as COMPACTED; it could never get past it.
+MERGED_BATCH_BYTES_MAX = 4 * limits.MIB - BATCH_BYTES
 # Bounds for the replays of one turn. A batch of many small events takes 2 to 3 ms.
 BATCHES_A_TURN = 32
 TURN_BYTES = 2 * BATCH_BYTES
@@ -363,6 +366,9 @@ class WatchHub:
                 data = self._encode(backlog.popleft(), with_previous, watcher.keys_only)
                 events.append(data)
                 size += len(data) + EVENT_OVERHEAD
+        if size > MERGED_BATCH_BYTES_MAX and watcher.line != self._group:
+            self._end(watcher, self._compacted())
+            return
         self._reach(watcher, revision if backlog else watcher.backlog_ends, events, size)
 
     def _reach(

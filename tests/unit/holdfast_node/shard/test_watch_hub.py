@@ -706,6 +706,21 @@ def test_a_line_that_ended_is_replayed_before_the_own_one(
     assert points[:-2] == ([(GROUP - 2, 3), (GROUP - 2, 4)] if pieces == 1 else [(GROUP - 2, 4)])
 
 
+def test_a_revision_of_merged_shards_that_no_client_would_accept_ends_the_watch() -> None:
+    """Four parts of a split have each written the largest value under the same revision."""
+    stage = Stage()
+    stage.source.revision = stage.source.oldest_revision = 10
+    record = pack_record(0, 1, 0, bytes(limits.VALUE_BYTES_MAX))
+    events = [Event(int(EventKind.PUT), key, 1, record, None) for key in (b"a", b"b", b"c", b"d")]
+    stage.source.ended = RemainingEvents(GROUP - 5, events, 10, (GROUP, 10))
+    receiver = Receiver()
+    receiver.watcher = stage.hub.subscribe(ALL, receiver, point=(GROUP - 5, 0))
+    stage.settle(receiver)
+
+    assert receiver.cancelled is not None
+    assert (receiver.cancelled.reason, receiver.events) == (Reason.COMPACTED, [])
+
+
 def test_every_point_of_a_replay_across_a_merge_can_be_resumed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that stops after any batch and resumes at its point sees each event once."""
     monkeypatch.setattr(watch_hub, "BATCH_BYTES", 1)
