@@ -42,7 +42,10 @@ FEATURES: Final = {
         "versions and imports of device documents, and full syncs after they were copied",
         "tokens and certificates that name a device",
     ),
-    5: ("a merge does not prolong times to live",),
+    5: (
+        "a merge does not prolong times to live",
+        "the points of watches stay valid through a split and the merge that undoes it",
+    ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
