@@ -513,11 +513,12 @@ class NodeParts:
         """Lowers the limits on requests, responses and watches while little memory is free."""
         streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
         bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
-        if streams_share == self._server.calls.share:
+        if (streams_share, bytes_share) == (self._server.calls.share, self._context.buffers_share):
             return
         self._budget.fit(streams_share, bytes_share)
         self._server.calls.share = streams_share
         self._server.received.share = self._server.untaken.share = self._context.buffers_share = bytes_share
+        self._context.outboxes.share = bytes_share
         self._context.unsent.bytes_max = int(limits.NODE_UNSENT_BYTES_MAX * bytes_share)
 
     async def _mark_namespaces(self) -> None:

@@ -167,6 +167,11 @@ class WatchHub:
         self._leave_live(watcher)
         watcher.give_back(watcher.replayed_bytes)
 
+    def mark(self, watcher: Watcher) -> int:
+        """Moves a live watcher to the present revision, and returns it."""
+        watcher.cursor = self._source.revision
+        return watcher.cursor
+
     def _is_ahead(self, group: int, revision: int) -> bool:
         """Whether a point names changes that this replica has not applied."""
         if group != self._group:
@@ -476,7 +481,7 @@ class WatchHub:
     def _deliver_live(self, watcher: Watcher, events: list[bytes], revision: int, size: int) -> bool:
         """False: the watch has ended."""
         pending = watcher.pending_bytes
-        if pending and pending + size > limits.WATCHER_QUEUE_BYTES_MAX * self.budget.share:
+        if pending and pending + size > limits.WATCHER_QUEUE_BYTES_MAX:
             message = f"the receiver is too slow: {watcher.pending_bytes} bytes are queued for this watch"
             self._end(watcher, error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS))
             return False

@@ -354,19 +354,6 @@ def test_a_slow_live_watcher_is_cancelled_with_its_point(monkeypatch: pytest.Mon
     assert stage.source.watched == [True, False, True]
 
 
-def test_slow_watchers_are_cancelled_sooner_while_memory_is_short() -> None:
-    """Thousands of full queues would exhaust the node."""
-    budget = WatchBudget()
-    stage = Stage(budget)
-    receiver = stage.watch()
-    stage.hub.turn()
-    budget.fit(500 / limits.ROOM_FOR_STREAMS_BYTES, 1)
-    for i in range(20):
-        stage.write(b"k%02d" % i)
-
-    assert receiver.cancelled is not None
-
-
 def test_the_nodes_watchers_are_bounded() -> None:
     """One more is refused BUSY until another ends. All hubs share the count."""
     budget = WatchBudget(2)
