@@ -112,7 +112,7 @@ outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the c
 	$(PY) -m bench.outages $(ARGS)
 bench: setup #: measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=a version or commit (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
-bench-scale: setup #: curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
+bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
 
 .venv/.server: pyproject.toml .ci/venv
