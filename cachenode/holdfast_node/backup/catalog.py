@@ -28,6 +28,7 @@ from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, 
 from holdfast_node.backup.refusals import not_empty
 from holdfast_node.cache.policy import Consumer, Mirror
 from holdfast_node.feature_levels import MIRRORS_LEVEL
+from holdfast_node.node.access_sync import SPREAD_S
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Refusal, ids
@@ -38,7 +39,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert
-from holdfast_node.rpc.placement.access_service import SPREAD_S, AccessWriter
+from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.placement.leader import Act, Leading
 
 ALL_NODES_S = 3.0

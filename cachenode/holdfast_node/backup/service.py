@@ -106,6 +106,8 @@ class BackupService:
             await asyncio.wait_for(call.send(head), STALLED_S)
             began = time.thread_time()
             for places, records in image.records():
+                if not call.caller.is_local:
+                    await self._context.gate.settled()
                 authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
                 response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
                 await asyncio.sleep(rest * (time.thread_time() - began))

@@ -60,6 +60,7 @@ class NodeFacts(NamedTuple):
         disk_shortage: message about missing disk space; empty if there is enough.
         warnings: problems that do not prevent serving.
         knows_rights: it has a copy of the access table. Without one it serves nobody.
+        doubts_rights: calls wait until the placement leader has confirmed that copy.
         disk_fault: why its disk is of no use; empty if it works.
     """
 
@@ -71,6 +72,7 @@ class NodeFacts(NamedTuple):
     disk_shortage: str = ""
     warnings: tuple[str, ...] = ()
     knows_rights: bool = True
+    doubts_rights: bool = False
     disk_fault: str = ""
 
 
@@ -106,6 +108,9 @@ def assess(facts: NodeFacts) -> Health:
         elif replica.catching_up:
             ready = False
             problems.append(f"shard/{replica.group} is still applying its log")
+    if facts.doubts_rights:
+        ready = False
+        problems.append("calls wait until the placement leader has confirmed this node's rights")
     if not facts.replicas and not facts.in_cluster:
         ready = False
         problems.append("the node has no shards, and its cluster has not contacted it yet")

@@ -279,6 +279,8 @@ class AccessPoll(NamedTuple):
 
     version: int
     stored: int
+    asked_us: int = 0
+    is_unheard: bool = False
 
 
 class AccessUpdate(NamedTuple):
@@ -287,6 +289,8 @@ class AccessUpdate(NamedTuple):
     base: int
     version: int
     rows: Mapping[str, bytes]
+    asked_us: int = 0
+    age_ms: int = 0
 
 
 Order = (

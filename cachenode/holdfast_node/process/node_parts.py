@@ -242,7 +242,7 @@ class NodeParts:
         self._stack.push_async_callback(asyncio.wait, [self._loop.create_task(audit.run())], timeout=AUDIT_S)
         self._stack.callback(audit.close)
         self._gate = Gate(stored_table(self._directory), audit)
-        self._access_sync = AccessSync(self._core, self._gate, self._directory)
+        self._access_sync = AccessSync(self._core, self._gate, self._directory, has_tls=self._tls is not None)
         self._gate.listeners.add(self._check_tls)
         self._check_tls()
         if self.displaced is not None:
@@ -260,7 +260,8 @@ class NodeParts:
             self._stopping.set()
 
     def _follow_callers(self) -> None:
-        self._proofs: set[bytes] = set()
+        self._proofs: dict[bytes, int] = {}  # their nodes
+        self._gate.version_of = lambda proof: self._access_sync.version_of(self._proofs.get(proof, 0))
         self._gate.listeners.add(self._review_soon)
         self._core.metadata_listeners.add(self._review_soon)
         self._review_callers()
@@ -277,9 +278,10 @@ class NodeParts:
             tls.members, tls.revoked = members, self._gate.revoked
             self._transport.check_certificates()
         hellos = filter(None, map(self._transport.last_hello, members))
-        before, self._proofs = self._proofs, {self._forwarder.proof, *(each.call_proof for each in hellos)}
-        if has_changed or before - self._proofs:
-            self._server.review(before - self._proofs)
+        proofs = {self._forwarder.proof: self.config.node} | {each.call_proof: each.node for each in hellos}
+        ended, self._proofs = self._proofs.keys() - proofs.keys(), proofs
+        if has_changed or ended:
+            self._server.review(ended)
 
     def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
@@ -367,6 +369,7 @@ class NodeParts:
         self._core.addresses.set_peer_address(node, peer_address)
         self.peers_changed()
         self._review_soon()
+        self._loop.call_soon(self._access_sync.met, node)
 
     def identity_taken(self, why: str) -> None:
         """Ends this process, because another one keeps the node's identity."""

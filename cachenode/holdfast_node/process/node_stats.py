@@ -240,6 +240,7 @@ class NodeStats:
                 *self._memory_warnings(),
             ),
             knows_rights=self._gate.is_known.is_set(),
+            doubts_rights=self._gate.awaits_leader,
             disk_fault=driver.disk.fault,
         )
 

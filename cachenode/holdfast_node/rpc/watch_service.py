@@ -105,7 +105,7 @@ class _Published:
         self._events: dict[tuple[bool | bytes, ...], Events] = {}
 
     def shared(self, encoded: list[bytes], *, has_text: bool) -> Events:
-        key = (has_text, *encoded)
+        key: tuple[bool | bytes, ...] = (has_text, *encoded)
         if (found := self._events.get(key)) is None:
             if not self._events:
                 asyncio.get_running_loop().call_soon(self._end_pass)
@@ -336,6 +336,8 @@ class WatchStream:
     async def _write_next(self) -> bool:
         """Sends one message. False: there is nothing to send."""
         context = self._context
+        if context.gate.is_in_doubt():
+            await context.gate.settled()
         leaving, uncopied = self._leaving()
         if not leaving:
             return False

@@ -968,17 +968,25 @@ class AccessPoll(_message.Message):
 
     VERSION_FIELD_NUMBER: _builtins.int
     STORED_FIELD_NUMBER: _builtins.int
+    ASKED_US_FIELD_NUMBER: _builtins.int
+    IS_UNHEARD_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     stored: _builtins.int
+    asked_us: _builtins.int
+    """When it was sent, by the sender's monotonic clock. Earlier releases ignore the fields from here on."""
+    is_unheard: _builtins.bool
+    """The sender lacks a recent confirmation. It asks all nodes, and each one answers."""
     def __init__(
         self,
         *,
         version: _builtins.int = ...,
         stored: _builtins.int = ...,
+        asked_us: _builtins.int = ...,
+        is_unheard: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked_us", b"asked_us", "is_unheard", b"is_unheard", "stored", b"stored", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1013,9 +1021,15 @@ class AccessUpdate(_message.Message):
     BASE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
+    ASKED_US_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     base: _builtins.int
     """`rows` has what changed after this version. 0: it is the whole table."""
     version: _builtins.int
+    asked_us: _builtins.int
+    """Of the receiver's latest poll. 0: one of the two runs an earlier release."""
+    age_ms: _builtins.int
+    """No later version existed so long before this was sent."""
     @_builtins.property
     def rows(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """Empty: the row was deleted."""
@@ -1026,10 +1040,12 @@ class AccessUpdate(_message.Message):
         base: _builtins.int = ...,
         version: _builtins.int = ...,
         rows: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        asked_us: _builtins.int = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["base", b"base", "rows", b"rows", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "asked_us", b"asked_us", "base", b"base", "rows", b"rows", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1098,6 +1098,7 @@ class StreamRequest(_message.Message):
     SESSION_FIELD_NUMBER: _builtins.int
     FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
     TRACES_FIELD_NUMBER: _builtins.int
+    FORWARDED_WITH_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Namespace of all operations in this frame. Absent: "default"."""
     answered_below: _builtins.int
@@ -1118,6 +1119,10 @@ class StreamRequest(_message.Message):
     """
     for_consumers: _builtins.bool
     """Its operations are those of consumers, which wait for no tenant. Ignored unless a node sends it."""
+    forwarded_with: _builtins.str
+    """With `forwarded_for`: the version of the rights that the node has checked by, and the keys of the caller's
+    certificate. Ignored unless a node sends it.
+    """
     @_builtins.property
     def hello(self) -> Global___Hello:
         """First frame only, required there."""
@@ -1149,10 +1154,11 @@ class StreamRequest(_message.Message):
         session: _builtins.bytes = ...,
         for_consumers: _builtins.bool = ...,
         traces: _abc.Iterable[Global___OperationTrace] | None = ...,
+        forwarded_with: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -91,6 +91,8 @@ class CacheStream:
         writer.add_done_callback(lambda _: self._fewer.set())
         try:
             while (data := await self._stream.read()) is not EOF:
+                if self._context.gate.is_in_doubt() and not self._caller.is_local:
+                    await self._context.gate.settled()
                 self.take(data)
                 del data  # or an idle stream would keep its last frame
                 if self._waiting or self._rest_until:
@@ -201,7 +203,7 @@ class CacheStream:
         refusal = admission.refusal(context, tenant, len(data), len(operations), raw.timeout_ms)
         if refusal is None and context.gate.is_active:
             try:
-                frame.caller = self._caller.of_frame(raw.forwarded_for)
+                frame.caller = self._caller.of_frame(raw.forwarded_for, raw.forwarded_with)
             except HoldfastError as problem:
                 refusal = problem
         if context.tracer is not None and (raw.traces or context.tracer.has_ratio) and refusal is None:

@@ -227,7 +227,7 @@ class PlacementService:
                 raise
         timeout_s = min((request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000, call.timeout_s or math.inf)
         return await self._forwarder.forward(
-            leader, request, timeout_s, caller=call.caller.vouched(), is_write=True
+            leader, request, timeout_s, caller=call.caller.forwarded(), is_write=True
         )
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:

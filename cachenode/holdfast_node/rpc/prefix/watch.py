@@ -98,6 +98,8 @@ class PrefixWatch:
             self._check_rights()  # the call may have waited for the limit of its namespace
             self._resume() if self._request.point else self._begin()
             while not context.closing:
+                if context.gate.is_in_doubt():
+                    await context.gate.settled()
                 if self._closed:
                     await self._send(*self._closed.pop(0))
                 elif self._end is not None:
