@@ -174,12 +174,13 @@ def test_a_single_node_refuses_writes_with_the_cause_once_too_many_wait(monkeypa
     assert isinstance(cluster.write(b"again"), Applied)
 
 
-def test_nothing_grows_on_a_node_whose_disk_has_a_fault(monkeypatch):
+@pytest.mark.parametrize("threads", [BOTH, ("files",)])
+def test_nothing_grows_on_a_node_whose_disk_has_a_fault(monkeypatch, threads):
     """As a former leader its term is not durable, so every reply to a heartbeat would wait."""
     monkeypatch.setattr(outbox, "HELD_MAX", 10)
     cluster, node = led()
-    hang(node, 60)
-    write_for(cluster, STALLED_AFTER + 1)
+    hang(node, 60, threads)
+    write_for(cluster, STALLED_AFTER + 2)
 
     def held() -> tuple[int, ...]:
         jobs = disk(node)._syncs._under_way + disk(node)._files._under_way
@@ -208,12 +209,14 @@ def test_a_pause_of_the_process_does_not_count_against_the_disk():
     cluster, node = led(nodes=1)
     cluster.propose(node, b"x")
     assert cluster.world.run_until(lambda: disk(node)._syncs._under_way > 0, 1)
-    hang(node, 30.2)
+    hang(node, 60.3)
     cluster.world.run_for(0.1)
-    cluster.world.pause(node.number)
-    cluster.world.run_for(30)
 
-    cluster.world.resume(node.number)
+    for _ in range(2):  # the first late turn only puts the tick off
+        cluster.world.pause(node.number)
+        cluster.world.run_for(30)
+        cluster.world.resume(node.number)
+        cluster.world.run_for(0.01)
 
     assert not cluster.world.run_until(lambda: disk(node).is_lagging, 2)
 
