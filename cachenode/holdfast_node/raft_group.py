@@ -56,6 +56,10 @@ class RaftGroup(Protocol):
         """A proposal would be accepted now. If only the window is full, a turn follows when it is not."""
         ...
 
+    def refusal_of_growth(self) -> RaftError | None:
+        """Why this node's disk takes only entries that add nothing to the state. None: it takes all."""
+        ...
+
     def propose(
         self,
         data: bytes,

@@ -177,6 +177,8 @@ class BackupService:
             raise error(Reason.BUSY, f"group {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:
             raise error(Reason.BUSY, f"group {entry.group} waits for a snapshot", retry_after_ms=50)
+        if (no_disk := shard.refusal_of_growth()) is not None:
+            raise no_disk
         size_bytes = sum(map(counted_bytes, keys.places, keys.records))
         if bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
             raise error(Reason.OUT_OF_SPACE, bound.why)

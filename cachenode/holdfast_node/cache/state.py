@@ -58,6 +58,7 @@ from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Session, Sessions
 
 _BUSY_RETRY_MS = 1000
+_IMAGE_HEAD_BYTES = 4096
 # About the time that a merge takes to decide.
 _UNDECIDED_RETRY_MS = 20
 _SEAL_COMMANDS = (commands.SEAL, commands.ABORT, commands.UNSEAL)
@@ -167,6 +168,24 @@ class State:
         """The part of `memory_bytes` that the queues take. Values that they share with keys count again."""
         queues = self._space.queues.values()
         return sum(_memory_bytes(queue.records) + _memory_bytes(queue.refused) for queue in queues)
+
+    @property
+    def disk_bytes(self) -> int:
+        """The most that a snapshot takes for everything but the history."""
+        sessions = self._sessions.byte_count - self._sessions.record_count * (limits.REPEAT_RECORD_BYTES - 48)
+        return _IMAGE_HEAD_BYTES + _disk_bytes(self._space.buckets) + sessions + self.queues_disk_bytes
+
+    @property
+    def queues_disk_bytes(self) -> int:
+        """The part of `disk_bytes` that the queues take."""
+        queues = self._space.queues.values()
+        return sum(_disk_bytes(each.records) + _disk_bytes(each.refused) for each in queues) if queues else 0
+
+    @property
+    def history_disk_bytes(self) -> int:
+        """The most that it takes for the history, without the events of a split that are not filtered yet."""
+        history = self._space.history
+        return history.byte_count - history.event_count * (limits.EVENT_OVERHEAD_BYTES - 32)
 
     @property
     def queues(self) -> Mapping[int, ChangeQueue]:
@@ -649,6 +668,11 @@ class State:
 
 def _memory_bytes(buckets: Buckets) -> int:
     return buckets.byte_count + buckets.key_count * limits.KEY_MEMORY_BYTES
+
+
+def _disk_bytes(buckets: Buckets) -> int:
+    """A record's header and the tags of a key take at most 24 bytes. One more is for the chunks."""
+    return buckets.byte_count - buckets.key_count * (limits.KEY_OVERHEAD_BYTES - 25)
 
 
 def _untimely(op: Op, stamp_ms: int) -> OpResult:

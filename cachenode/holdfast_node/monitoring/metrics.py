@@ -261,6 +261,15 @@ METRICS: tuple[Described, ...] = (
         "1 while a write has not ended for 8 s, or the data directory is gone, replaced or read-only.",
     ),
     Described(
+        "holdfast_disk_limit_bytes", "gauge", (), "The node's disk space: its files, and what is free."
+    ),
+    Described(
+        "holdfast_disk_needed_bytes",
+        "gauge",
+        (),
+        "Disk space that its WAL and snapshots need. At the limit, shards that never evict refuse to grow.",
+    ),
+    Described(
         "holdfast_backup_timestamp_seconds",
         "gauge",
         (),

@@ -13,6 +13,7 @@
     backup.times     when the latest backups have finished; a hint
     differences.json the replicas that this node has found to differ; a hint
     memory.json      the memory limits that the other nodes have reported last; a hint
+    disk.json        the same for the room that keys have on the disk of each node
 
 Invariants:
 - An empty directory becomes a node only with `init`. So a lost disk or a mistyped path never starts as an
@@ -59,6 +60,7 @@ ACCESS = "access.table"
 BACKUP_TIMES = "backup.times"
 DIFFERENCES = "differences.json"
 MEMORY_LIMITS = "memory.json"
+DISK_LIMITS = "disk.json"
 RECOVERY = "recovery"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
@@ -276,14 +278,25 @@ class DataDirectory:
 
     def saved_memory_limits(self) -> dict[int, int]:
         """What `save_memory_limits` wrote last."""
+        return self._saved_limits(MEMORY_LIMITS)
+
+    def saved_disk_limits(self) -> dict[int, int]:
+        """What `save_disk_limits` wrote last."""
+        return self._saved_limits(DISK_LIMITS)
+
+    def _saved_limits(self, name: str) -> dict[int, int]:
         with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
-            document = json.loads((self.path / MEMORY_LIMITS).read_bytes())
+            document = json.loads((self.path / name).read_bytes())
             return {int(node): int(limit) for node, limit in document.items()}
         return {}
 
     def save_memory_limits(self, limits: Mapping[int, int]) -> None:
         """Stores the memory limit of each other node. Not synced, as it is a hint. Raises OSError."""
         self._replace_hint(MEMORY_LIMITS, json.dumps(limits).encode() + b"\n")
+
+    def save_disk_limits(self, limits: Mapping[int, int]) -> None:
+        """As `save_memory_limits`, for disks."""
+        self._replace_hint(DISK_LIMITS, json.dumps(limits).encode() + b"\n")
 
     def saved_recovery(self) -> bytes:
         """What `save_recovery` wrote last; empty: nothing yet."""

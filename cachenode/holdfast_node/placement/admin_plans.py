@@ -188,7 +188,7 @@ class AdminPlanner:
             why = "has sent no report yet: try again in a moment"
         elif not why and load.down_ms:
             why = f"has been down for {load.down_ms} ms: start it, or choose another node"
-        elif not why and load.disk_full:
+        elif not why and (load.disk_full or (load.memory.disk and load.memory.disk.is_full)):
             why = "has a full disk, or one that hangs: repair that, or choose another node"
         elif not why and load.memory.is_full:
             why = "has no memory for more keys: give it more, or choose another node"

@@ -63,6 +63,7 @@ from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
+from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.memory_keeper import MemoryKeeper
 from holdfast_node.process.node_stats import NodeStats
 from holdfast_node.queues.queues import Queues
@@ -485,8 +486,14 @@ class NodeParts:
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
+        disk = DiskKeeper(self._core, self._directory, self._wal.options)
         keeper = MemoryKeeper(
-            self._core, self._directory, self._measure_memory, self._reads_memory_reports, self._fit_buffers
+            self._core,
+            self._directory,
+            self._measure_memory,
+            self._reads_memory_reports,
+            self._fit_buffers,
+            disk,
         )
         background.append(keeper.run())
         background += [self._mark_namespaces(), disk_watch.watch_loop(self.config.data_dir)]

@@ -51,6 +51,8 @@ from holdfast_node.status.differences import Differences
 
 log = logging.getLogger(__name__)
 
+DISK_SHARE_MAX = 0.8
+"""A node warns when its keys and its WAL need more than this of its disk space."""
 INSECURE = "insecure: this node accepts plaintext from other machines"
 OPEN = (
     "insecure: anyone who reaches this node can read and change everything, because rights are off and it"
@@ -152,7 +154,20 @@ class NodeStats:
             "insecure": self._openings(),
             "certificate": self._tls.warnings() if self._tls else [],
             "access": self._gate.warnings(),
+            "disk-low": self._disk_warnings(),
         }
+
+    def _disk_warnings(self) -> list[str]:
+        disk, node = self._core.agent.memory.disk, self._config.node
+        if (
+            disk is None
+            or self._driver.room.is_full
+            or disk.needed_bytes <= DISK_SHARE_MAX * disk.limit_bytes
+        ):
+            return []
+        state = "has no disk space for more keys" if disk.is_full or disk.is_out else "has little disk space"
+        needs = f"its keys and its log need {disk.needed_bytes >> 20} MiB in {self._config.data_dir}"
+        return [f"node {node} {state}: {needs}, and it has {disk.limit_bytes >> 20} MiB"]
 
     def _memory_warnings(self) -> list[str]:
         own = self._core.agent.memory
@@ -334,6 +349,8 @@ class NodeStats:
                 own.keys_bytes_max,
             )
             figures["memory_full"] = float(own.is_full)
+        if (disk := own.disk) is not None:
+            figures["disk_needed_bytes"], figures["disk_limit_bytes"] = disk.needed_bytes, disk.limit_bytes
         if self._tls is not None:
             figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
             figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))

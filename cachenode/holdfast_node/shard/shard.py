@@ -57,7 +57,7 @@ from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import BuilderAdapter, Driver, RaftGroup
 from holdfast_node.shard.context import FilterPage
-from holdfast_node.shard.errors import CircuitBreaker, stopped
+from holdfast_node.shard.errors import CircuitBreaker, from_raft, stopped
 from holdfast_node.shard.hot_keys import HotKeys
 from holdfast_node.shard.leader_tasks import LeaderTasks
 from holdfast_node.shard.planned_freezes import PlannedFreezes
@@ -233,6 +233,13 @@ class Shard:
             self.memory_bound = bound
             if self.is_leader:
                 self.request_turn()
+
+    def refusal_of_growth(self) -> HoldfastError | None:
+        """Why the disks take only writes that add nothing. None: they take all."""
+        if (own := self.group.refusal_of_growth()) is not None:
+            return from_raft(own, self.entry)
+        why = self.memory_bound.why_no_growth
+        return error(Reason.DISK_FULL, why) if why else None
 
     def drop_state(self) -> None:
         """Frees the state at once, to make room for the one that is installed in the same turn."""

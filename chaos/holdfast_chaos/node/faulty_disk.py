@@ -124,6 +124,9 @@ class FaultyDisk:
     def free_bytes(self) -> int:
         return 0 if self.faults.is_full else self.under.free_bytes()
 
+    def used_bytes(self) -> int:
+        return self.under.used_bytes()
+
     # ---- faults ----
 
     def before(self, operation: str, path: str) -> None:

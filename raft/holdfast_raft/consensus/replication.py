@@ -282,6 +282,7 @@ class Replication:
         group, node = self._group, self._node
         builder = group.machine.builder() if node.fits_twice(group.id) else None
         self._receiving = SnapshotReceiver(leader, chunk, node.store, group.id, builder, node.files)
+        node.room.update()
         return self._receiving
 
     def _received(

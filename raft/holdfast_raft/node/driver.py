@@ -30,6 +30,7 @@ from holdfast_raft.errors import DeadlinePassed
 from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
+from holdfast_raft.node.disk_room import DiskRoom
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
 from holdfast_raft.node.heartbeats import HeartbeatExchange
 from holdfast_raft.node.log_retention import LogRetention
@@ -133,7 +134,9 @@ class Driver:
         self._wal_sync = WalSync(
             wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
         )
-        self._retention = LogRetention(wal, with_closed, self._copies.table, clock, self.disk.on_wal_thread)
+        copies = self._copies.table
+        self.room = DiskRoom(self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log))
+        self._retention = LogRetention(wal, self.room, with_closed, copies, clock, self.disk.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
         now = clock.monotonic()
         self._next_tick = now
@@ -297,17 +300,20 @@ class Driver:
     def next_request(self) -> int:
         return next(self._requests)
 
-    def entries_fit(self, size_bytes: int) -> bool:
-        return not self.disk.refusal and self._wal.entries_fit(size_bytes)
+    def entries_fit(self, size_bytes: int, *, is_vital: bool = False) -> bool:
+        return not self.disk.refusal and self._wal.entries_fit(size_bytes, is_vital=is_vital)
+
+    def wal_is_short(self) -> bool:
+        return self._wal.is_short
 
     def is_durable(self, lsn: int) -> bool:
         return lsn <= self._wal.durable_lsn
 
     def disk_is_full(self) -> bool:
-        return self._wal.disk_full
+        return self.room.is_full
 
     def disk_shortage(self) -> str:
-        return f"node {self.me} refuses writes: {self._wal.shortage}" if self._wal.disk_full else ""
+        return f"node {self.me} refuses writes: {self.room.shortage}" if self.room.is_full else ""
 
     def call_at(self, when: float, act: Callable[[], None]) -> None:
         """Runs `act` in the first turn at or after `when` (monotonic seconds)."""
@@ -476,6 +482,7 @@ class Driver:
         if now >= self._next_retention:
             self._next_retention = now + RETENTION_EVERY
             self._retain_log()
+            self.room.measure()
             for group in self.groups.values():
                 group.note_age()
             self.committed.save(self.files)

@@ -25,6 +25,8 @@ from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval
 
 GONE = "gone"
 """Folder for files that are being removed."""
+_OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have their directories in this one
+_HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one at once
 _JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
 _VECTOR_PIECES_MAX = 512  # IOV_MAX is 1024 on Linux
 # From linux/fs.h: the file attributes that lsattr shows. C ("no copy on write") can be set only on an empty
@@ -150,7 +152,8 @@ class FileDisk:
 
     def unlink(self, path: str) -> None:
         full = self._to_change(path)
-        if full.stat().st_size > LARGE_BYTES:
+        size = full.stat().st_size
+        if size > LARGE_BYTES and self.free_bytes() > size + _HURRY_BELOW_BYTES:
             try:
                 self._removal.take(full)
             except OSError as error:
@@ -166,6 +169,9 @@ class FileDisk:
     def free_bytes(self) -> int:
         facts = os.statvfs(self.root)
         return facts.f_bavail * facts.f_frsize
+
+    def used_bytes(self) -> int:
+        return sum(_size_of(self.root / folder) for folder in _OWN_FOLDERS)
 
 
 class ReadOnlyDisk(FileDisk):
@@ -189,6 +195,16 @@ class ReadOnlyDisk(FileDisk):
 
     def unlink(self, path: str) -> None:
         raise OSError(errno.EROFS, "opened for inspection only", path)
+
+
+def _size_of(folder: str | Path) -> int:
+    """Files may be removed meanwhile."""
+    total = 0
+    with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
+        for entry in entries:
+            with contextlib.suppress(FileNotFoundError):
+                total += _size_of(entry.path) if entry.is_dir() else entry.stat().st_size
+    return total
 
 
 def _naming(path: Path, error: OSError) -> OSError:

@@ -104,6 +104,7 @@ class Group:
         self.known_age_ms: int | None = 5
         self.window = 1000
         self.refusing: RaftError | None = None
+        self.refusing_growth: RaftError | None = None
         self.proposed: list[tuple[bytes, Any, float, Callable[[Any], None]]] = []
         self.barriers: list[tuple[float, Callable[[Any], None]]] = []
         self.waits: list[tuple[int, float, Callable[[Any], None]]] = []
@@ -116,6 +117,9 @@ class Group:
 
     def can_propose(self) -> bool:
         return self.is_leader and len(self.proposed) < self.window
+
+    def refusal_of_growth(self) -> RaftError | None:
+        return self.refusing_growth
 
     def propose(
         self,

@@ -22,7 +22,10 @@ _CRITICAL: Final = {
     ),
     "no-quorum": "`holdfast shard show {group}` names its other nodes. Check them, and the network to them.",
     "no-leader": "An election takes a few seconds. If it takes longer, see `holdfast shard show {group}`.",
-    "disk-full": "Free space, but delete nothing in the data directory. The node continues by itself.",
+    "disk-full": (
+        "Delete keys or a namespace, or free space, but delete no file in the data directory. The node continues"
+        " by itself."
+    ),
     "no-redundancy": (
         "Stop no node. `holdfast plan explain` shows what the planner waits for, such as more nodes. If so"
         " few are intended, lower the `--replicas` of the namespace."
@@ -40,6 +43,7 @@ _WARNINGS: Final = {
     "node-silent": "It may be starting, overloaded or suspended. Check its machine and its log.",
     "node-cut-off": "Check the network to its peer port.",
     "replica-stopped": "Read the log of node {node}, and remove the cause. Then restart the node.",
+    "disk-low": "Delete keys or a namespace, free space on its disk or enlarge it, or add a node.",
     "memory-full": "Delete keys, give the node more memory, or add a node. See `holdfast node show {node}`.",
     "memory-high": "Look for other processes on its machine, give the node more memory, or add a node.",
     "insecure": "Require TLS, and turn rights on. `holdfast auth status` shows whether they are.",
