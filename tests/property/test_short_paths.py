@@ -87,8 +87,6 @@ class Replica:
     def monotonic(self) -> float:
         return self.now
 
-    elapsed = monotonic
-
     def wall_ms(self) -> int:
         return int(self.now * 1000)
 

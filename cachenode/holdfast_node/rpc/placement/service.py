@@ -22,7 +22,6 @@ from holdfast_raft.status import GroupStatus, Role
 from holdfast_node import limits
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
-from holdfast_node.node.replica import is_catching_up
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -53,7 +52,7 @@ class Cluster(Protocol):
     def nodes(self) -> Sequence[NodeView]: ...
     def problems(self) -> Sequence[str]: ...
     def own_problems(self) -> Mapping[str, str]: ...
-    def disk_free_bytes(self) -> int | None: ...
+    def disk_free_bytes(self) -> int: ...
     def backup_ms(self) -> int: ...
     def mirror_ages(self) -> Mapping[str, float]: ...
     def fenced_sources(self) -> set[str]: ...
@@ -186,7 +185,7 @@ class PlacementService:
         """The replicas on this node. Only digests take time; see digests.py."""
         groups = set(request.groups)
         shards = [
-            (_replica_message(shard.figures(), self._core.driver.groups[shard.entry.group]), shard)
+            (_replica_message(shard.figures()), shard)
             for shard in self._context.routing.local_shards()
             if not groups or shard.entry.group in groups
         ]
@@ -227,7 +226,7 @@ class PlacementService:
                 raise
         timeout_s = min((request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000, call.timeout_s or math.inf)
         return await self._forwarder.forward(
-            leader, request, timeout_s, caller=call.caller.forwarded(), is_write=True
+            leader, request, timeout_s, caller=call.caller.vouched(), is_write=True
         )
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:
@@ -270,9 +269,9 @@ def _node_message(view: NodeView) -> pb.Node:
     )
 
 
-def _replica_message(figures: ShardFigures, group: Group) -> pb.ReplicaStatus:
+def _replica_message(figures: ShardFigures) -> pb.ReplicaStatus:
     message = _status_message(figures.entry, figures.status)
-    message.revision, message.is_catching_up = figures.revision, is_catching_up(group)
+    message.revision = figures.revision
     message.keys, message.bytes = figures.stats["keys"], figures.stats["bytes"]
     message.evicted = figures.stats["evicted_total"]
     return message
@@ -299,5 +298,4 @@ def _brief(message: pb.ReplicaStatus, group: Group) -> pb.ReplicaStatus:
     message.role = _ROLES[Role.STOPPED if group.stopped else group.engine.role]
     message.term, message.has_quorum, message.stopped_because = group.term, group.has_quorum(), group.stopped
     message.commit_index, message.applied_index = group.commit_index, group.applied_index
-    message.is_catching_up = is_catching_up(group)
     return message

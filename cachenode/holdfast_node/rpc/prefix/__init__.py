@@ -1,1 +1,0 @@
-"""Watch.WatchPrefix: calls (watch.py) read feeds (feed.py), which they share (feeds.py)."""
