@@ -70,7 +70,7 @@ MERGE_RETRY_MS = 8
 """The other source of a merge is sealed about 20 ms later. A client that retries late sees a longer pause."""
 SAMPLES = 512
 PROOF_S = 2.0
-"""Longer than an election. A watch that gets no proof in this time is sent to another replica."""
+"""Longer than an election. Without a proof by then, a snapshot begins, and a point is sent elsewhere."""
 SEAL_COMMANDS = frozenset((SEAL, ABORT, UNSEAL))
 
 
