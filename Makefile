@@ -85,6 +85,9 @@ chaos-cache: setup #: Cached and near caches under kills, partitions, pauses, sp
 	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
 chaos-fleet: setup #: device documents under the same faults and moves, on four nodes: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
+chaos-time: setup #: short times to live and locks of 1 s under every fault that leaves clocks right: CHAOS_SECONDS=600
+	$(PY) -m holdfast_chaos run --scenario time --time $(or $(CHAOS_SECONDS),600) --rate 40 --rate-min 5 --clients 3 \
+	  $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-unary: setup #: unary calls of stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --hands 8 $(SERVICE_CHAOS)
 chaos-recover: setup #: destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in
@@ -109,7 +112,7 @@ outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the c
 	$(PY) -m bench.outages $(ARGS)
 bench: setup #: measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=a version or commit (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
-bench-scale: setup #: curves: shards, keys, values, callers, watchers, connections, hot, overload, churn (CURVES=, POINTS=)
+bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)
 
 .venv/.server: pyproject.toml .ci/venv
@@ -124,5 +127,5 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, connectio
 	@touch $@
 
 .PHONY: help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
-  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-unary chaos-recover example outages conformance fuzz-http \
+  chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
   chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions

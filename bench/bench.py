@@ -63,6 +63,7 @@ class Bench:
     def ours(
         self,
         *,
+        nodes: int = 3,
         splits: tuple[str, ...] = (),
         budget_bytes: int = 0,
         module: str = "holdfast_node",
@@ -73,6 +74,7 @@ class Bench:
             holdfast_side.running(
                 home,
                 self.generators,
+                nodes=nodes,
                 splits=splits,
                 budget_bytes=budget_bytes,
                 module=module,

@@ -23,7 +23,16 @@ from typing import NamedTuple
 
 from matplotlib.figure import Figure
 
-from bench import churn_curve, load_curves, machine, overload_curve, plots, scale_record, standing_curves
+from bench import (
+    churn_curve,
+    load_curves,
+    machine,
+    overload_curve,
+    plots,
+    prefix_curve,
+    scale_record,
+    standing_curves,
+)
 from bench.bench import Bench, exit_on_sigterm
 from bench.driving import ROOT
 from bench.load_curves import Points
@@ -99,6 +108,23 @@ CURVES: dict[str, Curve] = {
                 {"puts": "flood_put_rate", "events delivered": "flood_events_a_second"},
             ),
             Plot("Memory of a watcher on its node", "bytes", {"own key": "own_bytes_a_watcher"}),
+        ),
+    ),
+    "prefixes": Curve(
+        "calls of WatchPrefix on a node of 1 GiB",
+        (100, 1_000, 5_000, 20_000),
+        prefix_curve.prefixes,
+        (
+            Plot(
+                "CPU of the node while idle",
+                "% of a core",
+                {"one prefix": "one_idle_cpu_percent", "a prefix each": "own_idle_cpu_percent"},
+            ),
+            Plot(
+                "Memory of a call",
+                "bytes",
+                {"one prefix": "one_bytes_a_call", "a prefix each": "own_bytes_a_call"},
+            ),
         ),
     ),
     "connections": Curve(

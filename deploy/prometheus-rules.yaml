@@ -58,6 +58,18 @@ groups:
           runbook_url: docs/operations/runbooks.md#holdfastshardwithoutleader
           summary: "Shard {{ $labels.shard }} of cluster {{ $labels.cluster }} has no leader: no writes, no linearizable reads"
           action: "holdfast cluster health; bring a majority of the shard's nodes back."
+      - alert: HoldfastShardsUncounted
+        # Only leaders report sizes, queues, mirrors and jobs, so the alerts on those are silent without them.
+        # Unlike the rule above, this one needs no sample of the missing nodes, so it outlasts an hour.
+        expr: >-
+          max by (cluster, namespace) (holdfast_namespace_shards)
+          - sum by (cluster, namespace) (holdfast_namespace_led_shards) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastshardsuncounted
+          summary: "{{ $value }} shards of namespace {{ $labels.namespace }} of cluster {{ $labels.cluster }} have no leader that is scraped: its size and queues are not known"
+          action: "holdfast cluster health; start the missing nodes, or add them to the scrape job."
       - alert: HoldfastPlacementWithoutMajority
         # Every node reports it, so it also fires when all nodes of the group are down.
         expr: max by (cluster) (holdfast_placement_quorum) == 0
@@ -157,6 +169,14 @@ groups:
           runbook_url: docs/operations/runbooks.md#holdfastslowsync
           summary: "1 % of WAL syncs on {{ $labels.instance }} of cluster {{ $labels.cluster }} take over 50 ms: writes wait for them"
           action: "holdfast cluster slow; move other writers off its disk, or use a faster one."
+      - alert: HoldfastDiskFault
+        # A disk that hangs again and again is one alert.
+        expr: max_over_time(holdfast_disk_fault[2m]) == 1
+        labels: {severity: critical}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastdiskfault
+          summary: "The disk of {{ $labels.instance }} of cluster {{ $labels.cluster }} hangs, or its data directory is gone or read-only"
+          action: "holdfast cluster health names the cause; stop no other node meanwhile."
       - alert: HoldfastDiskFull
         expr: holdfast_wal_disk_full == 1
         labels: {severity: critical}

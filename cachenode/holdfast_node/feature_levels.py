@@ -42,6 +42,10 @@ FEATURES: Final = {
         "versions and imports of device documents, and full syncs after they were copied",
         "tokens and certificates that name a device",
     ),
+    5: (
+        "a merge does not prolong times to live",
+        "the points of watches stay valid through a split and the merge that undoes it",
+    ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
@@ -50,6 +54,7 @@ ACCESS_LEVEL: Final = 2
 COLUMNS_LEVEL: Final = 3
 DEVICES_LEVEL: Final = 3
 PROBES_LEVEL: Final = 3
+REJOINED_LEVEL: Final = 5
 FIVE_REPLICAS_LEVEL: Final = 4
 REVOCATION_LEVEL: Final = 4
 RECOVERY_LEVEL: Final = 4
@@ -64,6 +69,7 @@ ROLLOUTS_LEVEL: Final = 4
 DEVICE_SEARCH_LEVEL: Final = 4
 VERSIONS_LEVEL: Final = 4
 DEVICE_CREDENTIALS_LEVEL: Final = 4
+REAL_TIME_LEVEL: Final = 5
 
 
 def known(level: int) -> int:

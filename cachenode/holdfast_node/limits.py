@@ -111,8 +111,11 @@ FRAME_BYTES_MAX: Final = 4 * MIB
 # One gRPC message: a frame, or a full page of answers, with room to spare. The SDK's channels have the same
 # limit.
 MESSAGE_BYTES_MAX: Final = 16 * MIB
-# The fields of a request other than a frame, at any depth. Those of a small request are not counted.
+# The fields of a request, at any depth. Those of a small request are not counted. A frame and each of its
+# operations count separately.
 REQUEST_FIELDS_MAX: Final = 100_000
+# In the methods of Backup: a restore brings all namespaces and a whole access table, 3 fields for each row.
+RESTORE_FIELDS_MAX: Final = 2 * REQUEST_FIELDS_MAX
 UNCOUNTED_FIELDS_BYTES: Final = MIB
 FRAME_OPERATIONS_MAX: Final = 4096
 # Enough to keep a stream busy over many round trips. Further frames are not read.
@@ -242,9 +245,9 @@ DEADLINE_MEMORY_BYTES: Final = 80
 KEPT_SHARE: Final = 7 / 8
 # No setting may be lower, and other processes cannot press a node's limit below it.
 NODE_MEMORY_BYTES_MIN: Final = 256 * MIB
-# With less free memory the limits on streaming calls and watchers fall in proportion. One change of a key can
-# give each call a response of RESPONSE_FREE_BYTES at the same moment.
-ROOM_FOR_STREAMS_BYTES: Final = 2048 * MIB
+# With less free memory the limits on streaming calls and watchers fall in proportion. So each call leaves
+# about 20 KB free, for a small response to all of them at the same moment.
+ROOM_FOR_STREAMS_BYTES: Final = 640 * MIB
 # The same for the limits on the bytes of requests and responses, which always keep a share.
 ROOM_FOR_BUFFERS_BYTES: Final = 1024 * MIB
 LEAST_BUFFERS_SHARE: Final = 0.2
@@ -268,6 +271,13 @@ WATCHES_PER_STREAM_MAX: Final = 10_000
 PREFIX_POINT_BYTES_MAX: Final = 2 * MIB
 # Bytes that may be queued for a slow watcher. Beyond it the watch is cancelled BUSY, with its resume point.
 WATCHER_QUEUE_BYTES_MAX: Final = 4 * MIB
+# What may wait for a call of WatchPrefix whose client still reads: as much as a shard's history has. Beyond
+# it the call ends UNAVAILABLE.
+PREFIX_QUEUE_BYTES_MAX: Final = HISTORY_BYTES_DEFAULT
+# The events that wait for all watchers of a node; shared ones count once. Beyond it the slowest are ended.
+NODE_WATCH_BYTES_MAX: Final = 192 * MIB
+# The pieces of these events that have been passed to connections. Beyond it calls wait for their turn.
+NODE_WATCH_PIECES_BYTES: Final = 32 * MIB
 # The intended size of a batch of a replay or snapshot. It occupies the event loop for a few ms.
 WATCH_BATCH_BYTES: Final = 256 * KIB
 # Batches of replays and snapshots that wait for their receivers, for one stream and for all. The first limit
@@ -286,6 +296,7 @@ assert RESPONSE_FREE_BYTES < RESPONSE_BYTES < NODE_UNSENT_BYTES_MAX, "large resp
 assert VALUE_BYTES_MAX < ANSWER_BYTES_MAX < NODE_WRITES_ANSWER_BYTES_MAX, "the largest answer must have room"
 assert OPERATION_BYTES_MAX < MANY_RESULTS_BYTES_MAX, "a GetMany must answer its first key"
 assert WATCH_BATCH_BYTES <= STREAM_REPLAY_BYTES_MAX < NODE_REPLAY_BYTES_MAX, "a stream must not fill the node"
+assert 2 * NODE_REPLAY_BYTES_MAX < NODE_WATCH_BYTES_MAX, "replays alone must not end watches"
 assert NODE_IN_FLIGHT_OPERATIONS_A_SECOND >= 2 * FRAME_OPERATIONS_MAX, "two of the largest frames must fit"
 assert TIMEOUT_MS_DEFAULT <= TIMEOUT_MS_MAX <= NOT_AFTER_AHEAD_MS_MAX, "a deadline must be a valid not_after"
 assert TXN_OPERATIONS_MAX + TXN_COMPARES_MAX <= ENTRY_KEYS_MAX, "a transaction must fit an entry"

@@ -56,6 +56,10 @@ class RaftGroup(Protocol):
         """A proposal would be accepted now. If only the window is full, a turn follows when it is not."""
         ...
 
+    def refusal_of_growth(self) -> RaftError | None:
+        """Why this node's disk takes only entries that add nothing to the state. None: it takes all."""
+        ...
+
     def propose(
         self,
         data: bytes,
@@ -107,8 +111,8 @@ class Driver(Protocol):
     def call_in_turn(self, act: Callable[[], None]) -> None: ...
     def call_at(self, when: float, act: Callable[[], None]) -> None: ...
     def call_later(self, delay: float, act: Callable[[], None]) -> None: ...
-    def peer_walls_ms(self) -> dict[int, int]:
-        """The wall clocks of the connected nodes, as of now."""
+    def wall_offsets_ms(self) -> dict[int, float]:
+        """The wall clocks of this node and of the connected ones, each minus `Clock.elapsed`."""
         ...
 
 

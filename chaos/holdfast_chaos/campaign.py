@@ -27,7 +27,7 @@ FAULTS: Final = 5
 """Kinds of faults in one run."""
 POOLS: Final = (
     ((*PROCESSES, *NETWORK, *PLACEMENT), 2),
-    ((*DISKS, *PROCESSES, *NETWORK), 2),
+    ((*DISKS, *PROCESSES, *NETWORK, "lead-again"), 2),
     ((*POWER, *NETWORK, *PLACEMENT), 1),
     ((*DAMAGE, *PROCESSES, "isolate-leader", "reshape"), 1),
 )

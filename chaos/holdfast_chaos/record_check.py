@@ -27,12 +27,13 @@ from holdfast_chaos.checkers import (
     values,
     watches,
 )
-from holdfast_chaos.checkers.services import cache, fleet
+from holdfast_chaos.checkers.services import cache, fleet, locks
 from holdfast_chaos.checkers.watch_notes import changes_of, gone, stuck, watches_of
-from holdfast_chaos.history.operation import Operation, notes, pair
+from holdfast_chaos.history.operation import FOREVER, Operation, notes, pair
 from holdfast_chaos.history.record import Event, Header, Record
 from holdfast_chaos.linearizability import checker
 from holdfast_chaos.linearizability.search import STEPS_MAX
+from holdfast_chaos.plan.schedule import WRONG_CLOCKS
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
 
@@ -93,13 +94,9 @@ def _watch(case: Case) -> CheckResult:
     return watches.check(watches_of(case.notes), changes_of(case.notes))
 
 
-def _ttl(case: Case) -> CheckResult:
-    """During a fault, and until the recovery bound after it has passed, a shard may have no leader."""
-    end_ns = max((o.reply.time_ns for o in case.operations if o.reply is not None), default=0)
-    after = int(availability.RECOVERY_MS_MAX * 1e6)
-    faults = availability.faults_of(case.notes, end_ns)
-    spans = [ttl.Span(fault.begin_ns, fault.healed_ns + after) for fault in faults]
-    return ttl.check(case.operations, spans, ttl.Bounds(**case.setting("ttl_bounds", {})))
+def _clocks(case: Case) -> ttl.Clocks:
+    faults = availability.faults_of(case.notes, FOREVER)
+    return ttl.Clocks(ttl.Span(f.begin_ns, f.healed_ns) for f in faults if f.name in WRONG_CLOCKS)
 
 
 def _availability(case: Case) -> CheckResult:
@@ -117,7 +114,8 @@ _CHECKERS: Final[dict[str, Callable[[Case], CheckResult]]] = {
     "values": lambda case: values.check(case.operations),
     "guarantees": _guarantees,
     "watch": _watch,
-    "ttl": _ttl,
+    "ttl": lambda case: ttl.check(case.operations, _clocks(case)),
+    "locks": lambda case: locks.check(case.notes, _clocks(case)),
     "replicas": lambda case: replicas.check(case.notes),
     "availability": _availability,
     "fleet": lambda case: fleet.check(case.notes),
@@ -134,7 +132,7 @@ WORKLOADS: Final[dict[str, tuple[str, ...]]] = {
     "bank": ("bank",),
     "session": ("linearizability", "values", "guarantees"),
     "watch": ("watch", "values", "guarantees"),
-    "ttl": ("ttl", "linearizability", "values", "guarantees"),
+    "ttl": ("ttl", "locks", "linearizability", "values", "guarantees"),
     "txn": ("units", "values", "guarantees"),
     "fleet": ("fleet", "linearizability", "values", "guarantees"),
     "cache": ("cache", "linearizability", "values", "guarantees"),

@@ -48,6 +48,7 @@ from holdfast_chaos.workloads.fleet_users import FleetUsers
 from holdfast_chaos.workloads.label_operator import LabelOperator
 from holdfast_chaos.workloads.recorder import Recorder
 from holdfast_chaos.workloads.replica_monitor import ReplicaMonitor
+from holdfast_chaos.workloads.timed_users import TimedUsers
 from holdfast_chaos.workloads.watchers import PREFIX, Watcher, note_changes
 
 RECORD: Final = "record.jsonl"
@@ -62,7 +63,7 @@ QUIET_S: Final = 3.0
 """Time without faults at the end of a run, at least."""
 CONTROLLED_NODE: Final = ("-m", "holdfast_chaos.node")
 WATCHERS: Final = 4
-USERS: Final[dict[str, Any]] = {"cache": CacheUsers, "fleet": FleetUsers}
+USERS: Final[dict[str, Any]] = {"cache": CacheUsers, "fleet": FleetUsers, "ttl": TimedUsers}
 """By workload: who runs beside its clients."""
 # Small segments and a small budget, so that nodes rotate segments and take snapshots within a run.
 _SETTINGS: Final = "[wal]\nsegment_bytes = 8388608\ntotal_bytes_max = 33554432\n"
@@ -202,7 +203,7 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
         await cluster.admin.pause_planner()
         if options.max_mib:
             await cluster.admin.limit_bytes(options.max_mib << 20)
-        if options.workload == "fleet":
+        if options.workload in ("fleet", "ttl"):
             await cluster.admin.stop_eviction()
         say(f"{options.nodes} nodes are ready; {len(plan)} faults in {options.seconds:g} s")
         with RecordFile(path, header) as file:

@@ -4,6 +4,8 @@
 node they need: disk faults need a disk that the harness controls, and a power loss needs one that forgets
 unsynced data. All other faults hit the node program as users run it.
 
+`time` judges times to live and locks under every nemesis that leaves the clocks right: `make chaos-time`.
+
 Each part gets a share of the requested time. If the time is short, faults for which the plan has no room are
 left out, and the command line names them. Faults come less often where nodes are down for seconds or restart.
 Nemeses that need a spare node are left out if the cluster has none, those that need proxies on hosts.
@@ -15,6 +17,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from holdfast_chaos.nemesis.registry import fitting
+from holdfast_chaos.plan.schedule import WRONG_CLOCKS
 from holdfast_chaos.runner import RunOptions
 
 PROCESSES: Final = (
@@ -46,6 +49,8 @@ NETWORK: Final = (
 DISKS: Final = (
     "slow-disk",
     "slow-disks",
+    "hung-disk",
+    "lost-directory",
     "fsync-error",
     "disk-full",
     "failpoint",
@@ -66,6 +71,7 @@ PLACEMENT: Final = (
     "rolling-restart",
 )
 DAMAGE: Final = ("torn-tail", "bit-flip-wal", "bit-flip-snapshot", "wiped-disk")
+HANDOVERS: Final = ("lead-again", "transfer-leader", "reshape")
 
 
 class Part(NamedTuple):
@@ -78,6 +84,7 @@ class Part(NamedTuple):
         side_by_side: faults at a time.
         hands: multiplies the operations in flight, for operations that take longer or wait during outages.
         pace: multiplies the requested rate, so that expensive operations do not saturate the machine.
+        nodes_min: raises the requested number of nodes.
     """
 
     workload: str
@@ -88,6 +95,7 @@ class Part(NamedTuple):
     side_by_side: int = 1
     hands: int = 1
     pace: float = 1.0
+    nodes_min: int = 1
 
 
 SCENARIOS: Final[Mapping[str, tuple[Part, ...]]] = {
@@ -97,8 +105,19 @@ SCENARIOS: Final[Mapping[str, tuple[Part, ...]]] = {
         Part("device", DISKS, 0.15),
         Part("set", POWER, 0.1, 10.0, hands=2),
         Part("session", PLACEMENT, 0.1),
-        Part("watch", ("kill-leader", "isolate-leader", "reset"), 0.1),
+        Part("watch", ("kill-leader", "isolate-leader", "reset"), 0.05),
         Part("bank", DAMAGE, 0.15, 8.0, 5.0, hands=2, pace=0.6),
+        Part("ttl", ("lead-again",), 0.05, pace=0.25),
+    ),
+    "time": (
+        Part("ttl", HANDOVERS, 0.15),
+        Part("ttl", PROCESSES, 0.1, 8.0),
+        Part("ttl", NETWORK, 0.15),
+        Part("ttl", tuple(name for name in DISKS if name not in WRONG_CLOCKS), 0.15),
+        Part("ttl", POWER, 0.1, 10.0),
+        Part("ttl", PLACEMENT, 0.1, nodes_min=4),
+        Part("ttl", DAMAGE, 0.1, 8.0, 5.0),
+        Part("ttl", ("lead-again", *PROCESSES, *NETWORK, *PLACEMENT), 0.15, side_by_side=2),
     ),
     "quick": (
         Part("register", ("kill-leader", "isolate-leader", "pause-leader"), 0.5),
@@ -118,10 +137,12 @@ def scenario_runs(scenario: str, base: RunOptions) -> Iterator[tuple[str, RunOpt
     """
     for number, part in enumerate(SCENARIOS[scenario], 1):
         seconds = round(max(PART_S_MIN, base.seconds * part.share), 1)
-        nemeses = fitting(part.nemeses, base.nodes, on_hosts=bool(base.hosts))
+        nodes = max(base.nodes, part.nodes_min)
+        nemeses = fitting(part.nemeses, nodes, on_hosts=bool(base.hosts))
         options = base._replace(
             workload=part.workload,
             nemeses=nemeses,
+            nodes=nodes,
             seconds=seconds,
             side_by_side=part.side_by_side,
             hands=base.hands * part.hands,

@@ -4,7 +4,8 @@
 #   about    its description
 #   unit     Grafana's name of the unit; default: a count
 #   queries  legend -> PromQL. A figure has one `query`. Each metric is restricted to the dashboard's variables,
-#            and `[$rate]` stands for Grafana's rate interval.
+#            `[$rate]` stands for Grafana's rate interval, and `$uncounted` for the namespaces that have a shard
+#            whose leader is not scraped. Sums over their leaders would be too small.
 #   alert    whose runbook it shows and links to
 #   red      a figure is red from this value on; a chart has a line there
 #   empty    what it says without series
@@ -23,22 +24,25 @@ cluster:
       red: 1
       alert: HoldfastNodeDown
     Shards:
-      about: Shards of all namespaces that have a replica on a node that answers.
-      query: count(group by (shard) (holdfast_shard_leading))
+      about: Shards of all namespaces.
+      query: sum(max by (namespace) (holdfast_namespace_shards))
     Shards without a majority:
-      about: They accept no writes. A shard whose nodes are all down is not counted, but has an alert.
-      query: sum(1 - max by (shard) (holdfast_shard_quorum))
+      about: They accept no writes. Those whose nodes are all down count too.
+      query: >-
+        clamp_min(sum(max by (namespace) (holdfast_namespace_shards))
+        - (sum(max by (shard) (holdfast_shard_quorum)) or vector(0)), 0)
       red: 1
       alert: HoldfastShardWithoutLeader
     Keys:
-      about: Each key counts once. Shards without a leader are missing.
-      query: sum(holdfast_namespace_keys)
+      about: Each key counts once. Not known while a shard has no leader.
+      query: sum(holdfast_namespace_keys) unless on () $uncounted
+      empty: not known
     Age of the backup:
       about: Time since the latest backup of the whole cluster.
       query: time() - (max(holdfast_backup_timestamp_seconds) > 0)
       unit: s
       red: 108000
-      empty: none
+      empty: none known
       alert: HoldfastBackupOld
   rows:
     Health:
@@ -133,11 +137,13 @@ namespace:
       unit: percentunit
       empty: no gets
     Keys:
-      about: Each key counts once. Shards without a leader are missing.
-      query: sum(holdfast_namespace_keys)
+      about: Each key counts once. Not known while a shard has no leader.
+      query: sum(holdfast_namespace_keys) unless on () $uncounted
+      empty: not known
     Size:
       about: Keys and values as they count against a budget, without further replicas.
-      query: sum(holdfast_namespace_bytes)
+      query: sum(holdfast_namespace_bytes) unless on () $uncounted
+      empty: not known
       unit: bytes
     Watches:
       about: Watches that clients have open.
@@ -171,16 +177,16 @@ namespace:
       Size and budget:
         about: What it stores, and what it may store. That is its limit on bytes, or else the sum of the budgets of its shards.
         queries:
-          size: sum(holdfast_namespace_bytes)
-          budget: max(holdfast_namespace_limit{limit="bytes"}) or sum(holdfast_namespace_budget_bytes)
+          size: sum(holdfast_namespace_bytes) unless on () $uncounted
+          budget: max(holdfast_namespace_limit{limit="bytes"}) or (sum(holdfast_namespace_budget_bytes) unless on () $uncounted)
         unit: bytes
         alert: HoldfastShardNearlyFull
     Limits:
       Use of limits:
         about: The share of each limit that is in use. A namespace that evicts is meant to reach those on bytes and keys.
         queries:
-          bytes: sum(holdfast_namespace_bytes) / max(holdfast_namespace_limit{limit="bytes"})
-          keys: sum(holdfast_namespace_keys) / max(holdfast_namespace_limit{limit="keys"})
+          bytes: sum(holdfast_namespace_bytes) / max(holdfast_namespace_limit{limit="bytes"}) unless on () $uncounted
+          keys: sum(holdfast_namespace_keys) / max(holdfast_namespace_limit{limit="keys"}) unless on () $uncounted
           watches: sum(holdfast_namespace_watches) / max(holdfast_namespace_limit{limit="watches"})
           rate: sum(rate(holdfast_namespace_operations_total[$rate])) / max(holdfast_namespace_limit{limit="operations_per_s"})
           bandwidth: sum(rate(holdfast_namespace_traffic_bytes_total[$rate])) / max(holdfast_namespace_limit{limit="bytes_per_s"})
@@ -210,12 +216,18 @@ fleets:
       query: sum(max by (namespace, name) (holdfast_job_running)) or 0 * max(up)
     Jobs without a worker:
       about: Jobs that wait for a worker or for an operator. Paused jobs do not count.
-      query: count(group by (namespace, name) (holdfast_job_unheld{phase!="paused"})) or 0 * max(holdfast_feature_level)
+      query: >-
+        (count(group by (namespace, name) (holdfast_job_unheld{phase!="paused"})) or 0 * max(holdfast_feature_level))
+        unless on () ($uncounted and on (namespace) holdfast_namespace_shards{namespace="holdfast.jobs"})
+      empty: not known
       red: 1
       alert: HoldfastJobUnheld
     Aborted rollouts:
       about: Rollouts that have aborted by themselves, until you undo them or keep their values.
-      query: count(group by (namespace, name) (holdfast_rollout_aborted)) or 0 * max(holdfast_feature_level)
+      query: >-
+        (count(group by (namespace, name) (holdfast_rollout_aborted)) or 0 * max(holdfast_feature_level))
+        unless on () ($uncounted and on (namespace) holdfast_namespace_shards{namespace="holdfast.jobs"})
+      empty: not known
       red: 1
       alert: HoldfastRolloutAborted
   rows:
@@ -249,7 +261,7 @@ fleets:
           "{{namespace}}/{{name}}": max by (namespace, name) (holdfast_job_lag_seconds)
         unit: s
         red: 60
-        empty: No jobs
+        empty: No jobs, or not known
         alert: HoldfastJobLagging
       Failures:
         about: Failed attempts in the last 2 minutes. A job retries by itself.
@@ -259,25 +271,25 @@ fleets:
         alert: HoldfastJobFailing
     Queues and mirrors:
       Waiting changes:
-        about: Changes that each consumer has yet to confirm, and those that it has refused.
+        about: Changes that each consumer has yet to confirm, and those that it has refused. A gap means that a shard had no leader.
         queries:
-          "{{namespace}}/{{consumer}}": sum by (namespace, consumer) (holdfast_queue_keys)
-          "{{namespace}}/{{consumer}} refused": sum by (namespace, consumer) (holdfast_queue_refused_keys)
-        empty: No consumers
+          "{{namespace}}/{{consumer}}": sum by (namespace, consumer) (holdfast_queue_keys) unless on (namespace) $uncounted
+          "{{namespace}}/{{consumer}} refused": sum by (namespace, consumer) (holdfast_queue_refused_keys) unless on (namespace) $uncounted
+        empty: No consumers, or not known
         alert: HoldfastQueueStuck
       Fullest queue:
         about: Of each consumer, over all shards. At 100 % writes are refused, or the consumer starts over.
         queries:
-          "{{namespace}}/{{consumer}}": max by (namespace, consumer) (holdfast_queue_fullness)
+          "{{namespace}}/{{consumer}}": max by (namespace, consumer) (holdfast_queue_fullness) unless on (namespace) $uncounted
         unit: percentunit
         red: 0.8
-        empty: No consumers
+        empty: No consumers, or not known
         alert: HoldfastQueueFilling
       Age of mirrors:
-        about: How far each mirror in this cluster may be behind its source. A gap means that its copy is not complete.
+        about: How far each mirror in this cluster may be behind its source. A gap means that its copy is not complete, or that a shard had no leader.
         queries:
-          "{{namespace}}": max by (namespace) (holdfast_mirror_age_seconds)
+          "{{namespace}}": max by (namespace) (holdfast_mirror_age_seconds) unless on (namespace) $uncounted
         unit: s
         red: 60
-        empty: No mirrors
+        empty: No mirrors, or not known
         alert: HoldfastMirrorBehind

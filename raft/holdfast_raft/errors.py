@@ -54,7 +54,7 @@ class Busy(Refused):
 
 
 class DiskFull(Refused):
-    """The disk is full, and the rest of the WAL is kept for votes. Free space on the data disk."""
+    """The disk is full, and the rest of the WAL is kept for deletes and votes. Delete, or free space."""
 
 
 class TooLarge(Refused):

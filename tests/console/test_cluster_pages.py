@@ -159,6 +159,7 @@ def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
     uncounted.namespace.keys, status.rates.is_partial = 0, True
     down = status.nodes[0]
     down.state, down.problem = down.STATE_DOWN, "is down"
+    down.leaders, down.bytes, down.uncounted_shards = 0, 0, 2
     status.nodes.add(id=4, expected=True)
     status.placement_problem, partial.severity = "it has not answered", "SEVERITY_WARNING"
     answer_with(page, status)
@@ -173,7 +174,12 @@ def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
         expect(cells(page, table, "Keys")).to_have_text(["≥ 7", UNKNOWN])
         expect(cells(page, table, "Hit ratio")).to_have_text([UNKNOWN, UNKNOWN])
     page.goto(cluster.url("nodes"))
-    expect(cells(page, "Nodes", "Load").first).to_have_text(UNKNOWN)
+    for column in ("Load", "Leaders", "Data"):
+        expect(cells(page, "Nodes", column).first).to_have_text(UNKNOWN)
+    status.placement_problem, partial.state = "", "STATE_DEGRADED"
+    answer_with(page, status)
+    page.goto(cluster.url("overview"))
+    expect(page.get_by_text("Needs attention")).to_have_count(1)
 
 
 def test_narrow_rights_give_clear_pages(page, rights_cluster):

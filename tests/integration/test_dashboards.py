@@ -252,8 +252,8 @@ def test_the_variables_offer_the_clusters_and_their_namespaces(site):
 
 
 def test_a_lost_majority_shows(site):
-    """The last node reports it for each of its shards, except one that has no other replica."""
-    shards = sum(len(replica.shard.replicas) > 1 for replica in site.blue.nodes[1].replicas())
+    """Every shard counts but one that has its only replica on the last node. No sum of leaders is shown."""
+    shards = sum(shard["replicas"] != [1] for shard in command(site.blue, "shard list"))
     site.blue.nodes[2].kill()
     site.blue.nodes[3].kill()
 
@@ -261,4 +261,8 @@ def test_a_lost_majority_shows(site):
         ("cluster", "Nodes up"): {"Nodes up": 1},
         ("cluster", "Nodes down"): {"Nodes down": 2},
         ("cluster", "Shards without a majority"): {"Shards without a majority": shards},
+        ("cluster", "Keys"): {},
+        ("namespace", "Size"): {},
+        ("fleets", "Waiting changes"): {},
+        ("fleets", "Jobs without a worker"): {},
     })  # fmt: skip

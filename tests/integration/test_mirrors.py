@@ -218,10 +218,15 @@ def test_expiry_watches_and_near_caches_of_a_mirror(cluster, pair_of):
     pages = "".join(node.ask("/metrics")[1] for node in cluster.nodes.values())
     assert float(re.findall(r'mirror_age_seconds{.*namespace="time-us"} (.+)', pages)[0]) >= 5
     assert command(cluster, "namespace show time-us")["mirror"] == f"following {PRIMARY}"
-    assert pair.mirror.get("brief").ttl_ms == 1
+    assert not pair.mirror.get("brief").found, "it is hidden, although no page has removed it"
+    assert [item.key for item in pair.mirror.scan(prefix="")] == [b"kept"]
+    pair.source.touch("brief", ttl_ms=600_000)
+    pair.call("Apply", **pair.take())
+    assert pair.mirror.get("brief").value == b"1"
     with pair.mirror.watch(prefix="kept") as watch:
         pair.call("Promote")
         assert refusal(watch.next, timeout_s=30).reason is Reason.COMPACTED
+    pair.mirror.touch("brief", ttl_ms=10)
     eventually(lambda: not pair.mirror.get("brief").found, "the expiry")
 
 

@@ -269,6 +269,7 @@ def test_a_source_can_fence_itself_until_its_mirror_is_deleted(regions):
     eventually(lambda: eu("namespace show leased").get("mirror"), "a mirror that lives sets the lease again")
     us("job pause leased/mirror")
     eventually(lambda: eu.is_read_only("leased"), "the source fences itself")
+    eventually(lambda: "refuses writes" in (eu.status("leased")["problem"] or ""), "it is not called healthy")
     us("job delete leased/mirror --confirm leased/mirror")
     us("mirror create leased --from eu")
     assert us("job show leased/mirror")["settings"]["fence_after_ms"] == 3000

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
+from contextlib import closing
 from pathlib import Path
 
 import holdfast
 import pytest
 from holdfast import Level
+from holdfast_raft.platform.file_disk import ReadOnlyDisk
+from holdfast_raft.wal.committed_index import CommittedIndexes
 
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running, with_client
 
@@ -22,7 +26,7 @@ def test_a_single_restarted_node_serves_its_data_with_their_age(tmp_path: Path) 
     with running(tmp_path) as cluster:
         with_client(cluster, _write)
         for node in cluster.nodes.values():
-            eventually(lambda n=node: _has_applied_all(cluster, n.number), "every replica applied all")
+            eventually(lambda n=node: _has_noted_all(cluster, n.number), "every replica has noted all")
         for node in cluster.nodes.values():
             node.kill()
 
@@ -40,10 +44,13 @@ async def _write(client: holdfast.Client) -> None:
         await client.put(f"any/{n:02}", b"acknowledged")
 
 
-def _has_applied_all(cluster: ProcessCluster, number: int) -> bool:
+def _has_noted_all(cluster: ProcessCluster, number: int) -> bool:
     replicas = [replica for node in cluster.nodes.values() for replica in node.replicas()]
-    own = cluster.nodes[number].replicas()
-    return {r.applied_index for r in own} == {max(r.applied_index for r in replicas)}
+    data = cluster.nodes[number].config.with_name("data")
+    wal_id = bytes.fromhex(json.loads((data / "node.json").read_text())["wal"])
+    with closing(CommittedIndexes.open(ReadOnlyDisk(data), wal_id)) as notes:
+        note = notes.get(replicas[0].shard.group)
+    return note is not None and note.index == max(r.applied_index for r in replicas)
 
 
 async def _read_alone(address: str) -> None:

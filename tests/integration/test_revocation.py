@@ -92,6 +92,28 @@ def test_a_revoked_key_is_shut_out_everywhere_while_rights_are_off(cluster):
         client.put("k", "again")
 
 
+def test_a_renewal_neither_hides_a_certificate_nor_undoes_a_revocation(cluster, tmp_path):
+    """The file of a name stands for all its keys. A replaced one stands for itself."""
+    folder, copies = f"--dir {cluster.certificates.authority.folder}", []
+    tls = cluster.certificates.client("ann")
+    for number in range(2):
+        files = (shutil.copy(file, tmp_path / f"{number}-{file[-3:]}") for file in (tls.cert, tls.key))
+        copies.append(holdfast.Tls(tls.ca, *map(str, files)))
+        (renewed,) = cluster.run(f"certs renew ann {folder}")
+
+    first = cluster.run(f"certs revoke {copies[0].cert} {folder}")
+    assert (len(renewed["replaced"]), first["also_revoked"], len(first["still_valid"])) == (2, [], 2)
+    rest = cluster.run(f"certs revoke {tls.cert}")
+    assert (rest["key"], len(rest["also_revoked"]), rest["still_valid"]) == (renewed["key"], 1, [])
+    for each in (*copies, tls):
+        with cluster.nodes[1].channel(each) as channel:
+            is_refused(CacheStub(channel).Put, PUT, "UNAUTHENTICATED: the certificate is revoked")
+
+    assert "not renewed" in cluster.run(f"certs renew ann {folder}", 1)["error"]
+    shutil.rmtree(cluster.certificates.authority.folder / "revoked")  # as if revoked from another machine
+    assert "not renewed" in cluster.run(f"certs renew ann {folder}", 1)["error"]
+
+
 def test_a_key_in_use_is_revoked_only_after_its_renewal(cluster, tmp_path):
     """The old files then never come back into use."""
     files = [cluster.environment[f"HOLDFAST_TLS_{name}_FILE"] for name in ("CERT", "KEY")]

@@ -18,11 +18,12 @@ from tests.planted.raft_bugs import RAFT_BUGS
 from tests.planted.read_bugs import READ_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 from tests.planted.rollout_bugs import ROLLOUT_BUGS
+from tests.planted.time_bugs import TIME_BUGS
 
 BUGS = {
     bug.name: bug
     for bug in (*RAFT_BUGS, *DISK_BUGS, *READ_BUGS, *CACHE_BUGS, *FOUND_BUGS, *RESHAPE_BUGS, *EVICTION_BUGS)
-} | {bug.name: bug for bug in QUEUE_BUGS}
+} | {bug.name: bug for bug in (*QUEUE_BUGS, *TIME_BUGS)}
 EVERY_BUG = BUGS | {
     bug.name: bug for bug in (*BATCH_BUGS, *MIRROR_BUGS, *WRITE_BEHIND_BUGS, *ROLLOUT_BUGS, *MQTT_BUGS)
 }

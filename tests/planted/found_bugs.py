@@ -27,14 +27,14 @@ FOUND_BUGS = (
         "The wall clock of a leader jumps before it adjusts the group's clock.",
         (
             Edit(
-                "holdfast_raft.node.heartbeats",
-                "_Wall(wall_ms - now * 1000, now, waited)\n",
-                "_Wall(wall_ms - self._clock.wall_ms(), now, waited)\n",
+                "holdfast_raft.node.wall_clocks",
+                "        low_ms = wall_ms - 1000 * elapsed\n",
+                "        low_ms = wall_ms - self._clock.wall_ms()\n",
             ),
             Edit(
-                "holdfast_raft.node.heartbeats",
-                "        now_ms = self._clock.monotonic() * 1000\n",
-                "        now_ms = self._clock.wall_ms()\n",
+                "holdfast_raft.node.wall_clocks",
+                "own_ms if known.low_ms <= own_ms <= known.high_ms else known.low_ms",
+                "own_ms if known.low_ms <= 0 <= known.high_ms else own_ms + known.low_ms",
             ),
         ),
     ),

@@ -27,6 +27,7 @@ from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
+from tests.planted.time_bugs import TIME_BUGS
 
 ROOT = Path(__file__).parents[2]
 INVALID = 1
@@ -138,6 +139,7 @@ INVISIBLE = {
     "eviction-by-local-recency": "a node evicts only near its memory budget, and the workloads stay below it",
     **{bug.name: "the workloads stay below the budget and the limits" for bug in EVICTION_BUGS},
     **{bug.name: "these workloads have no consumers" for bug in QUEUE_BUGS},
+    **{bug.name: "these workloads do not judge real time" for bug in TIME_BUGS},
     "empty-replica-votes": "nodes without a replica get no vote requests; one that lost its disk is new",
     "tail-acked-unsynced": "in the harness, every end of a process that can lose power is a loss of power",
     "snapshot-name-unsynced": "in the harness, every end of a process that can lose power is a loss of power",

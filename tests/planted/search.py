@@ -24,6 +24,7 @@ from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
+from tests.planted.time_bugs import TIME_BUGS
 
 ROOT = Path(__file__).parents[2]
 RECORDED = Path(__file__).with_name("recorded.json")
@@ -34,6 +35,7 @@ SEARCHED_IN = {
     **{bug.name: "reshape" for bug in RESHAPE_BUGS},
     **{bug.name: "eviction" for bug in EVICTION_BUGS},
     **{bug.name: "queues" for bug in QUEUE_BUGS},
+    **{bug.name: "time" for bug in TIME_BUGS},
 }
 """Bugs that need more than 5 000 seeds of all profiles, or a profile that seeds never choose."""
 APART = 100_000

@@ -44,7 +44,7 @@ class ShardRow:
         """Runs the Operation with these fields in the shard of a place."""
         message, (_, state) = pb.Operation(sequence=1, **fields), self.at(place)
         if message.HasField("take"):
-            return state.read(decode(message.SerializeToString()), None, self.stamp)
+            return state.read(decode(message.SerializeToString()), 0, self.stamp)
         message.not_after_ms = self.stamp + 1000
         return apply(state, message.SerializeToString(), stamp=self.stamp)[0]
 

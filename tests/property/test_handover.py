@@ -230,6 +230,27 @@ def test_joined_parts_have_the_keys_of_both(
         assert whole.stats() == twin.stats() | {"expired_total": whole.stats()["expired_total"]}
 
 
+@pytest.mark.parametrize(("ahead_ms", "deadlines"), [(0, [9000, 9000]), (500, [9500, 9000])])
+def test_from_level_5_a_merge_moves_deadlines_only_by_the_difference_of_the_clocks(
+    ahead_ms: int, deadlines: list[int]
+) -> None:
+    """The seals are 3 s apart. That time has really passed for the keys of the first source."""
+    parts = []
+    for key, sealed_at, ahead in ((b"a", 2000, 0), (b"x", 5000, ahead_ms)):
+        part = State(POLICY)
+        part.apply(commands.encode_level(1000, 5))
+        put = operation("put", key, value=b"v", ttl_ms=8000, not_after=2000)
+        part.apply(commands.encode_batch(1000, [Run(b"", 0, [put])]))
+        targets = (Target(99, b"", b"", (1,)),)
+        part.apply(commands.encode_seal(sealed_at, Seal(7, True, targets, (), ahead)), None, (9, 2))
+        parts.append(copy_of(part))
+
+    whole = State.joined(parts, [5, 6], POLICY)
+
+    assert [whole.get(key).deadline_ms for key in (b"a", b"x")] == deadlines
+    assert whole.stamp_ms == 5000
+
+
 @given(st.lists(st.sampled_from([b"a", b"b", b"x", b"y"]), min_size=1, max_size=6), st.booleans())
 def test_a_repeated_write_gets_its_first_answer_after_any_reshape(keys: list[bytes], merge: bool) -> None:
     """An operation that took effect in the source takes no effect in a target."""
@@ -274,12 +295,12 @@ class WatchedShard(NamedTuple):
 
 
 def watch(shard: WatchedShard, keys: KeyRange, point: tuple[int, int], batches_max: int) -> list[WatchBatch]:
-    """Starts a watch and ends it after `batches_max` batches, or when it is live."""
+    """Starts a watch and ends it after `batches_max` batches, or when it is live or over."""
     got: list[WatchBatch] = []
     source = Watched(shard.state, shard.group)
     hub = WatchHub(shard.group, source, lambda event, *_: b"%b@%d" % (event.key, event.revision))
     watcher = hub.subscribe(keys, got.append, point=point)
-    while not watcher.live and len(got) < batches_max:
+    while not (watcher.live or watcher.closed) and len(got) < batches_max:
         hub.turn()
     return got
 

@@ -87,6 +87,8 @@ class Replica:
     def monotonic(self) -> float:
         return self.now
 
+    elapsed = monotonic
+
     def wall_ms(self) -> int:
         return int(self.now * 1000)
 

@@ -10,7 +10,15 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {}
+ADDED: Final[dict[str, int]] = {
+    "messages holdfast_node.v1.Seal ahead_ms": 5,
+    # Earlier releases ignore these, so they are also sent before the level is active.
+    "messages holdfast_node.v1.AccessPoll asked_us": 5,
+    "messages holdfast_node.v1.AccessPoll is_unheard": 5,
+    "messages holdfast_node.v1.AccessUpdate asked_us": 5,
+    "messages holdfast_node.v1.AccessUpdate age_ms": 5,
+    "messages holdfast_node.v1.RawStreamRequest forwarded_with": 5,
+}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".

@@ -21,6 +21,9 @@ tests:
       # Another cluster has a shard of the same number.
       - {series: 'up{job="holdfast", cluster="green", instance="m1"}', values: "1x120"}
       - {series: 'holdfast_shard_leading{cluster="green", instance="m1", shard="2"}', values: "1x120"}
+      # The shard of a namespace had no leader for a minute.
+      - {series: 'holdfast_namespace_shards{cluster="blue", instance="n1", namespace="shop"}', values: "1x120"}
+      - {series: 'holdfast_namespace_led_shards{cluster="blue", instance="n1", namespace="shop"}', values: "1x115 0x4"}
       # All nodes were restarted in turn.
       - {series: 'holdfast_shard_leader_changes_total{cluster="blue", instance="n1", shard="2"}', values: "0x100 7x19"}
       - {series: 'holdfast_shard_leader_changes_total{cluster="blue", instance="n2", shard="2"}', values: "0x100 7x19"}
@@ -29,6 +32,7 @@ tests:
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="0.05"}', values: "0+100x120"}
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="+Inf"}', values: "0+100x120"}
       - {series: 'holdfast_wal_disk_full{cluster="blue", instance="n1"}', values: "0x120"}
+      - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x120"}
       - {series: 'holdfast_shard_evicts{cluster="blue", instance="n1", shard="2"}', values: "0x120"}
@@ -217,6 +221,7 @@ tests:
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="0.1"}', values: "0+100x60"}
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="+Inf"}', values: "0+100x60"}
       - {series: 'holdfast_wal_disk_full{cluster="blue", instance="n1"}', values: "1x60"}
+      - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x44 1 0x15"}
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "91x60"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x60"}
       - {series: 'holdfast_clock_offset_seconds{cluster="blue", instance="n1"}', values: "-0.6x60"}
@@ -236,6 +241,7 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastLeaderChurn", alertstate="firing", severity="warning", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastReplicaLagging", alertstate="firing", severity="warning", cluster="blue", instance="n1", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastSlowSync", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastDiskFault", alertstate="firing", severity="critical", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastDiskFull", alertstate="firing", severity="critical", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastShardNearlyFull", alertstate="firing", severity="warning", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastClockOff", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
@@ -329,6 +335,20 @@ tests:
         eval_time: 35m
         exp_samples:
           - {labels: 'ALERTS{alertname="HoldfastShardsShortOfReplicas", alertstate="firing", severity="warning", cluster="blue"}', value: 1}
+  - name: a namespace with a shard whose nodes have never been scraped, beside one with all its leaders
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_namespace_shards{cluster="blue", instance="n1", namespace="torn"}', values: "3x10"}
+      - {series: 'holdfast_namespace_led_shards{cluster="blue", instance="n1", namespace="torn"}', values: "2x10"}
+      - {series: 'holdfast_namespace_shards{cluster="blue", instance="n1", namespace="whole"}', values: "3x10"}
+      - {series: 'holdfast_namespace_shards{cluster="blue", instance="n2", namespace="whole"}', values: "3x10"}
+      - {series: 'holdfast_namespace_led_shards{cluster="blue", instance="n1", namespace="whole"}', values: "2x10"}
+      - {series: 'holdfast_namespace_led_shards{cluster="blue", instance="n2", namespace="whole"}', values: "1x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastShardsUncounted", alertstate="firing", severity="warning", cluster="blue", namespace="torn"}', value: 1}
   - name: a mirror that gets no pages, beside one that does
     interval: 1m
     input_series:

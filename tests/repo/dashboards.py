@@ -22,7 +22,13 @@ SCHEMA_VERSION = 39  # Grafana 10.4; later versions migrate it
 GRID_WIDTH, FIGURE_HEIGHT, CHART_HEIGHT = 24, 4, 8
 METRIC = re.compile(r"\b(holdfast_\w+|up|ALERTS)\b(?:\{(.*?)\})?")
 # The series whose labels are the choices of each variable. `up` exists also while all nodes are down.
-CHOICES = {"cluster": 'up{job="holdfast"}', "namespace": 'holdfast_namespace_keys{cluster="$cluster"}'}
+CHOICES = {"cluster": 'up{job="holdfast"}', "namespace": 'holdfast_namespace_evicts{cluster="$cluster"}'}
+
+
+# A sum over the leaders is too small unless it has every shard. So it is left out for such a namespace.
+UNCOUNTED = (
+    "sum by (namespace) (holdfast_namespace_led_shards) < max by (namespace) (holdfast_namespace_shards)"
+)
 
 
 def restricted(query: str, variables: list[str]) -> str:
@@ -32,6 +38,7 @@ def restricted(query: str, variables: list[str]) -> str:
     def selector(found: re.Match) -> str:
         return found[1] + "{" + ", ".join(filter(None, [*matchers, found[2]])) + "}"
 
+    query = query.replace("$uncounted", f"({UNCOUNTED})")
     return METRIC.sub(selector, query).replace("[$rate]", "[$__rate_interval]")
 
 

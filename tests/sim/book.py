@@ -8,7 +8,7 @@ with the model.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Mapping, Sequence
 
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.op import GET, Op
@@ -18,6 +18,7 @@ from holdfast_node.cache.state import State
 
 from tests.property.cache_model import Model, bare, decode
 from tests.sim import violation as rule
+from tests.sim.lifetimes import Lifetimes
 from tests.sim.violation import Violation
 
 Name = tuple[bytes, int]
@@ -28,8 +29,6 @@ Version = tuple[int, bytes | None, int]
 
 WALL_MS = 1_790_000_000_000
 """The correct wall clock time at time 0 of the simulated world."""
-TTL_SLACK_MS = 15
-"""Time stamps are whole ms, and a group's clock may run 1 % fast."""
 DIGEST_EVERY = 16
 """Every so many entries, the digest of a replica's state is compared."""
 
@@ -40,7 +39,8 @@ ABSENT: Version = (0, None, 0)
 class GroupBook:
     """See the module docstring."""
 
-    def __init__(self, group: int) -> None:
+    def __init__(self, group: int, wall_offsets_ms: Mapping[int, int]) -> None:
+        """wall_offsets_ms: the world's."""
         self.group = group
         self.entries: dict[tuple[int, int], tuple[int, bytes]] = {}  # (index, term) -> (previous term, entry)
         self._appended_at: dict[tuple[int, int], float] = {}  # time of the first append in any log
@@ -60,7 +60,7 @@ class GroupBook:
         self.executed: dict[Name, OpResult] = {}
         self.unary: dict[bytes, OpResult] = {}
         self.refused: set[Name] = set()
-        self._ttl_since: dict[bytes, tuple[float, int, float]] = {}  # key -> (seconds, ms, ms)
+        self.lifetimes = Lifetimes(wall_offsets_ms)
         self._acked_at: list[float] = []
         self._acked_index: list[int] = []  # the highest index acknowledged until then
         self.expired = self.evicted = 0
@@ -134,9 +134,11 @@ class GroupBook:
         seen = len(model.events)
         opened = commands.decode_entry(data)
         # Before the model does: so an operation that executes twice is reported as such.
-        new: list[Op] = []
         for run, answers in zip(opened.runs, results, strict=False):
-            new += self._execute(where, run, answers)
+            self._execute(where, run, answers)
+        appended_at = self._appended_at[index, term]
+        if not self._is_frozen():
+            self.lifetimes.stamped(where, max(model.stamp, opened.stamp_ms), appended_at)
         self._results[index] = model.apply(data)
         self.model_index = index
         self._stamps[0].append(index)
@@ -148,16 +150,15 @@ class GroupBook:
             indexes.append(index)
             now_held = held.get(key)
             versions.append((now_held.revision, now_held.value, now_held.deadline) if now_held else ABSENT)
+            self.lifetimes.changed(key, versions[-1][2], model.stamp, appended_at, now)
             if kind == "EXPIRED":
                 self.expired += 1
-                self._check_expiry(where, key, now)
             elif kind == "EVICTED":
                 self.evicted += 1
-        started = self._appended_at[index, term]
-        for op in new:
-            # A group clock that is behind may jump forward later. The TTL contract allows for that.
-            lag_ms = max(0.0, WALL_MS + started * 1000 - model.stamp)
-            self._ttl_since[op.key] = (started, op.ttl_ms, lag_ms)
+
+    def _is_frozen(self) -> bool:
+        """Whether entries have no effect on the keys and the time."""
+        return False
 
     def _model_print(self) -> tuple[int, ...]:
         """The model's values for `_print`."""
@@ -165,8 +166,8 @@ class GroupBook:
         deadline = min((h.deadline for h in model.keys.values() if h.deadline), default=0)
         return (model.revision, model.stamp, len(model.keys), model.bytes(), deadline)
 
-    def _execute(self, where: str, run: commands.Run, answers: list[OpResult]) -> Iterator[Op]:
-        """Records the operations that take effect. Yields those that start a TTL."""
+    def _execute(self, where: str, run: commands.Run, answers: list[OpResult]) -> None:
+        """Records the operations that take effect."""
         for operation, answer in zip(run.operations, answers, strict=True):
             if answer.error:
                 continue
@@ -188,19 +189,6 @@ class GroupBook:
                 )
             if first is None:
                 self.executed[name] = answer
-                if op.ttl_ms:
-                    yield op
-
-    def _check_expiry(self, where: str, key: bytes, now: float) -> None:
-        since = self._ttl_since.get(key)
-        if since is None:
-            return
-        started, ttl_ms, lag_ms = since
-        lived_ms = (now - started) * 1000
-        if lived_ms < ttl_ms * 0.99 - TTL_SLACK_MS - lag_ms:
-            raise Violation(
-                rule.TTL_EARLY, f"{where}: {key!r} with a TTL of {ttl_ms} ms expired after {lived_ms:.0f} ms"
-            )
 
     # ---- answers to clients ----------------------------------------------------------------------------
 
@@ -216,23 +204,35 @@ class GroupBook:
         count = bisect_left(self._acked_at, when)
         return self._acked_index[count - 1] if count else 0
 
-    def value_at(self, key: bytes, index: int, now_ms: int) -> tuple[int, bytes | None, int]:
-        """(revision, value, remaining ms) of a key after everything up to `index` is applied."""
+    def _version_at(self, key: bytes, index: int) -> Version:
         indexes, versions = self._versions.get(key, ([], []))
         count = bisect_right(indexes, index)
-        revision, value, deadline = versions[count - 1] if count else ABSENT
-        stamped = bisect_right(self._stamps[0], index)
-        left = max(deadline - max(self._stamps[1][stamped - 1], now_ms), 1) if deadline else 0
-        return revision, value, left
+        return versions[count - 1] if count else ABSENT
 
-    def check_read(self, where: str, op: Op, result: OpResult, index: int, now_ms: int) -> None:
-        """Checks a Get or a Scan of the state at `index`. now_ms: the replica's clock. Raises Violation."""
+    def value_at(self, key: bytes, index: int, now_ms: int) -> tuple[int, bytes | None, int]:
+        """(revision, value, remaining ms) of a key after everything up to `index` is applied."""
+        revision, value, deadline = self._version_at(key, index)
+        if not deadline:
+            return revision, value, 0
+        stamp_ms = self._stamps[1][bisect_right(self._stamps[0], index) - 1]
+        return ABSENT if deadline <= stamp_ms else (revision, value, max(deadline - max(stamp_ms, now_ms), 1))
+
+    def check_read(
+        self, where: str, op: Op, result: OpResult, index: int, now_ms: int, began: float | None
+    ) -> None:
+        """Checks a Get or a Scan of the state at `index`. Raises Violation.
+
+        now_ms: the replica's clock. began: when a linearizable read reached its node; None: it is not one.
+        """
+        items = result.page.items if result.page is not None else ()
+        if began is not None:
+            returned = [item.key for item in items] if result.value is None else [op.key]
+            self.lifetimes.returned(where, [(k, self._version_at(k, index)[2]) for k in returned], began)
         if op.kind == GET:
             got: object = (result.revision, result.value, result.ttl_ms)
             expected: object = self.value_at(op.key, index, now_ms)
         else:
             assert op.range is not None
-            items = result.page.items if result.page is not None else ()
             got = [(item.key, (item.revision, item.value, item.ttl_ms)) for item in items]
             keys = sorted(key for key in self._versions if key in op.range)
             found = [(key, self.value_at(key, index, now_ms)) for key in keys]

@@ -258,7 +258,7 @@ class Client:
         return pb.Operation(key=key, put=put)
 
     def _ttl_ms(self) -> int:
-        return self._rng.choice((20, 60, 200, 600))
+        return self._rng.choice(self._workload.ttls_ms)
 
     def _value(self) -> bytes:
         self._values += 1
@@ -438,7 +438,7 @@ class Client:
         effect.
         """
         world, oracle, life = self._world, self._oracle, self._life
-        shard, needed = node.shard(group), self._seen[group]
+        shard, needed, began = node.shard(group), self._seen[group], world.now
         token = Token("", [TokenEntry(*shard.entry.span(), group, needed)]) if needed else None
         bound_ms = self._rng.choice((30, 100, 400))
         or_linearizable = self._rng.random() < 0.5
@@ -462,8 +462,9 @@ class Client:
             if frame_at is not None:
                 frame_at.read = index
                 frame_at.check(oracle, where)
+            since = began if answer.level is Level.LINEARIZABLE else None
             for op, result in zip(ops, answer.results, strict=True):
-                oracle.check_read(where, group, op, result, index, shard.time_ms())
+                oracle.check_read(where, group, op, result, index, shard.time_ms(), since)
 
             def remember() -> None:
                 if self._life == life:

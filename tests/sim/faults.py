@@ -7,6 +7,7 @@ means that there was nothing to damage; then the fault does not count.
 from __future__ import annotations
 
 import errno
+import itertools
 import random
 import sys
 from collections.abc import Callable
@@ -179,6 +180,26 @@ def _pause(schedule: Schedule, act: Act) -> Heal | None:
     return heal
 
 
+def _pause_and_lead(schedule: Schedule, act: Act) -> Heal | None:
+    """Pauses a process, and then gives it all leaderships while it still applies old entries."""
+    node, world = schedule.target(act), schedule.cluster.world
+    if node.driver is None:
+        return None
+    world.pause(node.number)
+
+    def hand_over() -> None:
+        for other in schedule.cluster.others(node):
+            for group in list(other.driver.groups.values()) if other.driver is not None else ():
+                if group.is_leader and node.number in group.members and not world.is_paused(other.number):
+                    group.transfer(node.number, other.monotonic() + 0.5, lambda _: None)
+
+    def heal() -> None:
+        world.resume(node.number)
+        schedule.later(0.005, hand_over)
+
+    return heal
+
+
 def _cut(schedule: Schedule, act: Act) -> Heal | None:
     a, b = schedule.pair(act)
     if a == b:
@@ -267,6 +288,30 @@ def _slow_disk(schedule: Schedule, act: Act) -> Heal | None:
 
     def heal() -> None:
         node.seconds[thread] = usual_seconds()[thread]
+
+    return heal
+
+
+def _hung_disk(schedule: Schedule, act: Act) -> Heal | None:
+    """Lets no job of one thread, or of both, end for up to 10 s: on one node, or on all."""
+    world, rng = schedule.cluster.world, random.Random(act.how)
+    nodes = list(schedule.cluster.nodes.values()) if rng.random() < 0.2 else [schedule.target(act)]
+    threads = rng.choice((("wal",), ("files",), ("wal", "files"), ("wal", "files")))
+    until = world.now + rng.choice((1.5, 4.0, 6.0, 10.0))
+    for place in itertools.product((node.number for node in nodes), threads):
+        world.hangs_until[place] = max(until, world.hangs_until.get(place, 0.0))
+    return _nothing
+
+
+def _slow_disks(schedule: Schedule, act: Act) -> Heal | None:
+    """Slows down the WALs of all nodes: reads are confirmed as before, but entries commit late."""
+    nodes = schedule.cluster.nodes.values()
+    for node in nodes:
+        node.seconds["wal"] = (0.2, 0.5)
+
+    def heal() -> None:
+        for node in nodes:
+            node.seconds["wal"] = usual_seconds()["wal"]
 
     return heal
 
@@ -472,12 +517,15 @@ FAULTS: dict[str, Fault] = {
     "crash-loop": _crash_loop,
     "crash-point": _crash_point,
     "pause": _pause,
+    "pause-and-lead": _pause_and_lead,
     "cut": _cut,
     "isolate": _isolate,
     "stall": _stall,
     "reset": _reset,
     "slow-link": _slow_link,
     "slow-disk": _slow_disk,
+    "hung-disk": _hung_disk,
+    "slow-disks": _slow_disks,
     "eio": _eio,
     "full": _full,
     "transfer": _transfer,

@@ -9,7 +9,7 @@ Source: docs/design/placement.md#splits-merges-and-moves; docs/decisions/0006-re
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
@@ -21,6 +21,7 @@ from holdfast_node.cache.policy import UNITS, Policy
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import REAL_TIME_LEVEL
 
 from tests.property.cache_model import Model, Refused
 from tests.sim import violation as rule
@@ -54,7 +55,7 @@ class LineageModel(Model):
     def __init__(self, policy: Policy) -> None:
         super().__init__(policy)
         self.sealed: Sealed | None = None
-        self.max_aborted_plan = 0
+        self.max_aborted_plan = self.level = 0
         self.place = (0, 0)
         """log position of the next entry"""
         self.answers: Iterator[OpResult] = iter(())
@@ -65,6 +66,8 @@ class LineageModel(Model):
         """A SealCommand has no results. Its effect is in the state."""
         kind = entry[0]
         if self.sealed is None:
+            if kind == commands.RAISE_LEVEL:
+                self.level = max(self.level, commands.decode_entry(entry).level)
             if kind not in SEAL_COMMANDS:
                 return super().apply(entry)
             opened = commands.decode_entry(entry)
@@ -84,7 +87,7 @@ class LineageModel(Model):
             seal = entry.seal
             assert seal is not None
             if self.sealed is None and seal.plan > self.max_aborted_plan:
-                self.sealed = Sealed(seal.plan, seal.decides, *self.place, seal.targets, seal.others)
+                self.sealed = Sealed(seal.plan, seal.decides, *self.place, *seal[2:])
             return
         mine = self.sealed is not None and self.sealed.plan == entry.plan
         if mine and (entry.kind == commands.ABORT or (self.sealed and self.sealed.decides)):
@@ -129,7 +132,7 @@ class LineageModel(Model):
         """The model of the target with the range [start, end)."""
         span = KeyRange(start, end)
         part = LineageModel(self.policy)
-        part.revision, part.stamp = self.revision, self.stamp
+        part.revision, part.stamp, part.level = self.revision, self.stamp, self.level
         part.keys = {key: held for key, held in self.keys.items() if key in span}
         part.hand = self.hand if self.hand in span else b""
         part.sessions = copy.deepcopy(self.sessions)
@@ -140,10 +143,14 @@ class LineageModel(Model):
         """The model of a merge's target. models: in key order."""
         whole = LineageModel(models[0].policy)
         whole.revision = max(model.revision for model in models)
-        whole.stamp = max(model.stamp for model in models)
+        whole.level = max(model.level for model in models)
+        clocks = [model.stamp for model in models]
+        if min(model.level for model in models) >= REAL_TIME_LEVEL:
+            clocks = [model.sealed.ahead_ms for model in models if model.sealed]
         whole.hand = models[0].hand
-        for model in models:
-            shift = whole.stamp - model.stamp
+        for model, clock in zip(models, clocks, strict=True):
+            shift = max(clocks) - clock
+            whole.stamp = max(whole.stamp, model.stamp + shift)
             for key, held in model.keys.items():
                 whole.keys[key] = held._replace(deadline=held.deadline and held.deadline + shift)
             for name, session in copy.deepcopy(model.sessions).items():
@@ -174,8 +181,11 @@ class LineageBook(GroupBook):
 
     model: LineageModel
 
-    def __init__(self, group: int, namespace: str, span: KeyRange, members: tuple[int, ...]) -> None:
-        super().__init__(group)
+    def __init__(
+        self, group: int, namespace: str, span: KeyRange, members: tuple[int, ...],
+        wall_offsets_ms: Mapping[int, int],
+    ) -> None:  # fmt: skip
+        super().__init__(group, wall_offsets_ms)
         self.model = LineageModel(Policy())
         self.namespace = namespace
         self.span = span
@@ -216,10 +226,10 @@ class LineageBook(GroupBook):
             version = (held.revision, held.value, held.deadline)
             self._versions[key] = ([index], [version])
             self.created[key] = version
+        deadlines = {key: held.deadline for key, held in self.model.keys.items()}
+        is_old = min(model.level for model in models) < REAL_TIME_LEVEL
         for source in sources:
-            for key, since in source._ttl_since.items():
-                if key in self.span:
-                    self._ttl_since[key] = since
+            self.lifetimes.inherit(source.lifetimes, deadlines, may_be_prolonged=is_old)
 
     def check_start(self, where: str, contents: Contents, figures: tuple[int, ...], digest: str) -> None:
         """Checks the first state of a replica."""
@@ -280,6 +290,9 @@ class LineageBook(GroupBook):
                 f"node {node}, group {self.group}, index {index}: (sealed, floor, policy) {theirs},"
                 f" the model has {ours}",
             )
+
+    def _is_frozen(self) -> bool:
+        return self.sealed is not None
 
     def _model_print(self) -> tuple[int, ...]:
         figures = super()._model_print()

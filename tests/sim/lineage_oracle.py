@@ -52,7 +52,8 @@ class LineageOracle(Oracle):
         first: LineageBook | None = None
         for entry in cluster.beginning.metadata.map.shards:
             members = tuple(replica.node for replica in entry.replicas)
-            book = self._new_book(LineageBook(entry.group, entry.namespace, entry.range, members))
+            book = LineageBook(entry.group, entry.namespace, entry.range, members, self.wall_offsets_ms)
+            self._new_book(book)
             if first is not None:
                 book.share(first)
             first = first or book
@@ -129,7 +130,8 @@ class LineageOracle(Oracle):
             return None
         target = next(t for t in decider.targets if t.group == entry.group)
         sources.sort(key=lambda book: book.span.start)
-        book = LineageBook(entry.group, entry.namespace, KeyRange(target.start, target.end), target.replicas)
+        span = KeyRange(target.start, target.end)
+        book = LineageBook(entry.group, entry.namespace, span, target.replicas, self.wall_offsets_ms)
         book.begin(sources, target)
         self._of.happened("created", decider.plan)
         return self._new_book(book)

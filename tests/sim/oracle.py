@@ -70,7 +70,9 @@ class Oracle:
 
     def __init__(self, cluster: ShardCluster) -> None:
         self._cluster = cluster
-        self.books = {group: GroupBook(group) for group in cluster.groups}
+        self.wall_offsets_ms: dict[int, int] = {}
+        """Those of the world, which is made later."""
+        self.books = {group: GroupBook(group, self.wall_offsets_ms) for group in cluster.groups}
         self.found: Violation | None = None
         self.disk_faulty: set[int] = set()
         """Nodes with a failing disk. Their processes may end because of it."""
@@ -258,9 +260,11 @@ class Oracle:
                 )
             )
 
-    def check_read(self, where: str, group: int, op: Op, result: OpResult, index: int, now_ms: int) -> None:
+    def check_read(
+        self, where: str, group: int, op: Op, result: OpResult, index: int, now_ms: int, began: float | None
+    ) -> None:
         try:
-            self.books[group].check_read(where, op, result, index, now_ms)
+            self.books[group].check_read(where, op, result, index, now_ms, began)
         except Violation as problem:
             self.fail(problem)
 

@@ -38,7 +38,7 @@ class PlacementBook(GroupBook):
     """
 
     def __init__(self, group: int) -> None:
-        super().__init__(group)
+        super().__init__(group, {})
         self.sealed: Sealed | None = None
         self.max_aborted_plan = 0
         self.successor_state: PlacementState | None = None

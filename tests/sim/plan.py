@@ -39,6 +39,7 @@ class Workload(NamedTuple):
         reads: share of reads.
         levels: weights of the read levels linearizable, session, bounded and any.
         ttls: share of puts with a TTL.
+        ttls_ms: possible TTLs.
         think_seconds: mean pause between two requests of a client.
         patience_seconds: possible time limits for a write with all its retries.
         attempt_seconds: how long a client waits for one answer.
@@ -55,6 +56,7 @@ class Workload(NamedTuple):
     attempt_seconds: float = 0.3
     again: float = 0.08
     read_backs: float = 0.1
+    ttls_ms: tuple[int, ...] = (20, 60, 200, 600)
 
 
 class Profile(NamedTuple):
@@ -199,6 +201,14 @@ PROFILES["queues"] = Profile(
     reshape_acts=(5, 8),
     consumers={"crash-worker": 1, "table-down": 2},
 )  # fmt: skip
+PROFILES["time"] = Profile(  # all clocks are right
+    {"pause-and-lead": 5, "pause": 2, "transfer": 3, "slow-disks": 4, "slow-link": 4, "kill": 2,
+     "power-all": 1, "isolate": 2, "stall": 1},
+    Workload(reads=0.55, levels=(8, 1, 1, 1), ttls=0.5, think_seconds=0.06, ttls_ms=(60, 200, 600, 1500)),
+    seconds=3.0,
+    reshapes={"split": 4, "merge": 5, "move": 2, "at-phase": 2},
+    reshape_acts=(4, 7),
+)  # fmt: skip
 PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
     {"isolate": 4, "stall": 4, "pause": 3, "cut": 1, "transfer": 1, "power": 1},
     Workload(think_seconds=0.15, levels=(1, 1, 3, 1), ttls=0.05),
@@ -206,12 +216,19 @@ PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
     seconds=5.0,
     groups=(4, 6),
 )
+PROFILES["hangs"] = Profile(
+    {"hung-disk": 8, "power": 2, "kill": 1, "transfer": 2, "snapshot": 2, "isolate": 1, "pause": 1},
+    Workload(think_seconds=0.2),
+    acts=(6, 9),
+    seconds=12.0,
+    log_limits=LogLimits(snapshot_after_bytes=4000, trailing_bytes=0),
+)
 
 # Replicas of the schedules in a campaign that selects no number.
 REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)
 
 
-NEEDS_PEERS = frozenset(NETWORK) | {"transfer", "ping-pong", "wipe", "clock"}
+NEEDS_PEERS = frozenset(NETWORK) | {"transfer", "ping-pong", "wipe", "clock", "pause-and-lead"}
 SURE = frozenset(("power", "cut", "isolate", "stall", "slow-disk", "slow-link"))
 """Faults that work in any state of the cluster. A schedule has at least three of them."""
 

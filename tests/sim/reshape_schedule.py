@@ -13,13 +13,15 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from holdfast_node.cache.encoding.commands import encode_expire
 from holdfast_node.cache.policy import Consumer, Policy
-from holdfast_node.feature_levels import EVICTION_LEVEL, QUEUES_LEVEL
+from holdfast_node.feature_levels import EVICTION_LEVEL, QUEUES_LEVEL, REAL_TIME_LEVEL
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.commands import SetNamespace, SetPlanning
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.state import PlacementState
+from holdfast_node.shard import leader_tasks
 
 from tests.sim import consumers, evictions
 from tests.sim import violation as rule
@@ -234,6 +236,18 @@ class EvictionSchedule(ReshapeSchedule):
         return report
 
 
+class TimeSchedule(ReshapeSchedule):
+    """Reshapes of a namespace with many times to live. An entry removes only one key, so others wait."""
+
+    def run(self) -> Report:
+        """Raises Violation."""
+        with patch.object(leader_tasks, "encode_expire", partial(encode_expire, keys_max=1)):
+            return super().run()
+
+    def _settings(self, rng: random.Random) -> dict[str, Any]:
+        return {"policy": Policy(), "level": REAL_TIME_LEVEL}
+
+
 class QueueSchedule(ReshapeSchedule):
     """Reshapes of a namespace whose changes go to a database and to a copy."""
 
@@ -334,6 +348,8 @@ def schedule_of(plan: Plan, trace: Callable[[str], None] | None = None) -> Sched
     profile = PROFILES[plan.profile]
     if profile.consumers:
         return QueueSchedule(plan, trace)
+    if plan.profile == "time":
+        return TimeSchedule(plan, trace)
     if profile.settings:
         return EvictionSchedule(plan, trace)
     return (ReshapeSchedule if profile.reshapes else Schedule)(plan, trace)

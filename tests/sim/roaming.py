@@ -301,7 +301,7 @@ class Roamer(Client):
         after: Any = None, frame_at: FrameIndexes | None = None,
     ) -> None:  # fmt: skip
         """least: the latest point of each key when the client sent the request."""
-        life, group = self._life, shard.entry.group
+        life, group, began = self._life, shard.entry.group, self._world.now
         token = Token("", self._token.entries)
         bound_ms = self._rng.choice((30, 100, 400))
         or_linearizable = self._rng.random() < 0.5
@@ -326,7 +326,8 @@ class Roamer(Client):
                 if not isinstance(result, HoldfastError):
                     least_of = point if linearizable else NOWHERE
                     self._check(where, op, (group, index), least_of, session, bounds)
-                    self._oracle.check_read(where, group, op, result, index, shard.time_ms())
+                    since = began if linearizable else None
+                    self._oracle.check_read(where, group, op, result, index, shard.time_ms(), since)
             if linearizable:
                 self._oracle.books[group].acknowledged(index, self._world.now)
 

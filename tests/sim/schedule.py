@@ -126,6 +126,8 @@ class Schedule:
     def _run(self) -> None:
         end = max([self.plan.seconds, *(act.at + act.lasts for act in self.plan.acts)])
         self._run_for(end)
+        world = self.cluster.world
+        self._run_for(max(world.hangs_until.values(), default=0.0) - world.now)
         self._heal()
         before = self._acknowledged()
         within = self.cluster.world.now + PATIENCE
@@ -307,6 +309,7 @@ class Schedule:
         counts["messages coalesced"] = network.coalesced
         counts["messages split"] = network.splits
         counts["keys expired"] = sum(book.expired for book in oracle.books.values())
+        counts["ends of keys judged"] = sum(book.lifetimes.judged for book in oracle.books.values())
         counts["keys evicted"] = sum(book.evicted for book in oracle.books.values())
         for client in self.clients:
             counts.update({f"reads {level.lower()}": n for level, n in client.read.items()})

@@ -129,6 +129,7 @@ class ShardCluster(Cluster):
         """Number of snapshots of running replicas."""
         self.trace: Callable[[str], None] | None = None
         super().__init__(seed, nodes=nodes, groups=groups, own_monotonics=True, **limits)
+        self.world.wall_offset_ms = self.oracle.wall_offsets_ms
         self.world.after = self.oracle.check
 
     def make_oracle(self) -> Oracle:

@@ -41,7 +41,9 @@ ANSWERED = "each request gets one answer in time"
 SWALLOWED = "no exception is swallowed"
 EXPIRED_LATE = "expired keys are removed"
 EXACTLY_ONCE = "exactly once"
+# By the time of the simulated world: see lifetimes.py.
 TTL_EARLY = "no key expires early"
+TTL_LATE = "no key outlives its time"
 REPLICA_STOPPED = "no replica stops"
 # Splits, merges and moves: a target starts only if it may, with the final state of its sources, which stay
 # until then.

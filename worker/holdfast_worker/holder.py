@@ -139,7 +139,8 @@ class Holder:
             return False
         self._lease = Lease(client, (LEASES + path).encode(), claim.revision, LEASE_MS, sent_ms)
         status = decoded(claim.results[1].value, Status)
-        if Entry(self.job, self.revision, status).phase != "waiting":  # it has ended since this worker looked
+        has_ended = Entry(self.job, self.revision, status).phase != "waiting"  # since this worker looked
+        if has_ended or not self._lease.is_held:  # the answer may have taken longer than the lease
             await self._release()
             return False
         self._progress = status.progress if status else Progress()

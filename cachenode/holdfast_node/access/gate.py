@@ -1,6 +1,9 @@
 """Looks up the identity and rights of callers in this node's copy of the access table.
 
-Invariant: a node that may be in a cluster with rights, and has no copy, serves nobody until it gets one.
+Invariants:
+- A node that may be in a cluster with rights, and has no copy, serves nobody until it gets one.
+- While the copy is in doubt, calls and events wait: see `Gate.settled`.
+
 node/access_sync.py keeps the copy current. requests/caller.py finds out who is calling.
 """
 
@@ -37,12 +40,14 @@ class Claim(NamedTuple):
     Attributes:
         sha256: of the token, or of the key that has signed it. None: another node has checked it.
         device: the one that a certificate or a signed token names.
+        keys: of its certificate and the CAs of that, joined by commas.
     """
 
     name: str = ANONYMOUS
     token_id: str = ""
     sha256: bytes | None = None
     device: str = ""
+    keys: str = ""
 
     @classmethod
     def of_authorization(cls, value: str) -> Claim:
@@ -76,6 +81,7 @@ class Identity(NamedTuple):
         grants: None if it is rejected, see `problem`.
         until: its expiry, in Unix time.
         device: the one that its credential names.
+        is_shut_out: its certificate is revoked.
     """
 
     name: str
@@ -83,6 +89,7 @@ class Identity(NamedTuple):
     problem: str = ""
     until: float = math.inf
     device: str = ""
+    is_shut_out: bool = False
 
 
 class Gate:
@@ -91,9 +98,12 @@ class Gate:
     Attributes:
         enabled: rights are on.
         revoked: the keys of certificates that are shut out, also while rights are off.
+        revoked_version: the latest version that may have added one of them; 0: none.
         is_active: operations need a look at the gate at all.
         heard_at: when the placement leader last confirmed the table, in monotonic seconds.
+        sure_until: the copy is in doubt from this monotonic time on, unless `trust_until` is called again.
         listeners: called when rights may have changed, also by time.
+        version_of: the version that the node with this proof uses; None: this node cannot learn it.
     """
 
     def __init__(self, table: AccessTable | None, audit: AuditLog | None = None) -> None:
@@ -101,7 +111,12 @@ class Gate:
         self.audit = audit
         self.is_known = asyncio.Event()
         self.heard_at = -math.inf
+        self.sure_until = math.inf
+        self._has_settled = asyncio.Event()
         self.listeners: set[Callable[[], None]] = set()
+        self.version_of: Callable[[bytes], int | None] = lambda _: None
+        self.revoked: frozenset[str] = frozenset()
+        self.revoked_version = 0
         self._use(AccessTable())
         if table is not None:
             self.use(table)
@@ -114,11 +129,13 @@ class Gate:
     def _use(self, table: AccessTable) -> None:
         self.table = table
         self.enabled = table.enabled
-        self.revoked = table.revoked_keys()
+        before, self.revoked = self.revoked, table.revoked_keys()
+        if not self.revoked <= before:
+            self.revoked_version = table.version
         self.restore: Any = table.get(RESTORE)
         self._settings = {found.name: found for found in table.each(NAMESPACE)}
         is_recording = any(s.audit_writes or s.keep_authors for s in self._settings.values())
-        self.is_active = self.enabled or is_recording or self.restore is not None
+        self.is_active = self.enabled or is_recording or self.restore is not None or bool(self.revoked)
         self._identities: dict[Claim, Identity] = {}
         self._notify()
 
@@ -132,6 +149,31 @@ class Gate:
         if time.time() >= self._next_expiry or (self.is_stale and any(map(self.closed, self._settings))):
             self._notify()
 
+    # ---- doubt ----
+
+    def is_in_doubt(self) -> bool:
+        """Whether a change may have been missed, and the placement leader could still tell.
+
+        It is so from the first moment after a pause of the process, before any timer has run.
+        """
+        return time.monotonic() >= self.sure_until
+
+    @property
+    def awaits_leader(self) -> bool:
+        """Whether the doubt has been noticed. A timer that is only late does not make the node unready."""
+        return self.sure_until == -math.inf
+
+    async def settled(self) -> None:
+        """Waits while the copy is in doubt, which access_sync.py limits. The listeners have run by then."""
+        while self.is_in_doubt():
+            self._has_settled.clear()
+            await self._has_settled.wait()
+
+    def trust_until(self, when: float) -> None:
+        """Sets `sure_until`."""
+        self.sure_until = when
+        self._has_settled.set()
+
     # ---- callers ----
 
     def identify(self, claim: Claim) -> Identity:
@@ -140,10 +182,16 @@ class Gate:
         if found is None or found.until <= time.time():
             if len(self._identities) >= REMEMBERED_MAX:
                 self._identities.clear()
-            found = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
-            self._identities[claim] = found = found if self.enabled else found._replace(grants=EVERYTHING)
+            found = self._identities[claim] = self._checked(claim)
         self._next_expiry = min(self._next_expiry, found.until)
         return found
+
+    def _checked(self, claim: Claim) -> Identity:
+        found = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
+        if keys := self.revoked.intersection(claim.keys.split(",")):
+            problem = f"the certificate is revoked (key {min(keys)}): connect with another one"
+            return found._replace(grants=None, problem=problem, is_shut_out=True)
+        return found if self.enabled else found._replace(grants=EVERYTHING)
 
     def _by_name(self, name: str, device: str) -> Identity:
         found = self._as_device(name, device) if device else self._as_user(name)

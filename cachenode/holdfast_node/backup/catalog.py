@@ -28,6 +28,7 @@ from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, 
 from holdfast_node.backup.refusals import not_empty
 from holdfast_node.cache.policy import Consumer, Mirror
 from holdfast_node.feature_levels import MIRRORS_LEVEL
+from holdfast_node.node.access_sync import SPREAD_S
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import Refusal, ids
@@ -38,11 +39,13 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert
-from holdfast_node.rpc.placement.access_service import SPREAD_S, AccessWriter
+from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.rpc.placement.leader import Act, Leading
 
 ALL_NODES_S = 3.0
 ENTRY_BYTES = 256 << 10
+ROW_BYTES_MAX = 256 << 10
+"""Twice the largest role. A larger row of a backup is not parsed."""
 _SAVED = (t.USER, t.ROLE, t.TOKEN, t.NAMESPACE, t.REVOKED)
 
 
@@ -114,13 +117,13 @@ class CatalogCalls:
         )
 
     async def _get(self, leading: Leading, _: Any) -> pb.GetCatalogResponse:
-        state = leading.state
+        state, loads = leading.state, leading.loads.current_shards()
         catalog = pb.Catalog(
             cluster_id=self._context.cluster_id,
             incarnation=state.incarnation,
             feature_level=state.level,
             namespaces=[
-                convert.namespace_message(space, state.row(name), leading.loads.shards)
+                convert.namespace_message(space, state.row(name), loads)
                 for name, space in sorted(state.namespaces.items())
             ],
             planning=convert.planning_message(state.planning),
@@ -250,9 +253,12 @@ class CatalogCalls:
         kinds = tuple(kind for kind in _SAVED if is_new or kind != t.NAMESPACE)
         change = Change(leading.state.access, (), leading.now_ms)
         change.rows = {key: row for key, row in catalog.access.items() if key.startswith(kinds)}
+        if max(map(len, change.rows.values()), default=0) > ROW_BYTES_MAX:
+            raise invalid("catalog.access", f"is damaged: a row may have {ROW_BYTES_MAX} bytes")
         try:
             for kind in _SAVED:
-                list(AccessTable(1, change.rows).each(kind))
+                for _ in AccessTable(1, change.rows).each(kind):
+                    pass
         except WireError:
             raise invalid("catalog.access", "is damaged") from None
         self._writer.check_unused(AccessTable(1, change.rows).revoked_keys())

@@ -106,6 +106,8 @@ class BackupService:
             await asyncio.wait_for(call.send(head), STALLED_S)
             began = time.thread_time()
             for places, records in image.records():
+                if not call.caller.is_local:
+                    await self._context.gate.settled()
                 authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
                 response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
                 await asyncio.sleep(rest * (time.thread_time() - began))
@@ -175,6 +177,8 @@ class BackupService:
             raise error(Reason.BUSY, f"group {entry.group} is not ready yet", retry_after_ms=50)
         if bound.is_paused:
             raise error(Reason.BUSY, f"group {entry.group} waits for a snapshot", retry_after_ms=50)
+        if (no_disk := shard.refusal_of_growth()) is not None:
+            raise no_disk
         size_bytes = sum(map(counted_bytes, keys.places, keys.records))
         if bound.budget_bytes and state.byte_count + size_bytes > bound.budget_bytes:
             raise error(Reason.OUT_OF_SPACE, bound.why)

@@ -43,7 +43,7 @@ class Content(QueuedKeyspace, MirroredKeyspace):
             len(history.events) + history.closed_events > policy.history_events
             or history.byte_count > policy.history_bytes
         ):
-            history.trim(policy.history_events, policy.history_bytes)
+            history.trim(policy.history_events, policy.history_bytes, self.level)
 
     def set_policy(self, policy: Policy) -> None:
         """Also starts the queues of new consumers, and drops those of former ones."""

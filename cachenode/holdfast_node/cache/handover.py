@@ -2,9 +2,9 @@
 
 The target of a plan gets a part of a sealed state, or several joined. It continues where its source stopped:
 same revision, stamp, feature level, policy and session records. With several sources the greatest revision,
-stamp and level count. The deadlines of the other sources move by the difference, so that their keys and
-session records keep their remaining time. A slice of the namespace's limits is divided in proportion to the
-keys, or added up: the sum of all slices never grows here.
+stamp and level count. If the clock of one was ahead, the deadlines of the others move by the difference, so
+that their keys and session records keep their remaining time. A slice of the namespace's limits is divided in
+proportion to the keys, or added up: the sum of all slices never grows here.
 
 The dicts of keys and session records are shared and copied on write. A hand-over therefore takes time for the
 number of buckets, sessions and events, not of keys.
@@ -32,6 +32,7 @@ from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.op import INT64_MAX
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.sessions import Sessions
+from holdfast_node.feature_levels import REAL_TIME_LEVEL
 
 STEP_KEYS = 2048
 
@@ -43,7 +44,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     # If the hand is outside the range, eviction starts with the first key.
     part.hand = space.hand if start <= space.hand and (not end or space.hand < end) else b""
     part.buckets = space.buckets.cut(start, end)
-    part.history = space.history.cut(start, end, source)
+    part.history = space.history.cut(start, end, source, space.level)
     part.mirrored = space.mirrored.cut(KeyRange(start, end))
     part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
     shares = zip(space.policy.slice, part.used(), space.used(), strict=True)
@@ -53,23 +54,27 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
 
 
 def joined(
-    spaces: Sequence[Content], tables: Sequence[Sessions], groups: Sequence[int], policy: Policy
+    spaces: Sequence[Content],
+    tables: Sequence[Sessions],
+    aheads_ms: Sequence[int],
+    groups: Sequence[int],
+    policy: Policy,
 ) -> tuple[Content, Sessions]:
-    """Neighbouring ranges as one, given in key order with their groups.
+    """Neighbouring ranges as one, given in key order with `ahead_ms` of their seals and their groups.
 
     Raises ValueError if they are in another order.
     """
     sizes = map(sum, zip(*(space.granted() for space in spaces), strict=True))
     whole = Content(policy.with_slice(sizes, sum(space.policy.budget_bytes for space in spaces)))
     whole.revision = max(space.revision for space in spaces)
-    whole.stamp_ms = max(space.stamp_ms for space in spaces)
+    shifts = _shifts_ms(spaces, aheads_ms)
+    whole.stamp_ms = max(space.stamp_ms + shift_ms for space, shift_ms in zip(spaces, shifts, strict=True))
     whole.level = max(space.level for space in spaces)
     newest = max((space.policy for space in spaces), key=attrgetter("epoch"))
     if newest.epoch:  # a source may have been sealed before it learned of a consumer, or of `noevict`
         settings = {name: getattr(newest, name) for name in ("eviction", "epoch", "consumers", "mirror")}
         whole.set_policy(whole.policy._replace(**settings))
     whole.hand = spaces[0].hand
-    shifts = [whole.stamp_ms - space.stamp_ms for space in spaces]
     for space, shift_ms in zip(spaces, shifts, strict=True):
         whole.buckets = whole.buckets.joined(space.buckets.shifted(shift_ms) if shift_ms else space.buckets)
         for number, queue in whole.queues.items():
@@ -87,9 +92,22 @@ def joined(
     whole.history = History.joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
         whole.revision,
+        whole.level,
     )
     _join_mirrors(whole, spaces)
     return whole, Sessions.joined(list(zip(tables, shifts, strict=True)))
+
+
+def _shifts_ms(spaces: Sequence[Content], aheads_ms: Sequence[int]) -> list[int]:
+    """How far the deadlines of each source move.
+
+    Below feature level 5 only the stamps are known, and the time between two seals counts as a difference of
+    the clocks. Keys of the source that was sealed first then live that much longer.
+    """
+    if all(space.level >= REAL_TIME_LEVEL for space in spaces):
+        return [max(aheads_ms) - ahead_ms for ahead_ms in aheads_ms]
+    latest_ms = max(space.stamp_ms for space in spaces)
+    return [latest_ms - space.stamp_ms for space in spaces]
 
 
 def _join_mirrors(whole: Content, spaces: Sequence[Content]) -> None:

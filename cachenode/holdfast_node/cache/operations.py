@@ -140,14 +140,17 @@ def _get(_: Op, old: bytes | None, stamp_ms: int, __: int) -> Decision:
     return found(old, stamp_ms), 0, None
 
 
-def found(record: bytes | None, stamp_ms: int) -> OpResult:
+def found(record: bytes | None, stamp_ms: int, hide_expired_at: int = 0) -> OpResult:
     """The result of a Get."""
     if record is None:
         return OpResult()
     _, revision, deadline_ms = _unpack(record)
+    if not deadline_ms:
+        return found_value(revision, record[HEADER_BYTES:], 0)
+    if deadline_ms <= hide_expired_at:
+        return OpResult()
     # A key that exists has time left, if only a part of a millisecond. 0 would mean that it never expires.
-    ttl_ms = max(deadline_ms - stamp_ms, 1) if deadline_ms else 0
-    return found_value(revision, record[HEADER_BYTES:], ttl_ms)
+    return found_value(revision, record[HEADER_BYTES:], max(deadline_ms - stamp_ms, 1))
 
 
 _STEPS: dict[int, Step] = {
@@ -313,17 +316,12 @@ def _room_for(
     return make_room(space, Size(growth, new_keys), Size(written, kept), tuple(before))
 
 
-def read(space: Keyspace, op: Op, hide_expired_at: int | None, now_ms: int = 0) -> OpResult:
+def read(space: Keyspace, op: Op, hide_expired_at: int, now_ms: int = 0) -> OpResult:
     """Serves a Get, GetMany or Scan. Changes nothing."""
     if op.kind == GET:
-        record = space.buckets.get(op.key)
-        if hide_expired_at is not None and record is not None and 0 < _unpack(record)[2] <= hide_expired_at:
-            record = None
-        return found(record, now_ms or space.stamp_ms)
+        return found(space.buckets.get(op.key), now_ms or space.stamp_ms, hide_expired_at)
     if op.many is not None:
-        return _found_many(
-            space.buckets.get_all(op.many.keys), now_ms or space.stamp_ms, hide_expired_at or 0
-        )
+        return _found_many(space.buckets.get_all(op.many.keys), now_ms or space.stamp_ms, hide_expired_at)
     assert op.range is not None, "the remaining read is Scan"
     page = scan(
         space, op.range.start, op.range.end, op.limit, limits.SCAN_BYTES_MAX, op.keys_only, hide_expired_at,
@@ -359,7 +357,7 @@ def scan(
     items_max: int,
     bytes_max: int,
     keys_only: bool,
-    hide_expired_at: int | None = None,
+    hide_expired_at: int = 0,
     among: KeyRange | None = None,
     now_ms: int = 0,
 ) -> Page:
@@ -377,7 +375,7 @@ def scan(
         if among is not None and not is_among(key, among):
             continue
         _, revision, deadline_ms = _unpack(record)
-        if hide_expired_at is not None and 0 < deadline_ms <= hide_expired_at:
+        if 0 < deadline_ms <= hide_expired_at:
             continue
         value = b"" if keys_only else record[HEADER_BYTES:]
         size += len(value)

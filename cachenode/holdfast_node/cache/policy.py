@@ -213,13 +213,14 @@ class Policy(NamedTuple):
 
 
 class MemoryBound(NamedTuple):
-    """What the memory of its nodes allows a shard, besides its policy. process/memory_keeper.py decides it.
+    """What the memory and the disks of its nodes allow a shard. process/memory_keeper.py decides it.
 
     Attributes:
         budget_bytes, history_bytes: as in Policy; None: no bound.
         is_paused: writes wait, because a node has no memory for more entries until it has taken a snapshot.
         why: the budget is bounded, for callers.
         queue_bytes: for each queue of changes; None: no bound.
+        why_no_growth: too many disks are full for any write that adds something; for callers.
     """
 
     budget_bytes: int | None = None
@@ -227,6 +228,7 @@ class MemoryBound(NamedTuple):
     is_paused: bool = False
     why: str = ""
     queue_bytes: int | None = None
+    why_no_growth: str = ""
 
     def refusal(self) -> HoldfastError:
         """For writes that do not fit the bounded budget."""

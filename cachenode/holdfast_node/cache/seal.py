@@ -16,7 +16,7 @@ Source: docs/decisions/0006-reshape.md.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from holdfast_node.limits import KEY_BYTES_MAX, SEAL_REPLICAS_MAX, SEAL_SOURCES_MAX, SEAL_TARGETS_MAX
@@ -65,6 +65,7 @@ class Seal(NamedTuple):
     decides: bool
     targets: tuple[Target, ...]
     others: tuple[OtherSource, ...] = ()
+    ahead_ms: int = 0
 
     def problem(self) -> str:
         """Why the seal is invalid; '' if it is valid."""
@@ -108,10 +109,11 @@ class Sealed:
     term: int
     targets: tuple[Target, ...]
     others: tuple[OtherSource, ...]
+    ahead_ms: int = field(default=0, repr=False)  # earlier releases compare the repr
 
     def seal(self) -> Seal:
         """The content of its entry."""
-        return Seal(self.plan, self.decides, self.targets, self.others)
+        return Seal(self.plan, self.decides, self.targets, self.others, self.ahead_ms)
 
 
 class SealState:
@@ -133,7 +135,7 @@ class SealState:
             return "" if self.sealed.plan == seal.plan else f"sealed by plan {self.sealed.plan}"
         if seal.plan <= self.max_aborted_plan:
             return f"plan {seal.plan} was aborted: this log has aborted plans up to {self.max_aborted_plan}"
-        self.sealed = Sealed(seal.plan, seal.decides, *position, seal.targets, seal.others)
+        self.sealed = Sealed(seal.plan, seal.decides, *position, seal.targets, seal.others, seal.ahead_ms)
         return ""
 
     def abort(self, plan: int) -> str:

@@ -48,7 +48,7 @@ from holdfast_node.cache.keyspace.history import Change, Event, Piece, Remaining
 from holdfast_node.cache.mirror import mirror_state
 from holdfast_node.cache.mirror import steps as mirror_steps
 from holdfast_node.cache.mirror.mirror_state import MirrorState
-from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, TAKE, Columns, Op
+from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, SCAN, TAKE, Columns, Op
 from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.cache.queues import consuming
@@ -58,6 +58,7 @@ from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Session, Sessions
 
 _BUSY_RETRY_MS = 1000
+_IMAGE_HEAD_BYTES = 4096
 # About the time that a merge takes to decide.
 _UNDECIDED_RETRY_MS = 20
 _SEAL_COMMANDS = (commands.SEAL, commands.ABORT, commands.UNSEAL)
@@ -167,6 +168,24 @@ class State:
         """The part of `memory_bytes` that the queues take. Values that they share with keys count again."""
         queues = self._space.queues.values()
         return sum(_memory_bytes(queue.records) + _memory_bytes(queue.refused) for queue in queues)
+
+    @property
+    def disk_bytes(self) -> int:
+        """The most that a snapshot takes for everything but the history."""
+        sessions = self._sessions.byte_count - self._sessions.record_count * (limits.REPEAT_RECORD_BYTES - 48)
+        return _IMAGE_HEAD_BYTES + _disk_bytes(self._space.buckets) + sessions + self.queues_disk_bytes
+
+    @property
+    def queues_disk_bytes(self) -> int:
+        """The part of `disk_bytes` that the queues take."""
+        queues = self._space.queues.values()
+        return sum(_disk_bytes(each.records) + _disk_bytes(each.refused) for each in queues) if queues else 0
+
+    @property
+    def history_disk_bytes(self) -> int:
+        """The most that it takes for the history, without the events of a split that are not filtered yet."""
+        history = self._space.history
+        return history.byte_count - history.event_count * (limits.EVENT_OVERHEAD_BYTES - 32)
 
     @property
     def queues(self) -> Mapping[int, ChangeQueue]:
@@ -463,15 +482,27 @@ class State:
 
     # ---- reads -----------------------------------------------------------------------------------------
 
-    def read(self, op: Op, hide_expired_at: int | None = None, now_ms: int = 0) -> OpResult:
+    def read(self, op: Op, hide_expired_at: int = 0, now_ms: int = 0) -> OpResult:
         """Serves a Get, Scan or Take from the present state.
 
-        hide_expired_at: the time by which strict_ttl hides expired keys.
+        hide_expired_at: keys whose deadline is at or before this time are hidden.
         now_ms: the group's time, from which the time to live counts; 0: the last stamp.
         """
         if op.kind == TAKE:
             return consuming.take(self._space, op, now_ms)
         return operations.read(self._space, op, hide_expired_at, now_ms)
+
+    def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
+        """Whether these reads may return a key whose deadline is at or before `due_ms`."""
+        space = self._space
+        for op in ops:
+            if op.kind == SCAN:
+                return True
+            if op.kind != TAKE:
+                for record in space.buckets.get_all(op.keys()):
+                    if record is not None and space.stamp_ms < HEADER.unpack_from(record)[2] <= due_ms:
+                        return True
+        return False
 
     def get(self, key: bytes) -> Record | None:
         """One key's present value."""
@@ -509,9 +540,12 @@ class State:
         limit: int = limits.SCAN_ITEMS_MAX,
         max_bytes: int = limits.SCAN_BYTES_MAX,
         keys_only: bool = False,
+        *,
+        hide_expired: bool = False,
     ) -> Page:
-        """A page of keys of [start, end)."""
-        return operations.scan(self._space, start, end, limit, max_bytes, keys_only)
+        """A page of keys of [start, end). hide_expired: without those that only wait for their removal."""
+        hide_at = self.stamp_ms if hide_expired else 0
+        return operations.scan(self._space, start, end, limit, max_bytes, keys_only, hide_at)
 
     # ---- changes ---------------------------------------------------------------------------------------
 
@@ -579,9 +613,9 @@ class State:
         """
         assert all(state.sealed is not None for state in states), "targets start from sealed states"
         whole = State()
-        whole._space, whole._sessions = handover.joined(
-            [state._space for state in states], [state._sessions for state in states], groups, policy
-        )
+        spaces, tables = [state._space for state in states], [state._sessions for state in states]
+        aheads_ms = [state.sealed.ahead_ms for state in states if state.sealed]
+        whole._space, whole._sessions = handover.joined(spaces, tables, aheads_ms, groups, policy)
         return whole
 
     def recovered(self, start: bytes, end: bytes, revision: int) -> tuple[State, Iterator[None]]:
@@ -634,6 +668,11 @@ class State:
 
 def _memory_bytes(buckets: Buckets) -> int:
     return buckets.byte_count + buckets.key_count * limits.KEY_MEMORY_BYTES
+
+
+def _disk_bytes(buckets: Buckets) -> int:
+    """A record's header and the tags of a key take at most 24 bytes. One more is for the chunks."""
+    return buckets.byte_count - buckets.key_count * (limits.KEY_OVERHEAD_BYTES - 25)
 
 
 def _untimely(op: Op, stamp_ms: int) -> OpResult:

@@ -333,7 +333,7 @@ SETTINGS: tuple[Setting, ...] = (
         "namespaces[].strict_ttl",
         bool,
         False,
-        "Whether BOUNDED and ANY reads hide keys that have expired by the clock of the replica.",
+        "Whether no read returns a key that has expired by the clock of the replica.",
     ),
     *(
         Setting(

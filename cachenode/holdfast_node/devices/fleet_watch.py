@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import base64
 import math
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
 
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast.errors import HoldfastError, Reason, error
@@ -16,6 +16,7 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.messages import invalid
+from holdfast_node.rpc.prefix.watch import Rewrite
 
 QUIET_S: Final = 1.0
 """Contacts advance the point all the time. Without a change, it is sent at most once in this time."""
@@ -32,7 +33,7 @@ _COMPACTED: Final = (
 async def watch_fleet(
     request: pb.DevicesWatchFleetRequest,
     call: Call,
-    watch_prefix: Callable[[cache_pb2.WatchPrefixRequest, Call], Awaitable[None]],
+    watch_prefix: Callable[[cache_pb2.WatchPrefixRequest, Call, Rewrite], Awaitable[None]],
     now: Callable[[], float],
 ) -> None:
     """Raises the HoldfastError that ends the call. The advice of WatchPrefix would name what this lacks."""
@@ -44,7 +45,7 @@ async def watch_fleet(
         namespace=request.namespace, prefix=request.prefix.encode(), point=point, with_previous=True
     )
     try:
-        await watch_prefix(keys, _FleetCall(call, request.point, now))
+        await watch_prefix(keys, call, _Fleet(request.point, now).responses)
     except HoldfastError as problem:
         if problem.reason is Reason.COMPACTED:
             raise error(Reason.COMPACTED, _COMPACTED) from None
@@ -53,19 +54,18 @@ async def watch_fleet(
         raise
 
 
-class _FleetCall(Call):
-    """Takes the responses of WatchPrefix, and sends those of WatchFleet to the client's call."""
+class _Fleet:
+    """Turns the responses of WatchPrefix into those of WatchFleet."""
 
-    def __init__(self, call: Call, point: str, now: Callable[[], float]) -> None:
-        super().__init__(call.caller, call.began, call.timeout_s)
-        self._call, self._point, self._now = call, point, now
+    def __init__(self, point: str, now: Callable[[], float]) -> None:
+        self._point, self._now = point, now
         self._sent_at = -math.inf
 
-    async def send(self, response: Any) -> None:
+    async def responses(self, response: cache_pb2.WatchPrefixResponse) -> AsyncIterator[bytes]:
         changes, size, examined = list[pb.FleetChange](), 0, 0
         for event in response.events:
             if size >= RESPONSE_BYTES:  # with the earlier point, because the rest is still to come
-                await self._call.send(pb.DevicesWatchFleetResponse(changes=changes, point=self._point))
+                yield pb.DevicesWatchFleetResponse(changes=changes, point=self._point).SerializeToString()
                 changes, size = [], 0
             if event.kind == cache_pb2.Event.KIND_TOUCHED:
                 continue
@@ -79,4 +79,4 @@ class _FleetCall(Call):
                 await asyncio.sleep(0)
         if changes or self._now() - self._sent_at >= QUIET_S:
             self._point, self._sent_at = base64.b64encode(response.point).decode(), self._now()
-            await self._call.send(pb.DevicesWatchFleetResponse(changes=changes, point=self._point))
+            yield pb.DevicesWatchFleetResponse(changes=changes, point=self._point).SerializeToString()

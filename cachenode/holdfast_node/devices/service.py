@@ -250,6 +250,8 @@ class DevicesService:
             if refusals:
                 raise refusals[0]
             response = await self._missed(call, request, is_first=is_first)
+            await self._context.gate.settled()
+            self._check(caller, "Watch", request)
             if is_first or response.point != request.since:
                 await call.send(response)
             request.since, is_first = response.point, False

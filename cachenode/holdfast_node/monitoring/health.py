@@ -1,6 +1,7 @@
 """The health of a node, for probes, load balancers and people.
 
-- Alive: the process answers. Where a restart helps, it ends by itself (stopped_replicas.py, memory.py).
+- Alive: the process answers. Where a restart helps, it ends by itself (stopped_replicas.py, memory.py,
+  disk_watch.py).
 - Ready: the node serves all of its replicas. Each has a leader confirmed by a majority and has applied its
   log. Only the placement group may lack a majority, if the node has shards and knows the rights.
 
@@ -59,6 +60,8 @@ class NodeFacts(NamedTuple):
         disk_shortage: message about missing disk space; empty if there is enough.
         warnings: problems that do not prevent serving.
         knows_rights: it has a copy of the access table. Without one it serves nobody.
+        doubts_rights: calls wait until the placement leader has confirmed that copy.
+        disk_fault: why its disk is of no use; empty if it works.
     """
 
     replicas: tuple[ReplicaFacts, ...]
@@ -69,6 +72,8 @@ class NodeFacts(NamedTuple):
     disk_shortage: str = ""
     warnings: tuple[str, ...] = ()
     knows_rights: bool = True
+    doubts_rights: bool = False
+    disk_fault: str = ""
 
 
 class Health(NamedTuple):
@@ -81,10 +86,10 @@ class Health(NamedTuple):
 
 def assess(facts: NodeFacts) -> Health:
     """Derives the health of a node from its state."""
-    problems = []
-    ready = not facts.closing
-    if facts.closing:
-        problems.append("the node is shutting down")
+    problems = [
+        text for text in ("the node is shutting down" if facts.closing else "", facts.disk_fault) if text
+    ]
+    ready = not problems
     if facts.disk_full:  # before the replicas: they may lack a quorum because of it
         ready = False
         problems.append(
@@ -103,6 +108,9 @@ def assess(facts: NodeFacts) -> Health:
         elif replica.catching_up:
             ready = False
             problems.append(f"shard/{replica.group} is still applying its log")
+    if facts.doubts_rights:
+        ready = False
+        problems.append("calls wait until the placement leader has confirmed this node's rights")
     if not facts.replicas and not facts.in_cluster:
         ready = False
         problems.append("the node has no shards, and its cluster has not contacted it yet")
@@ -115,7 +123,7 @@ def serving(facts: NodeFacts) -> dict[str, bool]:
     """Status of every name of the gRPC health service. True: SERVING."""
     names = {"": assess(facts).ready}
     for replica in facts.replicas:
-        names[f"shard/{replica.group}"] = replica.serves and not facts.closing
+        names[f"shard/{replica.group}"] = replica.serves and not (facts.closing or facts.disk_fault)
     return names
 
 

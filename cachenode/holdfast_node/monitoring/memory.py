@@ -31,12 +31,6 @@ _NO_LIMIT: Final = 1 << 62
 """Version 1 of control groups shows a higher number if there is none."""
 T = TypeVar("T")
 
-# By version: the folder, the files with limits, and the line of memory.stat that leaves out cached files.
-_CONTROL_GROUPS: Final = {
-    1: ("sys/fs/cgroup/memory", ("memory.limit_in_bytes",), "total_rss"),
-    2: ("sys/fs/cgroup", ("memory.max", "memory.high"), "anon"),
-}
-
 
 class Use(NamedTuple):
     """A limit, and the memory that counts towards it."""
@@ -108,14 +102,49 @@ def _of_machine(root: Path) -> Iterator[Use]:
 
 
 def _of_groups(root: Path) -> Iterator[Use]:
+    """Memory counts if the kernel cannot drop it: cached files, names and inodes do not.
+
+    Source: cgroup-v2.rst and cgroup-v1/memory.rst in the kernel's Documentation/admin-guide.
+    """
+    is_lowest = True
     for group, version in control_groups(root, "memory"):
-        mount, files, name = _CONTROL_GROUPS[version]
-        for file in files:
-            with contextlib.suppress(FileNotFoundError):  # no controller, or mounted under another name
-                if (limit := (root / mount / group / file).read_text().strip()) != "max" and int(
-                    limit
-                ) < _NO_LIMIT:
-                    yield Use(_number(root / mount / group / "memory.stat", name), int(limit))
+        # A group may have no controller, or be mounted under another name. The others still count.
+        if version == 2:
+            yield from _read(_of_version_2(root / "sys/fs/cgroup" / group))
+        elif (folder := root / "sys/fs/cgroup/memory" / group).is_dir():
+            yield from _read(_of_version_1(folder, is_lowest=is_lowest))
+            is_lowest = False
+
+
+def _of_version_1(folder: Path, *, is_lowest: bool) -> Iterator[Use]:
+    """The memory.stat of the lowest group also has the limits of groups that a container does not see.
+
+    Kernel memory is left out: this version does not tell how much of it can be dropped.
+    """
+    limit = min(_limits(folder / "memory.limit_in_bytes"), default=_NO_LIMIT)
+    if is_lowest or limit < _NO_LIMIT:
+        stat = _stat(folder)
+        if (limit := min(limit, stat.get("hierarchical_memory_limit", limit))) < _NO_LIMIT:
+            yield Use(stat["total_rss"] + stat.get("total_shmem", 0), limit)
+
+
+def _of_version_2(folder: Path) -> Iterator[Use]:
+    if limits := [*_limits(folder / "memory.max"), *_limits(folder / "memory.high")]:
+        stat = _stat(folder)
+        parts = sum(stat.get(name, 0) for name in ("kernel_stack", "pagetables", "percpu", "vmalloc", "slab"))
+        kernel = stat.get("kernel", parts) - stat.get("slab_reclaimable", 0)  # older kernels lack the sum
+        yield Use(stat["anon"] + stat.get("shmem", 0) + stat.get("sock", 0) + max(0, kernel), min(limits))
+
+
+def _limits(file: Path) -> Iterator[int]:
+    with contextlib.suppress(FileNotFoundError):
+        if (limit := file.read_text().strip()) != "max":
+            yield int(limit)
+
+
+def _stat(folder: Path) -> dict[str, int]:
+    lines = (folder / "memory.stat").read_text().splitlines()
+    return {name: int(number) for name, number in map(str.split, lines)}
 
 
 def _number(file: Path, name: str) -> int:

@@ -99,6 +99,13 @@ METRICS: tuple[Described, ...] = (
         ("namespace", "reason", "limit"),
         "Operations of this node's clients that failed, by reason and by the limit that was reached, if any.",
     ),
+    Described("holdfast_namespace_shards", "gauge", ("namespace",), "Its shards in the whole cluster."),
+    Described(
+        "holdfast_namespace_led_shards",
+        "gauge",
+        ("namespace",),
+        "Those that this node leads. At 0, it has no samples of the namespace's size, budget and queues.",
+    ),
     Described("holdfast_namespace_keys", "gauge", ("namespace",), "Keys of the shards that this node leads."),
     Described(
         "holdfast_namespace_bytes", "gauge", ("namespace",), "Bytes of the shards that this node leads."
@@ -199,7 +206,7 @@ METRICS: tuple[Described, ...] = (
         "holdfast_shard_lag_entries",
         "gauge",
         ("shard",),
-        "Committed entries that this replica has not applied yet.",
+        "Committed entries that this replica has not applied yet. Without a leader, absent in place of 0.",
     ),
     Described(
         "holdfast_shard_staleness_seconds",
@@ -246,6 +253,21 @@ METRICS: tuple[Described, ...] = (
         "gauge",
         (),
         "1 while writes are refused because the data disk is full.",
+    ),
+    Described(
+        "holdfast_disk_fault",
+        "gauge",
+        (),
+        "1 while a write has not ended for 8 s, or the data directory is gone, replaced or read-only.",
+    ),
+    Described(
+        "holdfast_disk_limit_bytes", "gauge", (), "The node's disk space: its files, and what is free."
+    ),
+    Described(
+        "holdfast_disk_needed_bytes",
+        "gauge",
+        (),
+        "Disk space that its WAL and snapshots need. At the limit, shards that never evict refuse to grow.",
     ),
     Described(
         "holdfast_backup_timestamp_seconds",
@@ -316,7 +338,7 @@ METRICS: tuple[Described, ...] = (
         (),
         "1 while the certificate files cannot be used, so that earlier ones are. Absent without TLS.",
     ),
-    Described("holdfast_auth_enabled", "gauge", (), "1 while rights are on."),
+    Described("holdfast_auth_enabled", "gauge", (), "1 while rights are on. Absent until the node knows."),
     Described(
         "holdfast_auth_stale", "gauge", (), "1 while rights are on and revocations do not reach this node."
     ),
@@ -333,7 +355,7 @@ METRICS: tuple[Described, ...] = (
         "holdfast_clock_offset_seconds",
         "gauge",
         (),
-        "Difference of this node's wall clock from the median of all nodes.",
+        "Difference of this node's wall clock from the median of all nodes. Absent while it hears no other.",
     ),
     Described(
         "holdfast_loop_stall_seconds",
@@ -348,7 +370,7 @@ _LABELLED = (
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
-    "queue_uncopied_keys",
+    *("queue_uncopied_keys", "namespace_shards", "namespace_led_shards"),
     *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld", "rollout_aborted"),
 )
 

@@ -15,6 +15,7 @@ import asyncio
 import base64
 import struct
 import zlib
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 from urllib.parse import quote
@@ -29,6 +30,7 @@ from holdfast_node.network.http2 import CANCEL, NO_ERROR, Headers, Http2
 from holdfast_node.network.port import Port
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.events import Divisible, Events
 from holdfast_node.requests.methods import Method
 from holdfast_node.web.exchange import OFF
 
@@ -78,7 +80,7 @@ def timeout_of(header: bytes) -> float | None:
     return None
 
 
-class GrpcCall(Call):
+class GrpcCall(Call, Divisible):
     """See the module docstring. It is its own `Call.stream`."""
 
     __slots__ = (
@@ -300,19 +302,36 @@ class GrpcCall(Call):
 
     async def write(self, data: bytes, /) -> None:
         """Sends one response of a stream. Returns when most of it has left."""
+        if self._queue(_PREFIX.pack(0, len(data)) + data):
+            h2 = self._owner.h2
+            if h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES or h2.is_over:
+                await self._block()
+
+    async def framed(self, rest: bytes, events: Sequence[Events]) -> list[bytes]:
+        parts = [rest, *map(Events.as_field, events)]
+        return [_PREFIX.pack(0, sum(map(len, parts))), *parts]
+
+    async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:  # noqa: ARG002
+        if self._queue(data):
+            await self._block()  # also for a small one: the socket may be full
+
+    def _queue(self, data: bytes) -> bool:
+        """False: the call has ended."""
         if self._is_finished:
-            return
+            return False
         owner = self._owner
         if not self._has_head:
             self._has_head = True
             owner.h2.send_headers(self._number, _HEAD)
-        owner.h2.send_data(self._number, _PREFIX.pack(0, len(data)) + data)
+        owner.h2.send_data(self._number, data)
         owner.h2.unsolicited = 0
         owner.flush_soon()
-        if owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES or owner.h2.is_over:
-            owner.blocked.add(self)
-            self._writable = asyncio.get_running_loop().create_future()
-            await self._writable
+        return True
+
+    def _block(self) -> asyncio.Future[None]:
+        self._owner.blocked.add(self)
+        self._writable = asyncio.get_running_loop().create_future()
+        return self._writable
 
     def wake_writer(self) -> None:
         """Called after output has left, while this call is in `Owner.blocked`."""
@@ -356,6 +375,9 @@ class GrpcCall(Call):
         """Ends the call from this side, and cancels its handler."""
         self.finish(status)
         self.end()
+
+    def break_off(self, status: StatusError) -> None:
+        self.fail(status)
 
     def _drop_input(self) -> None:
         self._buffer = None

@@ -17,7 +17,7 @@ from holdfast_node.network.http2 import ENHANCE_YOUR_CALM, REFUSED_STREAM, Broke
 from holdfast_node.network.http_exchange import Http2Exchange, request_of
 from holdfast_node.network.pacer import in_steps
 from holdfast_node.network.port import Port
-from holdfast_node.node.forwarder import FOR_KEY, FORWARDED_KEY, NODE_KEY
+from holdfast_node.node.forwarder import FOR_KEY, FORWARDED_KEY, NODE_KEY, WITH_KEY
 from holdfast_node.requests.call import Code, StatusError
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.methods import Method
@@ -31,6 +31,7 @@ PONG_S: Final = 0.005
 _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
 _TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
+_WITH = WITH_KEY.encode()
 
 
 class Socket(Protocol):
@@ -185,7 +186,9 @@ class GrpcConnection:
         if _NODE in fields and self.port.trusts_nodes:
             acting_for = text(_FOR)
             credentials = credentials._replace(
-                node_secret=text(_NODE), acting_for=NODE if acting_for is None else acting_for
+                node_secret=text(_NODE),
+                acting_for=NODE if acting_for is None else acting_for,
+                evidence=fields.get(_WITH, b"").decode(errors="replace"),
             )
             self._socket.node_secret = credentials.node_secret
             return self.port.caller_of(credentials)

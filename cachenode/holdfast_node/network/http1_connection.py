@@ -48,6 +48,9 @@ class Http1Exchange(HttpExchange):
         self._owner.go_on_soon()
         return False  # or a long stream to a fast client would never give others a turn
 
+    def _break(self) -> None:
+        self._owner.socket.abort()
+
     def _ask_for_more(self) -> None:
         self._owner.go_on_soon()
 

@@ -220,6 +220,14 @@ class HttpExchange:
             self._drop()
             self._send(b"" if self.request.method == "HEAD" else last, is_last=True)
 
+    def abort(self) -> None:
+        if not self.is_finished:
+            self._drop()
+            self._break()
+
+    def _break(self) -> None:
+        raise NotImplementedError
+
     def _send_head(self, status: int, headers: Headers) -> None:
         raise NotImplementedError
 
@@ -314,10 +322,15 @@ class Http2Exchange(HttpExchange):
         owner.h2.send_data(self._number, data, is_last=is_last)
         owner.h2.unsolicited = 0
         owner.flush_soon()
-        if is_last or not (owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES or owner.h2.is_over):
+        is_ahead = len(data) > UNCOUNTED_BYTES or owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES
+        if is_last or not (is_ahead or owner.h2.is_over):
             return True
         owner.blocked.add(self)
         return False
+
+    def _break(self) -> None:
+        self._owner.h2.reset(self._number, CANCEL)
+        self._owner.flush_soon()
 
     def wake_writer(self) -> None:
         if self._owner.h2.queued_bytes(self._number) <= WRITE_AHEAD_BYTES:

@@ -1,10 +1,13 @@
 """Brings the access table from the placement leader to every node, and onto its disk.
 
 Each node polls twice a second, and the leader sends each change at once. An update has only the rows that
-the node lacks, and travels on the control lane unless it is large. An answer to a poll also proves that the
-copy is current.
+the node lacks, and travels on the control lane unless it is large. An answer also proves that the copy was
+current when the poll was sent. A node that gets none asks all nodes, which pass on what they have.
 
-Invariant: a node never goes back to an older version while it runs.
+Invariants:
+- A node never goes back to an older version while it runs.
+- After a start, a pause or the end of a partition, the copy is in doubt until it is proven to have been
+  current since, or the node has asked in vain for `DOUBT_S`.
 """
 
 from __future__ import annotations
@@ -12,8 +15,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import time
 import zlib
+from functools import partial
+
+from holdfast_raft.errors import RaftError
 
 from holdfast_node.access.gate import STALE_S, Gate
 from holdfast_node.access.table import AccessTable
@@ -26,6 +33,13 @@ from holdfast_node.placement.node_messages import AccessPoll, AccessUpdate
 log = logging.getLogger(__name__)
 
 POLL_S = 0.5
+DOUBTING_POLL_S = 0.1
+SPREAD_S = 1.0
+"""How long a change waits for the nodes. So a node must notice a pause, or a silence, of this length."""
+DOUBT_S = 4.0
+"""Several elections, and less than the timeout of a command."""
+_AGE_S_MAX = 1e9
+_NO_POLL = AccessPoll(0, 0, asked_us=1)
 
 
 def stored_table(directory: DataDirectory) -> AccessTable | None:
@@ -50,7 +64,8 @@ def store_table(directory: DataDirectory, table: AccessTable) -> None:
 class AccessSync:
     """See the module docstring."""
 
-    def __init__(self, core: NodeCore, gate: Gate, directory: DataDirectory) -> None:
+    def __init__(self, core: NodeCore, gate: Gate, directory: DataDirectory, *, has_tls: bool) -> None:
+        """has_tls: without it, there are neither rights nor certificates to doubt."""
         self._core = core
         self._gate = gate
         self._directory = directory
@@ -60,6 +75,11 @@ class AccessSync:
         self._unstored = asyncio.Event()
         core.receive_access = self._receive
         core.metadata_listeners.add(self._poll)
+        self._has_tls = has_tls
+        self._doubted_at = math.inf  # since when it waits for a proof; inf: it does not
+        self._patience_s = 0.0
+        self._has_given_up = False  # the placement group is out of reach, so a pause changes nothing
+        self._doubt()
 
     @property
     def _version(self) -> int:
@@ -70,7 +90,9 @@ class AccessSync:
         was_stale, quiet_until = False, time.monotonic() + STALE_S
         while True:
             self._poll()
-            await asyncio.sleep(POLL_S)
+            pause_s = DOUBTING_POLL_S if self._gate.awaits_leader else POLL_S
+            await asyncio.sleep(pause_s)
+            self._review_doubt(pause_s)
             self._gate.tick()
             if self._gate.is_stale != was_stale and time.monotonic() > quiet_until:
                 was_stale = not was_stale
@@ -78,6 +100,63 @@ class AccessSync:
                     log.warning("access.stale: the placement leader is not heard; revocations do not arrive")
                 else:
                     log.info("access.current version=%d", self._version)
+
+    # ---- doubt ----
+
+    @property
+    def _is_unheard(self) -> bool:
+        return self._gate.awaits_leader or time.monotonic() - self._gate.heard_at > SPREAD_S
+
+    @property
+    def _can_miss(self) -> bool:
+        """Without a copy, the node serves nobody anyway."""
+        return self._has_tls and self._directory.stored_level >= ACCESS_LEVEL and bool(self._version)
+
+    def _doubt(self) -> None:
+        if self._can_miss and not self._gate.awaits_leader:
+            self._doubted_at, self._patience_s, self._has_given_up = time.monotonic(), DOUBT_S, False
+            self._gate.trust_until(-math.inf)
+
+    def _trust(self) -> None:
+        """Until the next poll is so late that a change may have stopped waiting for this node."""
+        can_miss = self._can_miss and not self._has_given_up
+        self._doubted_at = math.inf
+        self._gate.trust_until(time.monotonic() + SPREAD_S if can_miss else math.inf)
+
+    def _review_doubt(self, asked_s: float) -> None:
+        """Counts polls, not seconds: a pause of this process says nothing about the placement group."""
+        gate = self._gate
+        if gate.awaits_leader:
+            self._patience_s -= asked_s
+            if self._patience_s <= 0:
+                log.warning(
+                    "access.unconfirmed: no answer of the placement leader for %g s; serving by version %d",
+                    DOUBT_S, self._version,
+                )  # fmt: skip
+                self._has_given_up = True
+                self._trust()
+        elif gate.is_in_doubt():
+            self._doubt()
+        else:
+            self._trust()
+
+    def met(self, node: int) -> None:
+        """A peer has connected. Its shards may bring data from after a revocation that this node lacks."""
+        core, members = self._core, self._core.addresses.placement
+        reached = sum(each in (node, core.node) or core.driver.is_connected(each) for each in members)
+        if self._is_unheard and node in members and 2 * reached > len(members):
+            self._doubt()
+        self._poll()
+
+    def _confirmed(self, when: float) -> None:
+        """The copy had every change that was committed at this time."""
+        self._gate.heard_at = max(self._gate.heard_at, when)
+        is_recent = time.monotonic() - when <= SPREAD_S  # or the answer has waited through a pause
+        if is_recent and (when >= self._doubted_at or self._has_given_up):
+            self._has_given_up = False
+            self._trust()
+
+    # ---- the copy ----
 
     async def keep_stored(self) -> None:
         """Stores each new version, until it is cancelled."""
@@ -99,38 +178,80 @@ class AccessSync:
     def _poll(self) -> None:
         core = self._core
         if core.level >= ACCESS_LEVEL:
-            for node in core.addresses.placement:
-                core.send(node, AccessPoll(self._version, self._stored))
-        elif core.epoch and not self._version:  # the placement leader says that there can be no rights yet
-            self._gate.use(AccessTable())
+            poll = AccessPoll(
+                self._version, self._stored, math.ceil(1e6 * time.monotonic()), self._is_unheard
+            )
+            others = (node.id for node in core.addresses.nodes() if poll.is_unheard)
+            for node in {*core.addresses.placement, *others}:
+                core.send(node, poll)
+        elif core.epoch:  # the placement leader says that there can be no rights yet
+            if not self._version:
+                self._gate.use(AccessTable())
+            self._trust()
 
     def _receive(self, sender: int, message: AccessPoll | AccessUpdate) -> None:
         if isinstance(message, AccessPoll):
             self._polls[sender] = message
             self._polled.set()
-            self._send_update(sender)
+            self._answer(sender, message)
             return
         gate = self._gate
         if message.base <= self._version <= message.version:
-            gate.heard_at = time.monotonic()
-            if message.version > self._version:
+            now, is_new = time.monotonic(), message.version > self._version
+            if is_new:
                 before = gate.table if message.base else AccessTable()
                 gate.use(AccessTable(message.version, before.changed(message.rows).rows))
+            # A leader of an earlier release names no poll. One from before a reboot may lie in the future.
+            self._confirmed(min(now, message.asked_us / 1e6 or now) - message.age_ms / 1000)
+            for node, poll in self._polls.items() if is_new else ():
+                if poll.is_unheard and node != sender:
+                    self._pass_on(node)
             if self._stored != message.version:
                 self._unstored.set()
 
+    # ---- for other nodes ----
+
+    def version_of(self, node: int) -> int | None:
+        """The version that a member has last reported. None: it does not poll this node. node 0: unknown."""
+        if node and self._core.node not in self._core.addresses.placement:
+            return None
+        return self._polls.get(node, _NO_POLL).version
+
+    def _answer(self, node: int, poll: AccessPoll) -> None:
+        controller = self._core.controller
+        if controller is not None and controller.leads and controller.replica.group.has_quorum():
+            if poll.is_unheard:  # it may end a doubt, and this node may have been deposed a moment ago
+                controller.replica.barrier(SPREAD_S, partial(self._after_barrier, node, poll))
+            else:
+                self._send_update(node, poll.asked_us)
+        elif poll.is_unheard:
+            self._pass_on(node)
+
+    def _after_barrier(self, node: int, poll: AccessPoll, result: object) -> None:
+        if not isinstance(result, RaftError):  # not at once: the driver is in the middle of its turn
+            asyncio.get_running_loop().call_soon(self._send_update, node, poll.asked_us)
+
+    def _pass_on(self, node: int) -> None:
+        """Sends this node's copy, with the age of its proof."""
+        poll, table = self._polls[node], self._gate.table
+        has_news = self._version > poll.version > 0 or self._gate.hears_leader  # a first copy must be current
+        if node != self._core.node and self._version >= max(poll.version, 1) and has_news:
+            age_ms = math.ceil(1000 * min(time.monotonic() - self._gate.heard_at, _AGE_S_MAX))
+            base, rows = (table.version, {}) if poll.version == table.version else (0, table.rows)
+            self._core.send(node, AccessUpdate(base, table.version, rows, poll.asked_us, age_ms))
+
     # ---- on the placement leader ----
 
-    def _send_update(self, node: int) -> None:
+    def _send_update(self, node: int, asked_us: int) -> None:
         controller = self._core.controller
         if controller is None or not controller.leads:
             return
         table = controller.replica.state.access
-        base = self._polls[node].version if node in self._polls else 0
+        base = self._polls.get(node, _NO_POLL).version
         rows = table.since(base)
         if base <= table.version:
-            whole = AccessUpdate(0, table.version, table.rows)
-            self._core.send(node, whole if rows is None else AccessUpdate(base, table.version, rows))
+            base, rows = (0, table.rows) if rows is None else (base, rows)
+            self._core.send(node, AccessUpdate(base, table.version, rows, asked_us))
 
     def behind(self, version: int) -> list[int]:
         """The nodes that have not reported that they have stored this version."""
@@ -141,7 +262,7 @@ class AccessSync:
         """Sends a change to all nodes, and waits for those that are connected. Returns `behind`."""
         core = self._core
         for node in self.behind(version):
-            self._send_update(node)
+            self._send_update(node, self._polls.get(node, _NO_POLL).asked_us)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 while any(n == core.node or core.driver.is_connected(n) for n in self.behind(version)):

@@ -13,6 +13,7 @@
     backup.times     when the latest backups have finished; a hint
     differences.json the replicas that this node has found to differ; a hint
     memory.json      the memory limits that the other nodes have reported last; a hint
+    disk.json        the same for the room that keys have on the disk of each node
 
 Invariants:
 - An empty directory becomes a node only with `init`. So a lost disk or a mistyped path never starts as an
@@ -23,7 +24,7 @@ Invariants:
 
 Only the owner can read the directory. Writes go file, fsync, rename, directory fsync, on the calling thread.
 They happen only at the first start, at the first contact with a node, in a recovery, and when an upgrade is
-finalized.
+finalized. While the disk lags, hints are written on the file thread, so that they do not block the loop.
 """
 
 from __future__ import annotations
@@ -36,12 +37,15 @@ import os
 import shutil
 import threading
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
+from holdfast_raft.node.disk_supervisor import DiskSupervisor
+from holdfast_raft.platform.file_disk import SameDirectory
 
 from holdfast_node.feature_levels import LEVEL_MAX
 
@@ -56,6 +60,7 @@ ACCESS = "access.table"
 BACKUP_TIMES = "backup.times"
 DIFFERENCES = "differences.json"
 MEMORY_LIMITS = "memory.json"
+DISK_LIMITS = "disk.json"
 RECOVERY = "recovery"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
@@ -129,12 +134,16 @@ class DataDirectory:
 
     def __init__(self, path: Path, lock: int, document: dict[str, Any], members: dict[int, int]) -> None:
         self.path = path
+        self._to_change = SameDirectory(path).path_of
         self.identity = _identity(document)
         self._document = document
         self._lock = lock
         self._updating = threading.Lock()
         self._members = members
         self._unwritten: set[int] = set()  # peers whose incarnation could not be written
+        self._waiting_hints: dict[str, bytes] = {}
+        self.disk: DiskSupervisor | None = None
+        """Set once the node runs."""
         self.is_new = False
         """Whether this process has created the node."""
 
@@ -176,7 +185,7 @@ class DataDirectory:
         with self._updating:
             document = {**self._document, **changes, "format": FORMAT + max(level, self.stored_level)}
             if document != self._document:
-                _write_durably(self.path / NODE, document)
+                _write_durably(self._to_change(NODE), document)
                 self._document = document
 
     @property
@@ -246,7 +255,7 @@ class DataDirectory:
 
     def save_access(self, table: bytes) -> None:
         """Stores the access table durably. Raises OSError. May run in a thread."""
-        _replace_durably(self.path / ACCESS, table)
+        _replace_durably(self._to_change(ACCESS), table)
 
     def saved_backup_times(self) -> bytes:
         """What `save_backup_times` wrote last. Raises OSError."""
@@ -269,14 +278,25 @@ class DataDirectory:
 
     def saved_memory_limits(self) -> dict[int, int]:
         """What `save_memory_limits` wrote last."""
+        return self._saved_limits(MEMORY_LIMITS)
+
+    def saved_disk_limits(self) -> dict[int, int]:
+        """What `save_disk_limits` wrote last."""
+        return self._saved_limits(DISK_LIMITS)
+
+    def _saved_limits(self, name: str) -> dict[int, int]:
         with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
-            document = json.loads((self.path / MEMORY_LIMITS).read_bytes())
+            document = json.loads((self.path / name).read_bytes())
             return {int(node): int(limit) for node, limit in document.items()}
         return {}
 
     def save_memory_limits(self, limits: Mapping[int, int]) -> None:
         """Stores the memory limit of each other node. Not synced, as it is a hint. Raises OSError."""
         self._replace_hint(MEMORY_LIMITS, json.dumps(limits).encode() + b"\n")
+
+    def save_disk_limits(self, limits: Mapping[int, int]) -> None:
+        """As `save_memory_limits`, for disks."""
+        self._replace_hint(DISK_LIMITS, json.dumps(limits).encode() + b"\n")
 
     def saved_recovery(self) -> bytes:
         """What `save_recovery` wrote last; empty: nothing yet."""
@@ -288,11 +308,29 @@ class DataDirectory:
     def save_recovery(self, attempt: bytes, level: int) -> None:
         """Stores a recovery durably. Programs below `level` then refuse the directory. Raises OSError."""
         self._update(level)
-        _replace_durably(self.path / RECOVERY, attempt)
+        _replace_durably(self._to_change(RECOVERY), attempt)
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""
-        temporary = self.path / (name + _TEMPORARY)
+        if name in self._waiting_hints:
+            self._waiting_hints[name] = data
+        elif self.disk is not None and self.disk.is_lagging:
+            self._write_hint_later(self.disk, name, data)
+        else:
+            self._write_hint(name, data)
+
+    def _write_hint_later(self, disk: DiskSupervisor, name: str, data: bytes) -> None:
+        def ended(error: BaseException | None) -> None:
+            if error is not None:
+                log.warning("node.hint_not_kept: %s", error)
+            if (latest := self._waiting_hints.pop(name)) is not data:
+                self._write_hint_later(disk, name, latest)
+
+        self._waiting_hints[name] = data
+        disk.on_file_thread(partial(self._write_hint, name, data), ended)
+
+    def _write_hint(self, name: str, data: bytes) -> None:
+        temporary = self._to_change(name + _TEMPORARY)
         try:
             temporary.touch(mode=0o600)
             temporary.write_bytes(data)
@@ -365,7 +403,7 @@ class DataDirectory:
         members = {**self._members, node: incarnation}
         document = {"format": FORMAT, "incarnations": {str(n): f"{i:016x}" for n, i in members.items()}}
         try:
-            _write_durably(self.path / MEMBERS, document)
+            _write_durably(self._to_change(MEMBERS), document)
         except OSError as problem:  # for example a full disk: it is admitted once there is space
             if node not in self._unwritten:
                 log.warning(

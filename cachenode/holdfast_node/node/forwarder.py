@@ -27,6 +27,7 @@ from holdfast_node.access.gate import NODE
 NODE_KEY: Final = "holdfast-node"
 """The header with a node's secret. On the direct path it stands in place of the word Bearer."""
 FOR_KEY: Final = "holdfast-for"
+WITH_KEY: Final = "holdfast-with"
 FORWARDED_KEY: Final = "holdfast-forwarded"
 HEALTH: Final = "/grpc.health.v1.Health/Check"
 HEALTH_TIMEOUT_S: Final = 0.5
@@ -59,8 +60,9 @@ class Forwarder(Channels):
         return self._secret.metadata()
 
     def forwarding(self, caller: str) -> Metadata:
-        """The headers of a call that this node forwards. caller: see `Caller.vouched`."""
-        return (FORWARDED_KEY, "1"), (NODE_KEY, self._secret.text), (FOR_KEY, caller)
+        """The headers of a call that this node forwards. caller: see `Caller.forwarded`."""
+        who, _, evidence = caller.partition(" ")
+        return (FORWARDED_KEY, "1"), (NODE_KEY, self._secret.text), (FOR_KEY, who), (WITH_KEY, evidence)
 
     async def ask(
         self,

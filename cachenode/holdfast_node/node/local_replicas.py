@@ -366,6 +366,7 @@ class LocalReplicas:
     def _serve(self, replica: LocalReplica, group: Group) -> None:
         self.replicas[group.id] = replica
         self._owner.replica_added(replica)
+        group.is_vital = not isinstance(replica, Shard)  # it deletes namespaces
         replica.bind(group, self._driver)
         if isinstance(replica, Shard):
             self.bound_memory(replica)

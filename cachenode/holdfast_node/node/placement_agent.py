@@ -178,7 +178,7 @@ class PlacementAgent:
             self._replicas(),
             tuple(self._copies()),
             self._figures.busy_percent(),
-            self._driver.disk_is_full(),
+            self._driver.disk_is_full() or self._driver.disk.is_slow,
             LEVEL_MAX,
             self._levels.stored_level,
             self._figures.spare_cpu_percent(),

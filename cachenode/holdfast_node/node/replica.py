@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from holdfast.shardmap import Shard as MapEntry
+from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.proposals import ProposalDone
 from holdfast_raft.state_machine import Image, StateMachine
 
@@ -70,3 +71,8 @@ class LocalReplica(StateMachine, Protocol):
 def empty_state(namespace: str) -> ReplicaState:
     """An empty state of the kind that replicas of the namespace have."""
     return PlacementState() if namespace == PLACEMENT_NAMESPACE else State()
+
+
+def is_catching_up(group: Group) -> bool:
+    """Whether a replica still applies old entries. Until then it cannot lead or serve reads."""
+    return group.is_recovering() or (group.engine.is_leader and not group.is_leader)

@@ -188,8 +188,8 @@ class AdminPlanner:
             why = "has sent no report yet: try again in a moment"
         elif not why and load.down_ms:
             why = f"has been down for {load.down_ms} ms: start it, or choose another node"
-        elif not why and load.disk_full:
-            why = "has a full disk: free space there, or choose another node"
+        elif not why and (load.disk_full or (load.memory.disk and load.memory.disk.is_full)):
+            why = "has a full disk, or one that hangs: repair that, or choose another node"
         elif not why and load.memory.is_full:
             why = "has no memory for more keys: give it more, or choose another node"
         return Refusal(Reason.CONDITION_FAILED, f"node {number} {why}", field) if why else None

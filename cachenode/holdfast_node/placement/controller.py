@@ -48,7 +48,7 @@ from holdfast_node.placement.node_messages import (
 from holdfast_node.placement.plan import Kind, Phase, Plan
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
 from holdfast_node.placement.policies.planner import propose
-from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, NodeLoad, ShardLoad
+from holdfast_node.placement.policies.reported_loads import DOWN_AFTER, NO_MEMORY, Loads, NodeLoad, ShardLoad
 from holdfast_node.placement.policies.shares import slices_for
 from holdfast_node.placement.replica import PlacementReplica
 
@@ -70,8 +70,6 @@ IDLE_POLICIES_PAUSE_MAX = 5.0
 """As POLICIES_SHARE, and its limit in seconds, while a cluster without load stays exactly as it was."""
 USAGE_VALID = 1.2
 """Seconds after which the slices of a silent node go to the others: two missed reports."""
-DOWN_AFTER = 2.0
-"""Seconds without a report after which a node counts as down: four missed reports."""
 
 
 class ReceivedReport(NamedTuple):

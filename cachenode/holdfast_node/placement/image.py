@@ -172,7 +172,7 @@ class Builder:
         content.placement = read(ShardRow, head.placement)
         content.max_aborted_plan = head.max_aborted_plan
         if head.HasField("sealed"):
-            plan, decides, targets, others = seal_of(head.sealed.seal)
+            plan, decides, targets, others, _ = seal_of(head.sealed.seal)
             content.sealed = Sealed(plan, decides, head.sealed.index, head.sealed.term, targets, others)
         self._has_head = True
 

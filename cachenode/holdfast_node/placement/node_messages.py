@@ -84,6 +84,30 @@ class CopyReport(NamedTuple):
     started: bool = True
 
 
+class DiskReport(NamedTuple):
+    """The disk of a node, and what it allows its shards; see node_messages.proto."""
+
+    limit_bytes: int = 0
+    needed_bytes: int = 0
+    keys_bytes_max: int = 0
+    is_full: bool = False
+    cache_bytes_max: int = 0
+    history_bytes_max: int = 0
+    is_out: bool = False
+    kept_bytes: int = 0
+
+    def has_room(self, more_bytes: int) -> bool:
+        """Whether so much more fits, if its caches make room."""
+        return not self.is_out and self.kept_bytes + more_bytes <= self.keys_bytes_max
+
+    def shortage(self, node: int) -> str:
+        """What to say when the node has no room for more keys."""
+        return (
+            f"node {node} has no disk space for more keys: delete keys or a namespace, free space on its disk or"
+            " enlarge it, or add nodes"
+        )
+
+
 class MemoryReport(NamedTuple):
     """The memory of a node, and what it allows its shards; see node_messages.proto. Limit 0: unknown."""
 
@@ -96,6 +120,7 @@ class MemoryReport(NamedTuple):
     cache_bytes_max: int = 0
     history_bytes_max: int = 0
     paused_groups: tuple[int, ...] = ()
+    disk: DiskReport | None = None
 
     @property
     def keys_percent(self) -> int:
@@ -279,6 +304,8 @@ class AccessPoll(NamedTuple):
 
     version: int
     stored: int
+    asked_us: int = 0
+    is_unheard: bool = False
 
 
 class AccessUpdate(NamedTuple):
@@ -287,6 +314,8 @@ class AccessUpdate(NamedTuple):
     base: int
     version: int
     rows: Mapping[str, bytes]
+    asked_us: int = 0
+    age_ms: int = 0
 
 
 Order = (

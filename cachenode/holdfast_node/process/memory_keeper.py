@@ -3,6 +3,7 @@
 Up to twenty times a second it measures the process, divides its memory (division.py) and tells the result to
 the nodes with which it shares a shard. Then it gives each shard here the tightest bound of the shard's nodes,
 which the leader proposes as its policy. So a follower, which cannot refuse an entry, is protected too.
+The bounds of disks (disk_keeper.py) take the same way.
 
 Invariants:
 - Nothing here needs the placement group, and nothing changes a state except through an entry.
@@ -29,7 +30,8 @@ from holdfast_node.cache.state import State
 from holdfast_node.monitoring import heap_trim, memory
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
-from holdfast_node.placement.node_messages import MemoryReport
+from holdfast_node.placement.node_messages import DiskReport, MemoryReport
+from holdfast_node.process.disk_keeper import DiskKeeper, disk_footprints
 from holdfast_node.quotas import memory as division
 from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE, Footprint
 from holdfast_node.shard.shard import Shard
@@ -52,8 +54,12 @@ TOLERANCE: Final = 0.03
 """A bound is not changed by less than this, because each change takes an entry."""
 STORED_TOLERANCE: Final = 0.1
 """The same for the stored limit of another node, which varies with the free memory of its host."""
+FULL_DISK_HISTORY_BYTES: Final = limits.MIB
+"""A history keeps deleted values, so a longer one would keep their space."""
 _LOG_LIMITS: Final = LogLimits(entry_bytes=160)
 """With plenty of memory. Entries count with their objects, here and where logs are shortened."""
+
+_Reports = list[tuple[int, MemoryReport | DiskReport]]
 
 
 class LimitStore(Protocol):
@@ -73,6 +79,7 @@ class MemoryKeeper:
         measure: Callable[[int], memory.Use | None],
         understands: Callable[[int], bool],
         fit_buffers: Callable[[int], None],
+        disk: DiskKeeper,
     ) -> None:
         """Connects itself to the core and its driver.
 
@@ -83,6 +90,7 @@ class MemoryKeeper:
                 least limit that other processes may leave.
             understands: whether a node's program knows reports of memory.
             fit_buffers: is given the free memory, by which it limits requests, responses and watches.
+            disk: divides the disk.
         """
         self._core = core
         self._driver = core.driver
@@ -90,6 +98,8 @@ class MemoryKeeper:
         self._measure = measure
         self._understands = understands
         self._fit_buffers = fit_buffers
+        self._disk = disk
+        self._silent: set[int] = set()  # the nodes that counted as down at the last check
         self._ceiling = division.Ceiling()
         self._stored = store.saved_memory_limits()
         self._heard = {node: (float("-inf"), MemoryReport(limit)) for node, limit in self._stored.items()}
@@ -113,7 +123,8 @@ class MemoryKeeper:
                 heap_trim.trim_soon()
             if own.used_bytes > HIGH_SHARE * own.limit_bytes and now > self._collect_at:
                 self._collect_garbage(now)
-            least = min((report.limit_bytes for report in self._reports.values()), default=float("inf"))
+            reports = *self._reports.values(), *self._disk.reports.values()
+            least = min(filter(None, (report.limit_bytes for report in reports)), default=float("inf"))
             await asyncio.sleep(max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S)))
 
     def _collect_garbage(self, began: float) -> None:
@@ -131,12 +142,14 @@ class MemoryKeeper:
             footprints = _footprints(shard.state)
             for node in shard.group.members:
                 by_node[node] += footprints
+        self._silent = {node for node in by_node if node != core.node and self._is_silent(node)}
+        disk = self._disk.check(shards, self._silent, now - self._checked_at)
         reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
         own = core.agent.memory
         if use := self._measure(
             division.least_limit(own.limit_bytes, own.keys_bytes, now - self._checked_at)
         ):
-            own = reports[core.node] = self._of_this_node(use, shards, by_node[core.node])
+            own = reports[core.node] = self._of_this_node(use, shards, by_node[core.node])._replace(disk=disk)
             self._publish(own, [node for node in by_node if node != core.node])
             self._fit_buffers(max(0, use.limit_bytes - use.used_bytes))
         self._reports, self._checked_at, self._shard_count = reports, now, max(1, len(shards))
@@ -144,8 +157,20 @@ class MemoryKeeper:
             self._give_bound(shard)
 
     def _give_bound(self, shard: Shard) -> None:
-        members = {node: self._reports[node] for node in shard.group.members if node in self._reports}
-        shard.want_memory_bound(_bound(shard, members, self._shard_count) if members else UNBOUNDED)
+        members, disks = shard.group.members, self._disk.reports
+        reports: _Reports = [(node, self._reports[node]) for node in members if node in self._reports]
+        # A disk without any room has not had the keys, and is no reason to evict them elsewhere.
+        reports += [(node, disks[node]) for node in members if node in disks and disks[node].keys_bytes_max]
+        bound = _bound(shard, reports, self._shard_count) if reports else UNBOUNDED
+        if why := self._disk.why_no_growth(members, self._silent):
+            history_bytes = min(bound.history_bytes or FULL_DISK_HISTORY_BYTES, FULL_DISK_HISTORY_BYTES)
+            bound = bound._replace(why_no_growth=why, history_bytes=history_bytes)
+        shard.want_memory_bound(bound)
+
+    def _is_silent(self, node: int) -> bool:
+        if not self._driver.is_connected(node):
+            return True
+        return node in self._heard and self._driver.clock.monotonic() - self._heard[node][0] > SILENT_S
 
     def _was_full(self, node: int) -> bool:
         return node in self._reports and self._reports[node].is_full
@@ -205,7 +230,7 @@ class MemoryKeeper:
             copied_bytes=copied_bytes,
             snapshot_rest=0 if long or hurries else _LOG_LIMITS.snapshot_rest,
         )
-        if driver.disk_is_full():  # it takes no entries, and the other replicas go on without it
+        if driver.disk_is_full() or driver.disk.refusal:  # it takes no entries; the other replicas go on
             return ()
         for number in long:
             groups[number].want_snapshot()
@@ -234,6 +259,7 @@ class MemoryKeeper:
 
     def _receive(self, node: int, report: MemoryReport) -> None:
         self._heard[node] = self._driver.clock.monotonic(), report
+        self._disk.receive(node, report.disk)
         stored = self._stored.get(node, 0)
         if abs(report.limit_bytes - stored) > STORED_TOLERANCE * stored:
             self._stored[node] = report.limit_bytes
@@ -244,8 +270,8 @@ class MemoryKeeper:
 
     def _of_peer(self, node: int, shared: Sequence[Footprint]) -> MemoryReport:
         """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
-        at, report = self._heard[node]
-        if self._driver.clock.monotonic() - at > SILENT_S or not self._driver.is_connected(node):
+        _, report = self._heard[node]
+        if node in self._silent:
             limit, most = report.limit_bytes, division.capacity(report.limit_bytes)
             report = MemoryReport(limit, keys_bytes_max=most, cache_bytes_max=most, history_bytes_max=limit)
         ceiling = report.keys_bytes_max
@@ -262,34 +288,38 @@ def _footprints(state: State) -> list[Footprint]:
     return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
 
 
-def _bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) -> MemoryBound:
-    """The bound that suits all nodes of the shard."""
+def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
+    """The bound that suits the memory and the disk of all nodes of the shard."""
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
+    full = next(((node, report) for node, report in reports if report.is_full), None)
+    budget, why = None, ""
     if state.policy.eviction.evicts:
-        node = min(members, key=lambda each: members[each].cache_bytes_max)
-        most = (
-            members[node].cache_bytes_max * (state.byte_count + 1) // (_footprints(state)[0].size_bytes + 1)
-        )
+        sizes = {
+            MemoryReport: _footprints(state)[0].size_bytes + 1,
+            DiskReport: disk_footprints(state)[0].size_bytes,
+        }
+        node, report = min(reports, key=lambda each: each[1].cache_bytes_max / sizes[type(each[1])])
+        most = report.cache_bytes_max * (state.byte_count + 1) // sizes[type(report)]
         budget = _steady(max(1, most), state.byte_count, before.budget_bytes)
-    elif node := next((each for each, report in members.items() if report.is_full), 0):
-        small = int(members[node].keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
+        why = "" if budget is None else report.shortage(node)
+    elif full is not None:
+        node, report = full
+        small = int(report.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
         # The leader keeps its bound, so that the room which deletes make can be used at once.
         budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
-    else:
-        budget = None
-    history = min(report.history_bytes_max for report in members.values())
+        why = report.shortage(node)
+    history = min(report.history_bytes_max for _, report in reports)
     return MemoryBound(
         budget,
         _steady(history, state.history_bytes, before.history_bytes),
-        any(group in report.paused_groups for report in members.values()),
-        "" if budget is None else members[node].shortage(node),
-        _queue_bound(shard, members, shard_count),
+        any(group in report.paused_groups for _, report in reports if isinstance(report, MemoryReport)),
+        why,
+        _queue_bound(shard, full[1] if full else None, shard_count),
     )
 
 
-def _queue_bound(shard: Shard, members: Mapping[int, MemoryReport], shard_count: int) -> int | None:
+def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_count: int) -> int | None:
     """On a full node, queues stop growing like the keys that are never evicted."""
-    full = next((report for report in members.values() if report.is_full), None)
     if full is None or not shard.state.queues:
         return None
     small = int(full.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)

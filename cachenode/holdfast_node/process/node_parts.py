@@ -16,6 +16,7 @@ from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
+from holdfast_raft.node.disk_supervisor import STALLED_AFTER
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.asyncio_runner import AsyncioRunner
 from holdfast_raft.platform.clock import SystemClock
@@ -38,7 +39,7 @@ from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
 from holdfast_node.jobs.guards import JobGuards, check_range
 from holdfast_node.mirror.service import MirrorsService
-from holdfast_node.monitoring import health, heap_trim, memory, stopped_replicas
+from holdfast_node.monitoring import disk_watch, health, heap_trim, memory, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.namespace_traffic import MARK_S
 from holdfast_node.monitoring.spare_cpu import SpareCpu
@@ -50,6 +51,7 @@ from holdfast_node.node import addresses as address_book
 from holdfast_node.node import initial_cluster, outdated_copy
 from holdfast_node.node.access_sync import AccessSync, stored_table
 from holdfast_node.node.data_directory import (
+    NODE,
     ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
@@ -61,6 +63,7 @@ from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
+from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.memory_keeper import MemoryKeeper
 from holdfast_node.process.node_stats import NodeStats
 from holdfast_node.queues.queues import Queues
@@ -124,6 +127,7 @@ class NodeParts:
         self.displaced: DirectoryRefusedError | None = None
         self.restart_reason = ""  # why it shuts down by itself
         self._stopping = stopping
+        self._fatal = fatal
         self._stack = stack
         self._loop = asyncio.get_running_loop()
         self._clock = SystemClock()
@@ -136,7 +140,8 @@ class NodeParts:
         stack.push_async_callback(self._forwarder.close)
         self._is_open = False  # whether the gRPC port is open
         self._transport = self._make_transport(directory)
-        self._driver = self._make_driver(stored, fatal)
+        self._driver = self._make_driver(stored)
+        directory.disk = self._driver.disk
         self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
@@ -238,7 +243,7 @@ class NodeParts:
         self._stack.push_async_callback(asyncio.wait, [self._loop.create_task(audit.run())], timeout=AUDIT_S)
         self._stack.callback(audit.close)
         self._gate = Gate(stored_table(self._directory), audit)
-        self._access_sync = AccessSync(self._core, self._gate, self._directory)
+        self._access_sync = AccessSync(self._core, self._gate, self._directory, has_tls=self._tls is not None)
         self._gate.listeners.add(self._check_tls)
         self._check_tls()
         if self.displaced is not None:
@@ -256,7 +261,8 @@ class NodeParts:
             self._stopping.set()
 
     def _follow_callers(self) -> None:
-        self._proofs: set[bytes] = set()
+        self._proofs: dict[bytes, int] = {}  # their nodes
+        self._gate.version_of = lambda proof: self._access_sync.version_of(self._proofs.get(proof, 0))
         self._gate.listeners.add(self._review_soon)
         self._core.metadata_listeners.add(self._review_soon)
         self._review_callers()
@@ -273,9 +279,10 @@ class NodeParts:
             tls.members, tls.revoked = members, self._gate.revoked
             self._transport.check_certificates()
         hellos = filter(None, map(self._transport.last_hello, members))
-        before, self._proofs = self._proofs, {self._forwarder.proof, *(each.call_proof for each in hellos)}
-        if has_changed or before - self._proofs:
-            self._server.review(before - self._proofs)
+        proofs = {self._forwarder.proof: self.config.node} | {each.call_proof: each.node for each in hellos}
+        ended, self._proofs = self._proofs.keys() - proofs.keys(), proofs
+        if has_changed or ended:
+            self._server.review(ended)
 
     def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
@@ -295,13 +302,13 @@ class NodeParts:
             level=lambda: self._context.feature_level,
         )
 
-    def _make_driver(
-        self, stored: tuple[Disk, Wal, CommittedIndexes], fatal: Callable[[BaseException], None]
-    ) -> Driver:
+    def _make_driver(self, stored: tuple[Disk, Wal, CommittedIndexes]) -> Driver:
         disk, wal, committed = stored
         store = SnapshotStore(disk)
         runner = AsyncioRunner(self._loop)
-        self._stack.callback(runner.close)
+        self._directory_check = disk_watch.DirectoryCheck(self.config.data_dir, NODE)
+        self._stack.callback(self._directory_check.close)
+        self._stack.callback(self._close_threads, runner)
         driver = Driver(
             self.config.node,
             clock=self._clock,
@@ -311,7 +318,7 @@ class NodeParts:
             transport=self._transport,
             runner=runner,
             rng=random.Random(os.urandom(16)),
-            fatal=fatal,
+            fatal=self._fatal,
             timing=Timing(
                 self.config.election_min_ms / 1000,
                 self.config.election_max_ms / 1000,
@@ -322,6 +329,12 @@ class NodeParts:
         driver.on_stall = self._traffic.loop_stall_seconds.add
         self._stack.callback(driver.close)
         return driver
+
+    def _close_threads(self, runner: AsyncioRunner) -> None:
+        """A disk that hangs must not keep the process from ending."""
+        fault = self._driver.disk.fault
+        if not runner.close(TRANSFER_S if fault else STALLED_AFTER):
+            self._fatal(TimeoutError(fault or f"a write has not ended within {STALLED_AFTER:g} s"))
 
     def _make_transport(self, directory: DataDirectory) -> TcpTransport:
         config = self.config
@@ -357,6 +370,7 @@ class NodeParts:
         self._core.addresses.set_peer_address(node, peer_address)
         self.peers_changed()
         self._review_soon()
+        self._loop.call_soon(self._access_sync.met, node)
 
     def identity_taken(self, why: str) -> None:
         """Ends this process, because another one keeps the node's identity."""
@@ -472,11 +486,18 @@ class NodeParts:
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
+        disk = DiskKeeper(self._core, self._directory, self._wal.options)
         keeper = MemoryKeeper(
-            self._core, self._directory, self._measure_memory, self._reads_memory_reports, self._fit_buffers
+            self._core,
+            self._directory,
+            self._measure_memory,
+            self._reads_memory_reports,
+            self._fit_buffers,
+            disk,
         )
         background.append(keeper.run())
-        background.append(self._mark_namespaces())
+        background += [self._mark_namespaces(), disk_watch.watch_loop(self.config.data_dir)]
+        background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         for work in background:
@@ -502,11 +523,12 @@ class NodeParts:
         """Lowers the limits on requests, responses and watches while little memory is free."""
         streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
         bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
-        if streams_share == self._server.calls.share:
+        if (streams_share, bytes_share) == (self._server.calls.share, self._context.buffers_share):
             return
         self._budget.fit(streams_share, bytes_share)
         self._server.calls.share = streams_share
         self._server.received.share = self._server.untaken.share = self._context.buffers_share = bytes_share
+        self._context.outboxes.share = bytes_share
         self._context.unsent.bytes_max = int(limits.NODE_UNSENT_BYTES_MAX * bytes_share)
 
     async def _mark_namespaces(self) -> None:
@@ -534,7 +556,7 @@ class NodeParts:
         queues = Queues(context, self._core, self._gateway)
         placement = PlacementService(context, self._node, self._core, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
-        gatherer = Gatherer(context, self._core, placement, self._forwarder, devices.store)
+        gatherer = Gatherer(context, self._core, placement, self._forwarder, devices.store, self._survivor)
         admin = placement.admin.handlers()
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         context.range_guards[JOBS_NAMESPACE] = check_range

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
@@ -16,7 +17,6 @@ from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
-from holdfast_raft.consensus.group import Group
 from holdfast_raft.errors import RaftError
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.node.nap_cache import NapCache
@@ -39,6 +39,7 @@ from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
+from holdfast_node.node.replica import is_catching_up
 from holdfast_node.placement.node_messages import NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.quotas.tenants.tenants import Tenants
@@ -50,6 +51,8 @@ from holdfast_node.status.differences import Differences
 
 log = logging.getLogger(__name__)
 
+DISK_SHARE_MAX = 0.8
+"""A node warns when its keys and its WAL need more than this of its disk space."""
 INSECURE = "insecure: this node accepts plaintext from other machines"
 OPEN = (
     "insecure: anyone who reaches this node can read and change everything, because rights are off and it"
@@ -133,10 +136,14 @@ class NodeStats:
     def own_problems(self) -> Mapping[str, str]:
         shortage = self._driver.disk_shortage()
         found = {"disk-full": [shortage] if shortage else [], **self._warnings()}
+        found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
         return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
 
-    def disk_free_bytes(self) -> int:
-        return self._driver.store.disk.free_bytes()
+    def disk_free_bytes(self) -> int | None:
+        try:  # the question might hang too
+            return None if self._driver.disk.is_lagging else self._driver.store.disk.free_bytes()
+        except OSError:
+            return None
 
     def backup_ms(self) -> int:
         return 1000 * self.backups.whole
@@ -147,7 +154,20 @@ class NodeStats:
             "insecure": self._openings(),
             "certificate": self._tls.warnings() if self._tls else [],
             "access": self._gate.warnings(),
+            "disk-low": self._disk_warnings(),
         }
+
+    def _disk_warnings(self) -> list[str]:
+        disk, node = self._core.agent.memory.disk, self._config.node
+        if (
+            disk is None
+            or self._driver.room.is_full
+            or disk.needed_bytes <= DISK_SHARE_MAX * disk.limit_bytes
+        ):
+            return []
+        state = "has no disk space for more keys" if disk.is_full or disk.is_out else "has little disk space"
+        needs = f"its keys and its log need {disk.needed_bytes >> 20} MiB in {self._config.data_dir}"
+        return [f"node {node} {state}: {needs}, and it has {disk.limit_bytes >> 20} MiB"]
 
     def _memory_warnings(self) -> list[str]:
         own = self._core.agent.memory
@@ -235,6 +255,8 @@ class NodeStats:
                 *self._memory_warnings(),
             ),
             knows_rights=self._gate.is_known.is_set(),
+            doubts_rights=self._gate.awaits_leader,
+            disk_fault=driver.disk.fault,
         )
 
     def _facts_of(self, number: int) -> ReplicaFacts | None:
@@ -242,7 +264,7 @@ class NodeStats:
         if self._has_ended(number):
             return None
         is_placement = isinstance(self._core.local_replicas.replicas.get(number), PlacementReplica)
-        return ReplicaFacts(number, group.has_quorum(), group.stopped, _is_catching_up(group), is_placement)
+        return ReplicaFacts(number, group.has_quorum(), group.stopped, is_catching_up(group), is_placement)
 
     def _is_in_cluster(self) -> bool:
         """Whether it has received metadata and is connected to a majority of the placement group."""
@@ -287,9 +309,9 @@ class NodeStats:
 
     def _clock_offsets(self) -> dict[int, int]:
         """The difference of each node's wall clock from the median, ms; positive: ahead."""
-        walls = {self._config.node: self._driver.clock.wall_ms(), **self._driver.peer_walls_ms()}
+        walls = self._driver.wall_offsets_ms()
         middle = median(list(walls.values()))
-        return {node: wall_ms - middle for node, wall_ms in walls.items()}
+        return {node: round(wall_ms - middle) for node, wall_ms in walls.items()}
 
     # ---- metrics.Facts ------------------------------------------------------------------
 
@@ -299,7 +321,7 @@ class NodeStats:
     def node_figures(self) -> Mapping[str, float]:
         figures = {
             "wal_disk_full": float(self._driver.disk_is_full()),
-            "clock_offset_seconds": self._clock_offsets()[self._config.node] / 1000,
+            "disk_fault": float(bool(self._driver.disk.fault)),
             "backup_timestamp_seconds": self.backups.whole,
             "backup_partial_timestamp_seconds": self.backups.partial,
             "placement_leading": float(self._core.controller is not None and self._core.controller.leads),
@@ -311,9 +333,13 @@ class NodeStats:
             "feature_level": self._core.level,
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
-            "auth_enabled": float(self._gate.enabled),
             "auth_stale": float(self._gate.is_stale),
         }
+        offsets = self._clock_offsets()
+        if len(offsets) > 1 or not self._core.addresses.peers_of(self._config.node):
+            figures["clock_offset_seconds"] = offsets[self._config.node] / 1000
+        if self._gate.enabled or self._gate.is_off:
+            figures["auth_enabled"] = float(self._gate.enabled)
         if use := memory.nearest_limit(setting_bytes=self._config.memory_limit_bytes):
             figures["memory_used_bytes"], figures["memory_limit_bytes"] = use
             figures["memory_resident_bytes"] = memory.resident_bytes()
@@ -323,6 +349,8 @@ class NodeStats:
                 own.keys_bytes_max,
             )
             figures["memory_full"] = float(own.is_full)
+        if (disk := own.disk) is not None:
+            figures["disk_needed_bytes"], figures["disk_limit_bytes"] = disk.needed_bytes, disk.limit_bytes
         if self._tls is not None:
             figures["tls_expiry_timestamp_seconds"] = self._tls.valid_until
             figures["tls_reload_failed"] = float(bool(self._tls.reload_problem))
@@ -359,7 +387,11 @@ class NodeStats:
         }
 
     def _namespace_figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
-        """Only leaders count their content, so that the sum over all nodes has each key once."""
+        """Only leaders count their content, so that the sum over all nodes has each key once.
+
+        Other nodes give no sample, or the sum would be 0 while no leader is left.
+        """
+        shard_counts = Counter(shard.namespace for shard in self._core.routing.map.shards)
         led: dict[str, list[State]] = {name: [] for name in self._core.namespaces}
         queues: dict[int, QueueFigures] = {}
         for shard in self._core.routing.local_shards():
@@ -370,14 +402,18 @@ class NodeStats:
         for state in led.get(JOBS_NAMESPACE, ()):
             yield from job_samples(state._space.buckets)
         for name, space in sorted(self._core.namespaces.items()):
-            yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
-            yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
-            yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
+            yield "namespace_shards", (name,), shard_counts[name]
+            yield "namespace_led_shards", (name,), len(led[name])
             yield "namespace_watches", (name,), self._tenants.watch_count(name)
             yield "namespace_evicts", (name,), float(space.eviction != Eviction.NOEVICT)
             for limit, value in space.limits._asdict().items():
                 if value:
                     yield "namespace_limit", (name, limit), value
+            if not led[name]:
+                continue
+            yield "namespace_keys", (name,), sum(state.key_count for state in led[name])
+            yield "namespace_bytes", (name,), sum(state.byte_count for state in led[name])
+            yield "namespace_budget_bytes", (name,), sum(state.policy.budget_bytes for state in led[name])
             for consumer in space.consumers:
                 yield from _queue_samples((name, consumer.name), queues.get(consumer.id, QueueFigures(0)))
 
@@ -393,13 +429,9 @@ def _queue_samples(
     yield "queue_uncopied_keys", labels, queue.uncopied_keys
 
 
-def _is_catching_up(group: Group) -> bool:
-    """Whether it still applies old entries. Until then it cannot lead or serve reads."""
-    return group.is_recovering() or (group.engine.is_leader and not group.is_leader)
-
-
 def _figures(figures: ShardFigures) -> dict[str, float | None]:
     status, stats, age_ms = figures.status, figures.stats, figures.staleness_ms
+    lag = status.commit_index - status.applied_index  # without a leader, the commit index may be old
     return {
         "keys": stats["keys"],
         "bytes": stats["bytes"],
@@ -415,7 +447,7 @@ def _figures(figures: ShardFigures) -> dict[str, float | None]:
         "term": status.term,
         "leader_changes": status.leader_changes,
         "commit_index": status.commit_index,
-        "lag_entries": status.commit_index - status.applied_index,
+        "lag_entries": lag if lag or status.has_quorum else None,
         "staleness_seconds": None if age_ms is None else age_ms / 1000,
         "log_bytes": status.log_bytes,
     }

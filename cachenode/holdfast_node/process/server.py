@@ -163,10 +163,12 @@ async def _started(
     disk = disk or FileDisk(config.data_dir)
     options = WalOptions(segment_bytes=config.wal_segment_bytes, total_bytes_max=config.wal_total_bytes_max)
     # In threads, so that the event loop keeps answering probes.
-    wal = await asyncio.to_thread(Wal.open, disk, options)
+    space_bytes = await asyncio.to_thread(disk.free_bytes) + await asyncio.to_thread(disk.used_bytes)
+    wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes))
     stack.callback(wal.close)
     committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
     stack.callback(committed.close)
+    stack.callback(committed.write)
     server = NodeParts(config, directory, (disk, wal, committed), http, tls, fatal, stack, stopping)
     await server.open_replicas()
     await server.meet_peers()

@@ -23,6 +23,7 @@ from holdfast_node.queues.waits import QueueWaits
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.field_count import parse
 from holdfast_node.requests.methods import Method, methods_of
 from holdfast_node.rpc.cache.shard_calls import PAUSE_S
 from holdfast_node.rpc.text import add_text_to_changes
@@ -128,7 +129,7 @@ class ChangesService:
         self, request: pb.ChangesConfirmRequest | pb.ChangesTakeRequest, call: Call
     ) -> int:
         try:
-            receipt = Receipt.FromString(request.receipt)
+            receipt = parse(Receipt, request.receipt)
         except WireError:
             receipt = Receipt()
         page = receipt.confirm

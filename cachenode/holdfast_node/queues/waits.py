@@ -219,5 +219,5 @@ class QueueWaits:
         return context.address_of(nodes[0]) if nodes else ""
 
     async def _forward(self, address: str, request: Any, timeout_s: float, call: Call) -> None:
-        headers = self._forwarder.forwarding(call.caller.vouched())
+        headers = self._forwarder.forwarding(call.caller.forwarded())
         await self._forwarder.ask(address, request, timeout_s, metadata=headers)

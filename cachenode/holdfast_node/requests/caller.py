@@ -31,6 +31,7 @@ from holdfast_node.cache.op import DELETE, KIND_NAMES, PUT, QUEUE_KINDS, Op
 from holdfast_node.shard.writes import Outcomes, WriteDone
 
 _CLEARED: Final = ":cleared"
+_VERSION_DIGITS_MAX: Final = 20
 _NOBODY: Final = Claim()
 _BEFORE_JOINING: Final = ("Placement/GetMap", "read the map")  # for the id of the cluster; it sees no shard
 
@@ -40,7 +41,7 @@ class Credentials(NamedTuple):
 
     Attributes:
         authorization: the header with an API token.
-        node_secret, acting_for: the headers of a node that forwards.
+        node_secret, acting_for, evidence: the headers of a node that forwards.
         certificate, holder: what TLS has verified, and whose it is.
         is_local: it has come through the Unix socket in the data directory.
         peer: the client's address, for the audit log.
@@ -53,6 +54,7 @@ class Credentials(NamedTuple):
     holder: Holder = Holder()
     is_local: bool = False
     peer: str = ""
+    evidence: str = ""
 
 
 def proof_of(secret: str) -> bytes:
@@ -69,6 +71,7 @@ class Caller:
         self._credentials = credentials
         self._is_proof = is_proof
         self._is_cleared = self._is_node = False
+        self._evidence = credentials.evidence
         self.has_node_secret = credentials.node_secret is not None
         """Only then can `is_node` and `claim` raise."""
 
@@ -86,14 +89,20 @@ class Caller:
     @cached_property
     def claim(self) -> Claim:
         if self.is_node:
-            return _forwarded(self._credentials.acting_for)
+            return _forwarded(self._credentials.acting_for, self._evidence)
+        keys = ",".join(self.keys)
         if self._credentials.authorization is not None:
-            return Claim.of_authorization(self._credentials.authorization)
+            return Claim.of_authorization(self._credentials.authorization)._replace(keys=keys)
         name, device = self._connected_as(), self._credentials.holder.device
-        return _NOBODY if name == ANONYMOUS and not device else Claim(name, device=device)
+        return Claim(name, device=device, keys=keys) if name != ANONYMOUS or device or keys else _NOBODY
 
     def _connected_as(self) -> str:
         return LOCAL if self._credentials.is_local else self._credentials.holder.name
+
+    @property
+    def is_local(self) -> bool:
+        """Whether it has come through the Unix socket, whose rights are in no table."""
+        return self._credentials.is_local
 
     @property
     def keys(self) -> tuple[str, ...]:
@@ -119,14 +128,34 @@ class Caller:
         as_node = Credentials(certificate=certificate, holder=Holder(NODE), peer=self._credentials.peer)
         return Caller(self._gate, as_node, self._is_proof)
 
-    def of_frame(self, forwarded_for: str) -> Caller:
-        """The caller of one frame of this stream."""
+    def of_frame(self, forwarded_for: str, evidence: str) -> Caller:
+        """The caller of one frame of this stream. Raises HoldfastError."""
         if not self.is_node:
             return self
         other = Caller(self._gate, self._credentials, self._is_proof)
-        other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED))
+        other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED), evidence)
         other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
+        other._evidence = evidence
+        other.check_forwarder()
         return other
+
+    def check_forwarder(self) -> None:
+        """What this node cannot check again, the forwarding one must have checked by rights that are as new.
+
+        That is the work of a service, and the certificate if a node of release 0.3.0 or earlier forwards.
+        """
+        gate, version = self._gate, self._evidence.partition(" ")[0]
+        if self._is_cleared:
+            needed = gate.table.version if gate.enabled else gate.revoked_version
+        else:
+            needed = 0 if version or self.claim.name in (NODE, LOCAL) else gate.revoked_version
+        if not needed:
+            return
+        is_told = version.isdecimal() and len(version) <= _VERSION_DIGITS_MAX
+        used = int(version) if is_told else gate.version_of(proof_of(self._credentials.node_secret or ""))
+        if used is not None and used < needed:
+            message = f"the forwarding node has version {used} of the rights, not {needed}: try another node"
+            raise error(Reason.STOPPED, message)
 
     def cleared(self, namespace: str) -> Caller:
         """The same caller with a right to all keys, for a service that has made its own checks.
@@ -154,8 +183,16 @@ class Caller:
         """The one that its credential names; empty: none."""
         return self._gate.identify(self.claim).device
 
+    def forwarded(self) -> str:
+        """What a node is told when a call is forwarded to it: `vouched`, a space and `evidence`."""
+        return f"{self.vouched()} {self.evidence()}"
+
+    def evidence(self) -> str:
+        """The version of the rights that this node checks by, and the keys of the certificate."""
+        return f"{self._gate.table.version} {self.claim.keys}".rstrip()
+
     def vouched(self) -> str:
-        """The caller as this node has checked it, for a node that the call is forwarded to.
+        """The caller as this node has checked it.
 
         USER[/DEVICE]:TOKEN_ID[:cleared]. To a node that knows no such devices, USER/DEVICE is no user.
         """
@@ -166,10 +203,10 @@ class Caller:
         name = f"{claim.name}/{quote(found.device, safe='')}" if found.device else found.name
         return ANONYMOUS if name == ANONYMOUS else f"{name}:{claim.token_id}{_CLEARED * self._is_cleared}"
 
-    def batch_key(self, namespace: str) -> tuple[str, str]:
+    def batch_key(self, namespace: str) -> tuple[str, str, str]:
         """Callers with the same key have the same rights and audit records. It begins with `vouched`."""
         is_audited = self._gate.is_active and self._gate.settings_of(namespace).audit_writes
-        return self.vouched(), self._credentials.peer if is_audited else ""
+        return self.vouched(), self.claim.keys, self._credentials.peer if is_audited else ""
 
     # ---- checks ----
 
@@ -177,6 +214,11 @@ class Caller:
         """Its rights. act: what it has asked for, for the audit log."""
         found = self._gate.identify(self.claim)
         if found.grants is None:
+            if found.is_shut_out:
+                if self._credentials.holder.is_shut_out:
+                    raise self.refused_certificate({"act": act})
+                # Its connection is about to be closed. The next one may have a renewed certificate.
+                raise error(Reason.STOPPED, found.problem)
             is_by_certificate = not (self.claim.token_id or self.is_node)
             if is_by_certificate and found.name == ANONYMOUS and self._credentials.holder.problem:
                 raise self.refused_certificate({"act": act})
@@ -285,10 +327,10 @@ class Caller:
         return recording, author
 
 
-def _forwarded(text: str) -> Claim:
+def _forwarded(text: str, evidence: str) -> Claim:
     name, _, token_id = text.partition(":")
     name, _, device = name.partition("/")
-    return Claim(name or ANONYMOUS, token_id, None, device and unquote(device))
+    return Claim(name or ANONYMOUS, token_id, None, device and unquote(device), evidence.partition(" ")[2])
 
 
 def _described(namespace: str, op: Op, skip: int) -> dict[str, Any]:

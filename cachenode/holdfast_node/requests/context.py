@@ -20,6 +20,7 @@ from holdfast_node.placement.cluster import START_OR_RECOVER
 from holdfast_node.quotas.tenants.tenants import Tenant, Tenants
 from holdfast_node.quotas.tenants.watches import Watches
 from holdfast_node.requests.caller import Caller, Credentials
+from holdfast_node.requests.outbox import Outboxes
 from holdfast_node.requests.unsent import Unsent
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing.slow import SlowOperations
@@ -49,7 +50,7 @@ class NodeContext:
         gate: decides who may do what.
         is_node_proof: see `Caller`.
         direct_address: where clients reach the direct path; empty: it is off.
-        unsent: the memory of responses.
+        unsent, outboxes: the memory of responses, and that of events for watchers.
         buffers_share: of the usual limit on unanswered requests; below 1 while memory is short.
         slow: the latest slow operations. tracer: None while tracing is off.
         tenants: how the namespaces share this node.
@@ -72,6 +73,7 @@ class NodeContext:
     is_node_proof: Callable[[bytes], bool] = lambda _: False
     direct_address: str = ""
     unsent: Unsent = field(default_factory=Unsent)
+    outboxes: Outboxes = field(default_factory=Outboxes)
     buffers_share: float = 1.0
     slow: SlowOperations = field(default_factory=SlowOperations)
     tracer: Tracer | None = None

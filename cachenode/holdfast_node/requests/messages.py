@@ -23,7 +23,9 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.results import ChangePage, OpResult
+from holdfast_node.requests.field_count import TooManyFieldsError, parse, varint_at
 
+_SEQUENCE_TAG = 0x08
 _REASON_TEXT = {
     Reason.CONDITION_FAILED: "the condition did not hold",
     Reason.WRONG_TYPE: "the stored value is not what the operation needs",
@@ -84,7 +86,9 @@ def error_of(result: OpResult) -> HoldfastError:
 def token_of(data: bytes, cluster_id: str, incarnation: int = 0) -> Token:
     """The token a client sent. Raises BAD_TOKEN."""
     try:
-        found = types.Token.FromString(data)
+        found = parse(types.Token, data)
+    except TooManyFieldsError:
+        raise _bad_token(f"it may have {limits.TOKEN_ENTRIES_MAX} entries") from None
     except WireError:
         raise _bad_token("the bytes are not a holdfast.v1.Token") from None
     if other := other_origin(found.cluster_id, found.incarnation, cluster_id, incarnation):
@@ -119,7 +123,10 @@ def sequences_of(operations: Iterable[bytes]) -> list[int]:
     found = []
     for data in operations:
         try:
-            found.append(pb.Operation.FromString(data).sequence)
+            found.append(parse(pb.Operation, data).sequence)
+        except TooManyFieldsError:  # encoders write the sequence first; a valid one has at most 9 bytes
+            is_first = data[0] == _SEQUENCE_TAG and min(data[1:10]) < 128
+            found.append(varint_at(data, 1)[0] if is_first else 0)
         except WireError:
             found.append(0)
     return found

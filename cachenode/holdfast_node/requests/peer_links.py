@@ -154,6 +154,7 @@ class PeerLink(Link):
             answered_below=batch.answered_below,
             timeout_ms=max(1, int(1000 * (batch.deadline - self._owner.now()))),
             forwarded_for=batch.forwarded_for,
+            forwarded_with=batch.forwarded_with,
             tag=batch.tag,
             session=b"" if batch.session == self.session else batch.session,
             for_consumers=requests[0].op.kind in QUEUE_KINDS,

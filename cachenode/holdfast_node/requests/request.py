@@ -165,17 +165,18 @@ class RequestBatch(Batch):
 
     Attributes:
         requests: those without an answer, by sequence.
-        forwarded_for: the caller, as this node vouches for it.
+        forwarded_for, forwarded_with: the caller, as this node vouches for it.
         is_started: its operations may have taken effect.
     """
 
-    __slots__ = ("address", "forwarded_for", "is_started", "requests", "size_bytes")
+    __slots__ = ("address", "forwarded_for", "forwarded_with", "is_started", "requests", "size_bytes")
 
     def __init__(self, address: str, forwarded_for: str, *arguments: Any, **named: Any) -> None:
         """The other arguments are those of Batch."""
         super().__init__(*arguments, **named)
         self.address = address
         self.forwarded_for = forwarded_for
+        self.forwarded_with = self.caller.evidence() if address else ""
         self.requests: dict[int, Request] = {}
         self.size_bytes = 0
         self.is_started = False

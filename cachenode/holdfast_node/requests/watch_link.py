@@ -2,7 +2,7 @@
 
 Invariant: a watch that was not cancelled here ends with one `cancelled` response, also if the stream breaks.
 
-Device signals (devices/signals.py) and prefix watches (rpc/prefix_watch.py) decide where to watch, and when
+Device signals (devices/signals.py) and feeds of prefixes (rpc/prefix/feed.py) decide where to watch, and when
 to leave a replica.
 """
 

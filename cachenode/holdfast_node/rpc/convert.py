@@ -28,8 +28,8 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each, decode_operation, decode_operations
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.op import Op
+from holdfast_node.requests.field_count import TooManyFieldsError, parse
 from holdfast_node.requests.messages import error_message, invalid, refusal_of, say_places
-from holdfast_node.rpc.field_count import has_more_fields
 from holdfast_node.shard.watch_hub import Encode
 from holdfast_node.shard.watcher import WatchBatch
 from holdfast_node.v1 import frame_pb2 as private
@@ -37,21 +37,19 @@ from holdfast_node.v1 import frame_pb2 as private
 
 def parsed(kind: Any, data: bytes) -> Any:
     """A request of this message class. Raises INVALID."""
-    _check_fields(kind, data)
     try:
+        if len(data) > limits.UNCOUNTED_FIELDS_BYTES:
+            is_restore = kind.DESCRIPTOR.file is backup_pb2.DESCRIPTOR
+            return parse(kind, data, limits.RESTORE_FIELDS_MAX if is_restore else limits.REQUEST_FIELDS_MAX)
         return kind.FromString(data)
     except WireError as problem:
-        raise invalid("", f"the bytes are not a request of this method: {problem}") from None
+        raise _unparsed(problem, f"a request of this method: {problem}") from None
 
 
-def _check_fields(kind: Any, data: bytes) -> None:
-    """A restore brings a whole access table, so the methods of Backup have no such limit."""
-    if (
-        len(data) > limits.UNCOUNTED_FIELDS_BYTES
-        and kind.DESCRIPTOR.file is not backup_pb2.DESCRIPTOR
-        and has_more_fields(kind.DESCRIPTOR, data, limits.REQUEST_FIELDS_MAX)
-    ):
-        raise invalid("", f"a request may have {limits.REQUEST_FIELDS_MAX} fields: divide it into several")
+def _unparsed(problem: WireError, expected: str) -> HoldfastError:
+    if isinstance(problem, TooManyFieldsError):
+        return invalid("", f"a request {problem}: divide it into several")
+    return invalid("", f"the bytes are not {expected}")
 
 
 # ---- ranges ---------------------------------------------------------------
@@ -86,16 +84,25 @@ def fill_range(keys: pb.KeyRange, request: Any, field: str) -> None:
 def frame_of(data: bytes) -> private.RawStreamRequest:
     """Parses a frame; its operations stay bytes. Raises INVALID if the bytes are not a frame."""
     try:
+        if len(data) > limits.UNCOUNTED_FIELDS_BYTES:
+            return parse(private.RawStreamRequest, data)
         return private.RawStreamRequest.FromString(data)
-    except WireError:
-        raise invalid("", "the bytes are not a holdfast.v1.StreamRequest") from None
+    except WireError as problem:
+        raise _unparsed(problem, "a holdfast.v1.StreamRequest") from None
 
 
 def operations_of(
     data: bytes, frame: private.RawStreamRequest, units: Units | None = None
 ) -> list[Op | DecodeError]:
-    """Decodes and validates the operations of a frame that `frame_of` has parsed."""
+    """Decodes and validates the operations of a frame that `frame_of` has parsed.
+
+    Those of a large frame are parsed one at a time. That bounds the memory as counting their fields would,
+    but costs nothing, and refuses no frame of many valid transactions.
+    """
     try:
+        if len(data) > limits.UNCOUNTED_FIELDS_BYTES:
+            operations = frame.operations[:]
+            return decode_operations((parse(pb.Operation, each) for each in operations), operations, units)
         messages = pb.StreamRequest.FromString(data).operations
     except WireError:
         return decode_each(frame.operations, units)
@@ -125,7 +132,7 @@ def session_of(hello: bytes) -> bytes:
     if not hello:
         raise invalid("hello", "is required in the first frame of a stream")
     try:
-        message = pb.Hello.FromString(hello)
+        message = parse(pb.Hello, hello)
     except WireError:
         raise invalid("hello", "is not a holdfast.v1.Hello") from None
     if len(message.session) != limits.SESSION_ID_BYTES:
@@ -141,11 +148,10 @@ def session_of(hello: bytes) -> bytes:
 
 def watch_request_of(data: bytes) -> pb.WatchRequest:
     """Parses a request of a watch stream. Raises INVALID."""
-    _check_fields(pb.WatchRequest, data)
     try:
-        return pb.WatchRequest.FromString(data)
-    except WireError:
-        raise invalid("", "the bytes are not a holdfast.v1.WatchRequest") from None
+        return parse(pb.WatchRequest, data)
+    except WireError as problem:
+        raise _unparsed(problem, "a holdfast.v1.WatchRequest") from None
 
 
 def watch_range(start: pb.WatchStart, units: Units | None = None) -> tuple[KeyRange, KeyRange | None]:

@@ -10,6 +10,7 @@ A handler runs in a task, which is cancelled when the call ends. Quick methods s
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Coroutine, Iterable
 from functools import partial
@@ -36,6 +37,7 @@ class Handlers:
 
     def __init__(self, context: NodeContext, config: Config, methods: Iterable[Method]) -> None:
         self._context = context
+        self._gate = context.gate
         self._methods = {method.path.encode(): method for method in methods}
         self._names = {method.path: method.path.removeprefix(OURS) for method in self._methods.values()}
         self._general = {method.path: partial(self._start_quick, method) for method in self._methods.values()}
@@ -61,7 +63,7 @@ class Handlers:
         tracer = self._context.tracer
         if tracer is not None and (call.traceparent[54:55] in SAMPLED_DIGITS or tracer.has_ratio):
             self._trace(tracer, method, call)
-        if method.is_quick and (self._is_formed or self._check_formed()):
+        if method.is_quick and (self._is_formed or self._check_formed()) and not self._gate.is_in_doubt():
             if method.shortcut is None or call.caller.has_node_secret:
                 self._start_quick(method, data, call)
             else:
@@ -115,8 +117,22 @@ class Handlers:
             raise method.refusal(convert.parsed(method.request, data), call, problem) from None
         self._start_quick(method, data, call)
 
+    def _needs_sure_rights(self, method: Method, call: Call) -> bool:
+        """Probes, the local administrator and the nodes themselves must be able to repair a cluster."""
+        name, caller = self._names[method.path], call.caller
+        if name == method.path and self._open[name.split(".")[1]]:
+            return False
+        with contextlib.suppress(HoldfastError):  # a node that is not known yet
+            if caller.is_node and not call.is_forwarded and name not in rights.DATA:
+                return False
+        return not caller.is_local
+
     async def _serve(self, method: Method, data: bytes, call: Call) -> None:
         try:
+            if self._gate.is_in_doubt() and self._needs_sure_rights(method, call):
+                await self._gate.settled()
+            if call.is_forwarded and self._gate.revoked and call.caller.is_node:
+                call.caller.check_forwarder()
             if method.is_quick:
                 await self._start_when_formed(method, data, call)
                 return

@@ -13,7 +13,7 @@ def refusal(gate: Gate, path: str, authorization: str, peer: str) -> Page | None
     """The answer to a caller without the permission to monitor; None if it has it."""
     if path in ("/healthz", "/readyz"):
         return None
-    if not gate.is_known.is_set():
+    if not gate.is_known.is_set() or gate.is_in_doubt():
         return text(503, "this node waits for the rights from the placement group")
     caller = Caller(gate, Credentials(authorization or None, peer=peer), lambda _: False)
     try:

@@ -1,11 +1,11 @@
-"""The service holdfast.v1.Watch: many watches on one stream. prefix_watch.py builds WatchPrefix on it.
+"""The service holdfast.v1.Watch: many watches on one stream. prefix/ builds WatchPrefix on it.
 
 Each watch subscribes to the hub of its shard, which delivers batches of encoded events. The stream adds the
 number of the watch and sends the batches in order. If the client supports it, several batches share one
 message.
 
-Unsent batches count against their watcher. The hub cancels the watch of a slow client with BUSY and a point
-to resume from, so memory stays bounded.
+Unsent batches count against their watcher, and their events against the node (requests/outbox.py). Beyond
+either limit the watch of a slow client is cancelled with BUSY and a point to resume from.
 
 Invariants: an invalid request does not end the stream; if it cannot be parsed, watch 0 is cancelled in
 response. After a half-close by the client, its watches continue until the last one ends (grpcurl closes its
@@ -16,6 +16,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple
 
 from holdfast._shared.network.direct import EOF
 from holdfast.errors import HoldfastError, Reason, error
@@ -29,13 +31,16 @@ from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.quotas.tenants.watches import Watches
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call, Stream
-from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.events import Events
 from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.requests.outbox import Outbox, Outboxes
 from holdfast_node.requests.unsent import STALLED_S
 from holdfast_node.requests.watch_link import relay
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.prefix_watch import PrefixWatch
+from holdfast_node.rpc.prefix.feeds import Feeds
+from holdfast_node.rpc.prefix.watch import PrefixWatch, Rewrite
 from holdfast_node.rpc.text import events_with_text
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watch_hub import RETRY_AFTER_MS
@@ -47,6 +52,8 @@ ANSWERS_WAITING_MAX = 1000
 MESSAGE_BYTES = 256 * limits.KIB
 # Minimum size that a batch counts for. The last batch of a watch has no events but names the new shards.
 BATCH_BYTES_MIN = 1024
+# Events of this size begin a message, so that they need not be copied into it.
+UNCOPIED_BYTES = 4 * limits.KIB
 
 
 class WatchService:
@@ -55,6 +62,8 @@ class WatchService:
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context = context
         self._forwarder = forwarder
+        self._feeds = Feeds(context, self._serve_feed)
+        self._published = _Published(context.outboxes)
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
@@ -63,29 +72,55 @@ class WatchService:
     async def watch(self, _: None, call: Call) -> None:
         """Serves one stream to its end."""
         await self._context.formed()
-        await WatchStream(self._context, call.caller, call.stream, counts=not call.caller.is_node).run()
+        caller = call.caller
+        await WatchStream(
+            self._context, caller, call.stream, self._published, counts=not caller.is_node
+        ).run()
 
-    async def watch_prefix(self, request: pb.WatchPrefixRequest, call: Call) -> None:
+    async def watch_prefix(
+        self, request: pb.WatchPrefixRequest, call: Call, rewrite: Rewrite | None = None
+    ) -> None:
         """Serves one call until it is cancelled or fails."""
         context = self._context
-
-        async def serve_at(node: int, stream: Stream) -> None:
-            if node == context.node:
-                caller = call.caller.cleared(request.namespace or DEFAULT_NAMESPACE)
-                await WatchStream(context, caller, stream, counts=False).run()
-            else:
-                await relay(self._forwarder, context.address_of(node), stream)
-
         await context.formed()
-        watch = PrefixWatch(context, request, call, serve_at)
+        watch = PrefixWatch(context, self._feeds, request, call, rewrite)
         async with context.counted_watch(request.namespace or DEFAULT_NAMESPACE, resumes=bool(request.point)):
             await watch.run()
+
+    async def _serve_feed(self, node: int, stream: Stream) -> None:
+        """A feed may read everything. Each of its calls checks its own caller."""
+        context = self._context
+        if node == context.node:
+            caller = context.caller(Credentials(is_local=True))
+            await WatchStream(context, caller, stream, self._published, counts=False).run()
+        else:
+            await relay(self._forwarder, context.address_of(node), stream)
+
+
+class _Published:
+    """The batches of this pass of the event loop, so that watches with equal ones share their events."""
+
+    def __init__(self, outboxes: Outboxes) -> None:
+        self._outboxes = outboxes
+        self._events: dict[tuple[bool | bytes, ...], Events] = {}
+
+    def shared(self, encoded: list[bytes], *, has_text: bool) -> Events:
+        key: tuple[bool | bytes, ...] = (has_text, *encoded)
+        if (found := self._events.get(key)) is None:
+            if not self._events:
+                asyncio.get_running_loop().call_soon(self._end_pass)
+            found = self._events[key] = Events(events_with_text(encoded) if has_text else encoded)
+        return found
+
+    def _end_pass(self) -> None:
+        self._events.clear()
+        self._outboxes.make_room()  # not earlier: it cancels watchers, and a hub may be serving them
 
 
 class _Watch:
     """One watch of a stream. `watcher` is None until the hub has accepted it."""
 
-    __slots__ = ("counted_in", "has_text", "number", "scan", "shard", "watcher")
+    __slots__ = ("counted_in", "has_text", "number", "scan", "sent", "shard", "watcher")
 
     def __init__(self, number: int, shard: Shard, scan: Op, *, has_text: bool) -> None:
         """scan: needs the same rights. has_text: its events get text fields."""
@@ -95,20 +130,33 @@ class _Watch:
         self.has_text = has_text
         self.watcher: Watcher | None = None
         self.counted_in: Watches | None = None
+        self.sent: tuple[int, int | None] = (0, None)  # the group and revision of its last point
+
+
+class _Unsent(NamedTuple):
+    """watch: None if it has ended, or never began. events: those of the batch, if it has any."""
+
+    watch: _Watch | None
+    number: int
+    batch: WatchBatch
+    events: Events | None = None
 
 
 class WatchStream:
     """Serves one stream; `run` ends with it."""
 
-    def __init__(self, context: NodeContext, caller: Caller, stream: Stream, *, counts: bool) -> None:
+    def __init__(
+        self, context: NodeContext, caller: Caller, stream: Stream, published: _Published, *, counts: bool
+    ) -> None:
         """counts: its watches count against their limit. Those that a node opens for a call do not."""
         self._counts = counts
         self._context = context
         self._stream = stream
         self._caller = caller
         self._watches: dict[int, _Watch] = {}
-        # Unsent batches, in order. The response to an invalid request has no watch.
-        self._queue: deque[tuple[_Watch | None, int, WatchBatch]] = deque()
+        self._published = published
+        self._queue: deque[_Unsent] = deque()
+        self._outbox = Outbox(context.outboxes, stream, self._drop_events)
         self._is_sending = False  # batches that have left the queue
         self._packed = False
         self._room = ReplayRoom(limits.STREAM_REPLAY_BYTES_MAX)
@@ -134,10 +182,11 @@ class WatchStream:
         finally:
             self._context.gate.listeners.discard(self._check_rights)
             writer.cancel()
-            await asyncio.gather(writer, return_exceptions=True)
             for watch in list(self._watches.values()):
                 self._forget(watch)
-            self._queue.clear()
+            self._drop_ended()
+            self._outbox.close()
+            await asyncio.gather(writer, return_exceptions=True)
 
     async def _one_sent(self, writer: asyncio.Task[None]) -> None:
         self._sent.clear()
@@ -168,7 +217,7 @@ class WatchStream:
         except HoldfastError as problem:
             self._context.traffic.failed(problem.reason)
             problem.__traceback__ = problem.__context__ = None  # they refer to the request
-            self._queue.append((None, number, WatchBatch([], 0, None, cancelled=problem)))
+            self._queue.append(_Unsent(None, number, WatchBatch([], 0, None, cancelled=problem)))
             self._wake.set()
 
     def _prove(self, probe: int) -> None:
@@ -176,7 +225,9 @@ class WatchStream:
         for watch in self._watches.values():
             age_ms, watcher = watch.shard.proven_age_ms(), watch.watcher
             if age_ms is not None and watcher is not None and watcher.live and not watcher.closed:
-                self._deliver(watch, WatchBatch([], 0, None, probe=probe, age_ms=age_ms))
+                # A feed needs the position to tell whether another one has had the same events.
+                revision = None if self._counts else watch.shard.hub.mark(watcher)
+                self._deliver(watch, WatchBatch([], 0, revision, probe=probe, age_ms=age_ms))
 
     def _check_room(self, number: int) -> None:
         if not number:
@@ -247,7 +298,7 @@ class WatchStream:
                 self._caller.check(entry.namespace, watch.scan, self._context.key_offset(entry.namespace))
             except HoldfastError as problem:
                 self._forget(watch)
-                self._queue.append((None, watch.number, WatchBatch([], 0, None, cancelled=problem)))
+                self._queue.append(_Unsent(None, watch.number, WatchBatch([], 0, None, cancelled=problem)))
                 self._wake.set()
 
     def _forget(self, watch: _Watch) -> None:
@@ -265,73 +316,109 @@ class WatchStream:
     # ---- batches ---------------------------------------------------------------------
 
     def _deliver(self, watch: _Watch, part: WatchBatch) -> None:
-        if watch.has_text:
-            part = part._replace(events=events_with_text(part.events))
-        self._queue.append((watch, watch.number, part))
+        events = None
+        if part.events:
+            events = self._published.shared(part.events, has_text=watch.has_text)
+            if events.encoded is not part.events:
+                part = WatchBatch(events.encoded, *part[1:])
+            self._outbox.hold(events)
+        self._queue.append(_Unsent(watch, watch.number, part, events))
         self._wake.set()
 
     async def _write(self) -> None:
         while True:
             await self._wake.wait()
             self._wake.clear()
-            while leaving := self._leaving():
-                self._is_sending = True
-                batches = [
-                    (number, watch.shard.entry.group if watch else 0, part) for watch, number, part in leaving
-                ]
-                context = self._context
-                message = convert.watch_message(
-                    batches, context.cluster_id, context.incarnation, context.feature_level
-                )
-                if len(message) <= limits.RESPONSE_FREE_BYTES:
-                    await self._stream.write(message)
-                else:
-                    await self._write_large(message)
-                for watch, _, part in leaving:
-                    if watch is not None:
-                        self._has_left(watch, part)
-                self._is_sending = False
+            while await self._write_next():
                 self._sent.set()
             self._sent.set()
 
-    async def _write_large(self, message: bytes) -> None:
+    async def _write_next(self) -> bool:
+        """Sends one message. False: there is nothing to send."""
+        context = self._context
+        if context.gate.is_in_doubt():
+            await context.gate.settled()
+        leaving, uncopied = self._leaving()
+        if not leaving:
+            return False
+        self._is_sending = True
+        batches = [(number, watch.shard.entry.group if watch else 0, part) for watch, number, part in leaving]
+        rest = convert.watch_message(batches, context.cluster_id, context.incarnation, context.feature_level)
+        if uncopied or len(rest) > limits.RESPONSE_FREE_BYTES:
+            await self._write_large(rest, uncopied)
+        else:
+            await self._outbox.send(rest)
+        for watch, _, part in leaving:
+            if watch is not None:
+                self._has_left(watch, part)
+        self._is_sending = False
+        return True
+
+    async def _write_large(self, rest: bytes, events: list[Events]) -> None:
         """Sends a large message. Cancels replays if the client stalls while others wait for memory."""
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle
 
         def check() -> None:
             nonlocal timer
-            others_wait = any(w.shard.hub.budget.room.is_waited_for for w in self._watches.values())
-            if others_wait:
-                self._cancel_replays()
+            if any(w.shard.hub.budget.room.is_waited_for for w in self._watches.values()):
+                message = "the client takes this watch too slowly"
+                why = error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
+                self._cancel(lambda watch: bool(watch.watcher and watch.watcher.replayed_bytes), why)
             timer = loop.call_later(STALLED_S, check)
 
         timer = loop.call_later(STALLED_S, check)
         try:
-            await self._stream.write(message)
+            await self._outbox.send(rest, events)
         finally:
             timer.cancel()
 
-    def _cancel_replays(self) -> None:
-        """Cancels the watches with unsent replays or snapshots. The client can resume from its last point."""
-        why = error(Reason.BUSY, "the client takes this watch too slowly", retry_after_ms=RETRY_AFTER_MS)
-        for watch in list(self._watches.values()):
-            if watch.watcher is not None and watch.watcher.replayed_bytes:
-                self._forget(watch)
-                self._queue.append((None, watch.number, WatchBatch([], 0, None, cancelled=why)))
-        waiting = [item for item in self._queue if item[0] is None or self._watches.get(item[1]) is item[0]]
-        self._queue = deque(waiting)
+    def _drop_events(self, why: HoldfastError) -> None:
+        behind = {unsent.watch for unsent in self._queue if unsent.events}
+        self._cancel(behind.__contains__, why)
 
-    def _leaving(self) -> list[tuple[_Watch | None, int, WatchBatch]]:
-        """Removes the batches for the next message from the queue."""
+    def _cancel(self, is_chosen: Callable[[_Watch], bool], why: HoldfastError) -> None:
+        """Ends some watches at their last points, and frees their unsent batches."""
+        for watch in list(filter(is_chosen, self._watches.values())):
+            self._forget(watch)
+            self._context.traffic.failed(why.reason)
+            group, revision = watch.sent
+            last = WatchBatch([], 0, revision, cancelled=why, group=group)
+            self._queue.append(_Unsent(None, watch.number, last))
+        self._drop_ended()
+
+    def _drop_ended(self) -> None:
+        for _ in range(len(self._queue)):
+            unsent = self._queue.popleft()
+            if self._is_wanted(unsent):
+                self._queue.append(unsent)
+            elif unsent.events:
+                self._outbox.release(unsent.events)
+
+    def _is_wanted(self, unsent: _Unsent) -> bool:
+        return unsent.watch is None or self._watches.get(unsent.number) is unsent.watch
+
+    def _leaving(self) -> tuple[list[tuple[_Watch | None, int, WatchBatch]], list[Events]]:
+        """Removes the batches for the next message from the queue. Large events of the first are apart."""
         leaving: list[tuple[_Watch | None, int, WatchBatch]] = []
-        room = MESSAGE_BYTES
+        uncopied: list[Events] = []
+        room = min(MESSAGE_BYTES, self._context.outboxes.piece_bytes)
         while self._queue and room > 0 and (self._packed or not leaving):
-            watch, number, part = self._queue.popleft()
-            if watch is None or self._watches.get(number) is watch:
+            watch, number, part, events = self._queue[0]
+            is_wanted = self._is_wanted(self._queue[0])
+            if is_wanted and events and events.size_bytes >= UNCOPIED_BYTES:
+                if leaving:
+                    break
+                uncopied, part = [events], part._replace(events=[])
+            elif events:
+                self._outbox.release(events)
+            self._queue.popleft()
+            if is_wanted:
                 leaving.append((watch, number, part))
                 room -= max(part.size_bytes, BATCH_BYTES_MIN)
-        return leaving
+                if watch is not None and part.revision is not None:
+                    watch.sent = part.group or watch.shard.entry.group, part.revision
+        return leaving, uncopied
 
     def _has_left(self, watch: _Watch, part: WatchBatch) -> None:
         if part.cancelled is not None:

@@ -4,8 +4,8 @@ It also provides the stamps of all entries, from the group's clock. eviction/dri
 eviction, and proposes them here.
 
 Invariants:
-- After an election no entry is stamped before the clocks of a majority are known, or half a second has
-  passed. Otherwise the first entry could carry a stamp far behind the time, and the next one would jump.
+- After an election no entry is stamped before the clocks of a majority are known. Otherwise its stamp could
+  be behind the time, and its keys would expire early. A leader that hears no majority cannot commit either.
 - At most one entry of each kind is outstanding. An expire entry is proposed within 100 ms of the earliest
   deadline, evict entries while the state is over its budget.
 
@@ -29,13 +29,10 @@ from holdfast_node.cache.policy import Policy, wanted_policy
 from holdfast_node.eviction.driver import EVICT, EvictionDriver
 from holdfast_node.feature_levels import EVICTION_LEVEL
 from holdfast_node.shard.context import ShardContext
-from holdfast_node.shard.group_clock import STEP_MS, GroupClock
+from holdfast_node.shard.group_clock import GroupClock
 
 # All times are in seconds.
 STEER_EVERY = 1.0
-# A leader that does not learn the clocks of a majority stamps by its own clock after this time. A majority
-# follows it, so it has to serve.
-STEER_PATIENCE = 0.5
 STEER_RETRY = 0.02
 # Keys that expire within this time share an entry. Well below the promised 100 ms.
 EXPIRE_EVERY = 0.02
@@ -57,12 +54,11 @@ class LeaderTasks:
         self._policy = policy
         self._chosen_from: object = None
         self._chosen = Policy()
-        self.stamps = GroupClock(shard.clock.monotonic())
+        self.stamps = GroupClock()
         self.eviction = EvictionDriver(shard, self)
-        self._leading_since = 0.0
         self._steered = False
-        # The earliest times for the next step of each task, and for any entry after one of ours has failed.
-        self._steer_at = 0.0
+        self._steer_at = 0.0  # by `Clock.elapsed`
+        # The earliest times for the next expiry, and for any entry after one of ours has failed.
         self._expire_at = 0.0
         self._retry_at = 0.0
         self._turn_at = _NEVER  # the requested turn
@@ -110,43 +106,35 @@ class LeaderTasks:
         return release
 
     def estimated_ms(self) -> int:
-        """About the stamp of an entry that is proposed now. It does not advance the clock."""
-        return self.stamps.estimate(self._clock.monotonic())
-
-    def next_stamp_ms(self) -> int:
-        """The stamp for an entry that is proposed now."""
-        return self.stamps.next(self._clock.monotonic())
+        """The group's clock now, and so the stamp of an entry that is proposed now."""
+        now = self._clock.elapsed()
+        if now >= self._steer_at:  # a follower has no timer for this
+            self._steer(now)
+        return self.stamps.estimate(now)
 
     def client_stamp_ms(self) -> int:
         """The stamp from which clients count their deadlines.
 
-        A replica whose clock is still in the past (it is new, or was down) returns its wall clock: the
-        leader's next step will bring the group there. With an old stamp the client's writes would be refused
-        as too late.
+        A replica that does not know the voters' time yet (it is new, or was down) returns at least its wall
+        clock. With an old stamp the client's writes would be refused as too late.
         """
-        known = self.stamps.estimate(self._clock.monotonic())
-        if self._steered:
-            return known
-        wall_ms = self._clock.wall_ms()
-        return wall_ms if wall_ms - known > STEP_MS else known
+        known_ms = self.estimated_ms()
+        return known_ms if self.stamps.is_set else max(known_ms, self._clock.wall_ms())
 
     # ---- events that the shard reports ------------------------------------------------------------
 
     def role_changed(self, leading: bool) -> None:
-        now = self._clock.monotonic()
-        self._leading_since = now
-        self._steered = False
-        self._steer_at = now
+        self._steered, self._steer_at = False, 0.0
         self._in_flight.clear()
         self._shard.slices.forget()
         self.eviction.role_changed()
         if leading:
             self._shard.request_turn()
 
-    def applied(self, stamp_ms: int, term: int) -> None:
-        """An entry was applied. Followers take the clock from it; a leader's clock runs by itself."""
+    def applied(self, stamp_ms: int) -> None:
+        """An entry was applied."""
+        self.stamps.seen(stamp_ms, self._clock.elapsed())
         if not self._group.is_leader:
-            self.stamps.seen(stamp_ms, self._clock.monotonic(), term)
             if self.eviction.hits:  # the leader is choosing victims
                 self.eviction.send_hits_soon()
             return
@@ -165,10 +153,10 @@ class LeaderTasks:
         if not self._group.is_leader:
             self.eviction.send_samples(now)
             return False
-        if now >= self._steer_at:
-            self._steer(now)
         if not self._steered:
-            self.request_turn_at(self._steer_at)
+            self._steer(self._clock.elapsed())
+        if not self._steered:
+            self.request_turn_at(now + STEER_RETRY)
             return False
         state = self._shard.state
         self.eviction.keep_evictor(now)
@@ -185,7 +173,8 @@ class LeaderTasks:
         expire_at = self._expire(now, state.next_deadline())
         eviction_at = self.eviction.propose_samples(now)
         # One timer, for the earliest time. A timer for each far deadline would pile up, one every second.
-        self.request_turn_at(min(self._steer_at, expire_at, eviction_at))
+        next_second = now // 1 + 1  # the same for all shards of the node, so they share a turn
+        self.request_turn_at(min(next_second, expire_at, eviction_at))
         return True
 
     def _expire(self, now: float, deadline_ms: int | None) -> float:
@@ -193,7 +182,7 @@ class LeaderTasks:
         self._planned_ms = _NEVER if deadline_ms is None else deadline_ms
         if deadline_ms is None or _EXPIRE in self._in_flight:
             return _NEVER
-        wait = (deadline_ms - self.stamps.estimate(now)) / 1000
+        wait = (deadline_ms - self.estimated_ms()) / 1000
         when = max(now + wait, self._expire_at, self._retry_at)
         if when > now:
             return when
@@ -224,24 +213,16 @@ class LeaderTasks:
                 else:
                     self._shard.request_turn()
 
-        self._group.propose(encode(self.next_stamp_ms()), None, now + PATIENCE, done)
+        self._group.propose(encode(self.estimated_ms()), None, now + PATIENCE, done)
         return True
 
-    def _steer(self, now: float) -> None:
-        own = self._clock.wall_ms()
-        known = self._shard.driver.peer_walls_ms()
-        members = self._group.members
-        walls = [known[node] for node in members if node != self._shard.node and node in known]
-        enough = self.stamps.steer(now, [own, *walls], len(members))
-        self._steer_at = (now // STEER_EVERY + 1) * STEER_EVERY  # all shards of the node in one turn
-        if enough:
+    def _steer(self, elapsed: float) -> None:
+        known, members = self._shard.driver.wall_offsets_ms(), self._group.members
+        if self.stamps.steer(elapsed, [known[node] for node in members if node in known], len(members)):
             self._steered = True
-        elif not self._steered:
-            self._steer_at = now + STEER_RETRY
-            if now - self._leading_since > STEER_PATIENCE:
-                self._steered = True
-                if not self.stamps.estimate(now):
-                    self.stamps.steer(now, [own], 1)  # a new group's clock has to start somewhere
+            self._steer_at = elapsed + STEER_EVERY
+        else:
+            self._steer_at = elapsed + (STEER_EVERY if self._steered else STEER_RETRY)
 
     def request_turn_at(self, when: float) -> None:
         if when < self._turn_at:

@@ -6,7 +6,8 @@ Every read goes through these steps. Only step 2 depends on the level.
    just restarted and may lack acknowledged writes (SESSION and ANY).
 2. It waits until the applied state is fresh enough:
    - LINEARIZABLE: until a majority has confirmed the leader (the reads of a turn share one barrier round),
-     and then until the index of that barrier is applied.
+     and then until the index of that barrier is applied. If the time of one of its keys is over, also until
+     an entry is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way.
    - SESSION: until the index that the token names is applied. The wait is short, to leave time for another
      replica.
    - BOUNDED: no wait. The proven age of the state must be within the bound. Otherwise the read becomes
@@ -18,6 +19,8 @@ Every read goes through these steps. Only step 2 depends on the level.
    but no values. Each piece shows the state at the moment when it is taken.
 
 Invariants:
+- No read returns a key whose deadline an applied stamp has reached, however many keys wait for their removal.
+  A mirror also hides keys by its clock. So does strict_ttl, at every level but LINEARIZABLE.
 - Values are read in `take` only. It checks the seal again, for every level but ANY.
 - A mirror reports its own age in place of the replica's, at every level (cache/mirror/mirror_state.py).
 - Every `done` is called exactly once, by the read's deadline. Its errors are always *refused*.
@@ -54,6 +57,9 @@ SESSION_WAIT_PART = 0.25
 SESSION_WAIT_S_MAX = 0.2
 # The age of the state is checked again when the values of a BOUNDED read are taken later than this.
 AGE_CHECK_VALID_S = 0.01
+# A LINEARIZABLE read may return a key for this long after its deadline, unless strict_ttl is set. The leader
+# normally removes the key within that time, so few reads wait. Half of the promised 200 ms.
+EXPIRY_GRACE_MS = 100
 # For `take`: no limit.
 EVERYTHING = 2**62
 
@@ -142,8 +148,7 @@ class Reads:
         self._entry = shard.entry
         self._clock = shard.clock
         self._span = shard.entry.span()
-        self.hide_expired_at: Callable[[], int] | None = None
-        """With strict_ttl: the clock by which BOUNDED and ANY reads hide expired keys."""
+        self.strict_ttl = False
         self._waiting: list[Read] = []  # for the next barrier round
         self._under_way: Deadlines[Read] = Deadlines(shard.clock.monotonic, shard.driver.call_at)
         self._closed: HoldfastError | None = None
@@ -239,18 +244,34 @@ class Reads:
             return
         self._circuit.close()
         if self._group.applied_index >= outcome:
-            self._ready_all(batch)
-            return
+            self._ready_all(batch, deadline)
+        else:
+            self._wait_for(outcome, batch, deadline)
 
+    def _wait_for(self, index: int, batch: list[Read], deadline: float, since: float | None = None) -> None:
         def applied(problem: RaftError | None) -> None:
             if problem is None:
-                self._ready_all(batch)
+                self._ready_all(batch, deadline, since)
             else:
                 self._fail(batch, problem)
 
-        self._group.wait_applied(outcome, deadline, applied)
+        self._group.wait_applied(index, deadline, applied)
 
-    def _ready_all(self, batch: list[Read]) -> None:
+    def _ready_all(self, batch: list[Read], deadline: float, since: float | None = None) -> None:
+        """Serves confirmed reads. since: when they began to wait for a stamp, by `Clock.elapsed`."""
+        state = self._shard.state
+        earliest_ms = state.next_deadline()
+        if earliest_ms is not None:
+            now = self._clock.elapsed()
+            since = now if since is None else since
+            # Not a fixed time: a replica that has just started may not know the group's clock yet.
+            due_ms = self._shard.stamp_ms() - int(1000 * (now - since))
+            due_ms -= 0 if self.strict_ttl else EXPIRY_GRACE_MS
+            if earliest_ms <= due_ms and state.stamp_ms < due_ms:
+                held = {read: None for read in batch if not read.settled and state.is_due(read.ops, due_ms)}
+                if held:
+                    batch = [read for read in batch if read not in held]
+                    self._wait_for(self._group.applied_index + 1, list(held), deadline, since)
         for read in batch:
             if not read.settled:
                 self._ready(read)
@@ -406,12 +427,15 @@ class Reads:
                 self._entry.group, self._shard.state, now_ms, ops, results, hits, misses
             )
 
-    def _hide_at(self, level: Level) -> int | None:
-        if self.hide_expired_at is None:
-            return None
-        if level < Level.BOUNDED and not self._shard.state.policy.mirror.is_copy:
-            return None
-        return self.hide_expired_at()
+    def _hide_at(self, level: Level) -> int:
+        """Keys whose deadline is at or before this time are hidden."""
+        shard = self._shard
+        state = shard.state
+        mirror = state.policy.mirror
+        is_copy = mirror.role and mirror.is_copy  # it has no entries that expire keys
+        if self.strict_ttl and (is_copy or level is not Level.LINEARIZABLE):
+            return shard.latest_ms()
+        return max(shard.stamp_ms(), state.stamp_ms) if is_copy else state.stamp_ms
 
     def _continue_scans_in_next_shard(self, ops: list[Op], results: Results) -> None:
         """A scan whose range extends beyond this shard gets the shard's end as the start of its next page."""

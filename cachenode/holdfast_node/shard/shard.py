@@ -49,14 +49,15 @@ from holdfast_node.cache.keyspace.history import Event, RemainingEvents
 from holdfast_node.cache.op import QUEUE_KINDS, Op, row_count
 from holdfast_node.cache.policy import UNBOUNDED, MemoryBound, Policy
 from holdfast_node.cache.results import OpResult, QueueFigures
-from holdfast_node.cache.seal import SealCommand, Sealed, Target
+from holdfast_node.cache.seal import Seal, SealCommand, Sealed, Target
 from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import REAL_TIME_LEVEL
 from holdfast_node.free_in_steps import STEP_ITEMS, free_in_steps
 from holdfast_node.monitoring.namespace_traffic import NamespaceTraffic
 from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import BuilderAdapter, Driver, RaftGroup
 from holdfast_node.shard.context import FilterPage
-from holdfast_node.shard.errors import CircuitBreaker, stopped
+from holdfast_node.shard.errors import CircuitBreaker, from_raft, stopped
 from holdfast_node.shard.hot_keys import HotKeys
 from holdfast_node.shard.leader_tasks import LeaderTasks
 from holdfast_node.shard.planned_freezes import PlannedFreezes
@@ -142,7 +143,7 @@ class Shard:
             clock: monotonic and wall time.
             encode_event: encodes an event for watchers.
             filter_page: applies the search of a scan to its page.
-            strict_ttl: BOUNDED and ANY reads hide keys that have expired by the local clock.
+            strict_ttl: no read returns a key that has expired by the local clock, see reads.py.
             watch_budget: shared by all shards of the node.
             traffic: the counters of its namespace on this node.
             state: the initial state, made from the shards it continues; None: empty.
@@ -193,7 +194,7 @@ class Shard:
         self.want_strict_ttl(self._strict_ttl)
         self._is_bound = True
         if self.state.stamp_ms:  # from a snapshot, or from the shards it continues
-            self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.monotonic())
+            self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.elapsed())
         self._adopt_seal()
 
     # ---- facts ------------------------------------------------------------
@@ -212,7 +213,7 @@ class Shard:
         return self._leader_tasks.client_stamp_ms()
 
     def time_ms(self) -> int:
-        return max(self._leader_tasks.stamps.estimate(self.clock.monotonic()), self.state.stamp_ms)
+        return max(self._leader_tasks.estimated_ms(), self.state.stamp_ms)
 
     def latest_ms(self) -> int:
         return max(self.time_ms(), self.clock.wall_ms())
@@ -232,6 +233,13 @@ class Shard:
             self.memory_bound = bound
             if self.is_leader:
                 self.request_turn()
+
+    def refusal_of_growth(self) -> HoldfastError | None:
+        """Why the disks take only writes that add nothing. None: they take all."""
+        if (own := self.group.refusal_of_growth()) is not None:
+            return from_raft(own, self.entry)
+        why = self.memory_bound.why_no_growth
+        return error(Reason.DISK_FULL, why) if why else None
 
     def drop_state(self) -> None:
         """Frees the state at once, to make room for the one that is installed in the same turn."""
@@ -261,7 +269,7 @@ class Shard:
 
     def want_strict_ttl(self, strict_ttl: bool) -> None:
         """The namespace's strict_ttl has changed; see `__init__`."""
-        self._reads.hide_expired_at = self._local_clock_ms if strict_ttl else None
+        self._reads.strict_ttl = strict_ttl
 
     def token_entry(self, index: int) -> TokenEntry:
         """What a session has seen after an answer from `index`."""
@@ -380,6 +388,8 @@ class Shard:
 
     def propose_seal_command(self, command: SealCommand, deadline: float, done: ProposalDone) -> None:
         """Proposes a Seal, an Abort or an Unseal. `done` is called once; see `RaftGroup.propose`."""
+        if isinstance(command, Seal) and max(self.cluster_level, self.state.level) >= REAL_TIME_LEVEL:
+            command = command._replace(ahead_ms=self._leader_tasks.stamps.ahead_ms(self.clock.elapsed()))
         self.propose(lambda stamp_ms: encode_seal_command(stamp_ms, command), deadline, done)
 
     def propose(self, encode: Callable[[int], bytes], deadline: float, done: ProposalDone) -> None:
@@ -387,7 +397,7 @@ class Shard:
         if self.group.is_leader and not self._leader_tasks.may_stamp:
             done(Busy("the new leader has not set the group's clock yet", RETRY_AFTER_MS))
             return
-        entry = encode(self._leader_tasks.next_stamp_ms())
+        entry = encode(self._leader_tasks.estimated_ms())
         done = self._leader_tasks.holding_policy(done)
         self.group.propose(entry, None, deadline, done, notify_followers_now=True)
 
@@ -410,7 +420,7 @@ class Shard:
             self.after_entry()
         if self.moved is not None or state.sealed is not None:
             return self._applied_sealed(data, results)
-        self._leader_tasks.applied(state.stamp_ms, term)
+        self._leader_tasks.applied(state.stamp_ms)
         if mirror is not None and state.policy.mirror.ends_watches(mirror):
             self.hub.reinstalled()
         if state.keep_events:
@@ -495,7 +505,7 @@ class Shard:
         if not self._is_bound:  # this node's own snapshot, at its start: `bind` does the rest
             return
         free_in_steps(before, self.driver.call_later)
-        self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.monotonic())
+        self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.elapsed())
         self.hub.reinstalled()
         self._follow_seal()
         if self.after_entry is not None:
@@ -546,10 +556,6 @@ class Shard:
         """Asks the driver to call `turn` soon."""
         self.driver.mark(self.group)
 
-    def _local_clock_ms(self) -> int:
-        """The clock by which strict_ttl hides keys. It is never behind the known group clock."""
-        return max(self.clock.wall_ms(), self.stamp_ms())
-
     def __repr__(self) -> str:
         name = f"{self.entry.namespace} {self.entry.range.start!r}..{self.entry.range.end!r}"
         return f"<Shard {self.entry.group} {name}>"
@@ -583,7 +589,7 @@ class _WatchedState:
 
     def page(self, start: bytes, end: bytes, keys_max: int, bytes_max: int) -> tuple[list[Event], bytes]:
         state = self._shard.state
-        page = state.scan(start, end, keys_max, bytes_max)
+        page = state.scan(start, end, keys_max, bytes_max, hide_expired=not state.policy.mirror.is_copy)
         return [_as_event(item, state.stamp_ms) for item in page.items], page.next
 
 

@@ -57,6 +57,9 @@ PAGE_KEYS = 1000
 REPLAY_EVENTS = 16 * 1024
 # Previous values of a revision beyond this are left out, so that a message stays within gRPC's limit.
 PREVIOUS_BYTES_MAX = 2 * limits.MIB
+# Shards that were merged again have counted the same revisions, and a batch has whole revisions. One that
+# gRPC would refuse by default (4 MiB) ends the watch as COMPACTED; it could never get past it.
+MERGED_BATCH_BYTES_MAX = 4 * limits.MIB - BATCH_BYTES
 # Bounds for the replays of one turn. A batch of many small events takes 2 to 3 ms.
 BATCHES_A_TURN = 32
 TURN_BYTES = 2 * BATCH_BYTES
@@ -163,6 +166,11 @@ class WatchHub:
         del self._all[watcher]
         self._leave_live(watcher)
         watcher.give_back(watcher.replayed_bytes)
+
+    def mark(self, watcher: Watcher) -> int:
+        """Moves a live watcher to the present revision, and returns it."""
+        watcher.cursor = self._source.revision
+        return watcher.cursor
 
     def _is_ahead(self, group: int, revision: int) -> bool:
         """Whether a point names changes that this replica has not applied."""
@@ -363,6 +371,9 @@ class WatchHub:
                 data = self._encode(backlog.popleft(), with_previous, watcher.keys_only)
                 events.append(data)
                 size += len(data) + EVENT_OVERHEAD
+        if size > MERGED_BATCH_BYTES_MAX and watcher.line != self._group:
+            self._end(watcher, self._compacted())
+            return
         self._reach(watcher, revision if backlog else watcher.backlog_ends, events, size)
 
     def _reach(
@@ -470,7 +481,7 @@ class WatchHub:
     def _deliver_live(self, watcher: Watcher, events: list[bytes], revision: int, size: int) -> bool:
         """False: the watch has ended."""
         pending = watcher.pending_bytes
-        if pending and pending + size > limits.WATCHER_QUEUE_BYTES_MAX * self.budget.share:
+        if pending and pending + size > limits.WATCHER_QUEUE_BYTES_MAX:
             message = f"the receiver is too slow: {watcher.pending_bytes} bytes are queued for this watch"
             self._end(watcher, error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS))
             return False

@@ -130,20 +130,15 @@ class ReplayRoom:
 class WatchBudget:
     """What the hubs of a node share: the number of watchers, and the room for replays."""
 
-    __slots__ = ("count", "limit", "room", "share")
+    __slots__ = ("count", "limit", "room")
 
     def __init__(self, limit: int = limits.WATCHERS_PER_NODE_MAX) -> None:
         self.limit = limit
         self.count = 0
-        self.share = 1.0  # of the limit on each watcher's queue
         self.room = ReplayRoom(limits.NODE_REPLAY_BYTES_MAX)
 
     def fit(self, watchers_share: float, bytes_share: float) -> None:
-        """Sets the limits to shares of the usual ones. Watchers that exist stay, unless they are slow."""
-        # Events are shared, so the queues may count twice the free memory. As they fill it, the share falls.
-        queues_bytes = 2 * watchers_share * limits.ROOM_FOR_STREAMS_BYTES
-        share = queues_bytes / max(1, self.count) / limits.WATCHER_QUEUE_BYTES_MAX
-        self.share = min(1.0, share) if watchers_share < 1 else 1.0
+        """Sets the limits to shares of the usual ones. Watchers that exist stay."""
         self.limit = int(limits.WATCHERS_PER_NODE_MAX * watchers_share)
         self.room.bytes_max = int(limits.NODE_REPLAY_BYTES_MAX * bytes_share)
         self.room.wake()

@@ -15,6 +15,7 @@ Invariants:
   pass a frame of their own session that names one of their keys.
 - A frame is *refused* only if no part of it was proposed. If it took several entries, each operation has its
   own outcome.
+- On a full disk only deletes and renewals are proposed.
 - The queue is bounded in operations, bytes and waiting time; beyond that, writes are refused BUSY. A frame
   whose answer would come too late would only delay the others.
 
@@ -28,6 +29,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import compress, repeat
 from typing import NamedTuple
 
 from holdfast._shared.retry import EARLY
@@ -269,10 +271,14 @@ class Writes:
         size = weight = 0
         queue = self._queue
         may_hold = self._shard.slices.units or self._shard.memory_bound.is_paused
+        no_disk = self._shard.refusal_of_growth()
         while queue:
             write = queue[0]
             if write.settled:
                 self._take_first()
+                continue
+            if no_disk is not None and not _is_upkeep(write.ops):
+                self._refuse_growth(no_disk)
                 continue
             if self._shard.memory_bound.why and self._finds_no_memory(write):
                 if entry.parts or self._proposed_at:  # they may make room
@@ -300,6 +306,27 @@ class Writes:
             entry.parts.append(_Part(write, 0, len(write.ops)))
             write.proposed = len(write.ops)
         return entry
+
+    def _refuse_growth(self, why: HoldfastError) -> None:
+        """Refuses the first frame. Its deletes and renewals go on, if the rest names none of their keys."""
+        write = self._queue[0]
+        ops, done = write.ops, write.done
+        stays = [_is_upkeep((op,)) for op in ops]
+        upkeep, refused = list(compress(ops, stays)), [op for op in ops if not _is_upkeep((op,))]
+        self._take_first()
+        if write.proposed or not upkeep or not _is_independent(upkeep, [refused]):
+            self._refuse_rest(write, why)
+            return
+
+        def answer(outcome: Outcomes | HoldfastError, index: int) -> None:
+            outcomes = repeat(outcome) if isinstance(outcome, HoldfastError) else iter(outcome)
+            done([next(outcomes) if stayed else why for stayed in stays], index)
+
+        write.ops, write.op_bytes, write.done = upkeep, list(compress(write.op_bytes, stays)), answer
+        write.size = sum(map(len, write.op_bytes)) + RUN_BYTES + len(write.author)
+        self._queue.appendleft(write)
+        self.queue_bytes += write.size
+        self.queue_operations += len(upkeep)
 
     def _finds_no_memory(self, write: Write) -> bool:
         """Whether the state would refuse the whole frame. In the log it would still cause snapshots."""
@@ -373,7 +400,7 @@ class Writes:
         self.entries += 1
         number = self.entries
         self._proposed_at[number] = self._clock.monotonic()
-        stamp_ms = self._tasks.next_stamp_ms()
+        stamp_ms = self._tasks.estimated_ms()
         victims, done = self._tasks.eviction.with_victims(
             entry.context, partial(self._proposed, number, parts)
         )
@@ -502,14 +529,18 @@ class Writes:
         if not queue:
             return
         why = why or self._circuit.refusal()
-        index = self._group.applied_index
         for write in queue:
-            if not write.proposed:
-                self._settle(write, why, index)
-                continue
-            tail = _Part(write, write.proposed, len(write.ops))
-            write.proposed = len(write.ops)
-            self._collect(write, tail, [why] * (tail.end - tail.start), index)
+            self._refuse_rest(write, why)
+
+    def _refuse_rest(self, write: Write, why: HoldfastError) -> None:
+        """Refuses what was not proposed of a frame that has left the queue."""
+        index = self._group.applied_index
+        if not write.proposed:
+            self._settle(write, why, index)
+            return
+        tail = _Part(write, write.proposed, len(write.ops))
+        write.proposed = len(write.ops)
+        self._collect(write, tail, [why] * (tail.end - tail.start), index)
 
     def _drop_from_queue(self, write: Write) -> None:
         if self._queue and self._queue[0] is write:

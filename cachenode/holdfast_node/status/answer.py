@@ -75,8 +75,9 @@ def _add_namespaces(answer: pb.GetStatusResponse, found: Gathered, grants: Grant
     """Returns their shards."""
     picture, total = found.picture, Sums()
     visible: list[Shard] = []
-    spaces = found.stored.namespaces if found.stored else []
-    queues = {consumer.id: consumer.figures for space in spaces for consumer in space.consumers}
+    spaces = found.stored.namespaces if found.stored and not found.placement_problem else []
+    counted_spaces = (space for space in spaces if not space.uncounted_shards)
+    queues = {consumer.id: consumer.figures for space in counted_spaces for consumer in space.consumers}
     for space in found.namespaces:
         name = space.name
         if not grants.sees(name) or not (shards := found.map.overlapping(name, KeyRange(b"", b""))):

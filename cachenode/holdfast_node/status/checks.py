@@ -16,6 +16,8 @@ from holdfast._shared.text import age_text, count_text
 from holdfast.shardmap import Shard
 from holdfast.v1 import placement_pb2 as pb
 
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_USUAL, Namespace
+from holdfast_node.placement.policies.node_choice import replicas_wanted
 from holdfast_node.status.picture import Picture, Report
 
 MEMORY_SHARE_MAX: Final = 0.9  # a node that is full of cached keys holds itself at about 0.85
@@ -63,16 +65,43 @@ def spread_problems(overview: Overview) -> Iterable[Problem]:
                 good.add(shard.replicas)
 
 
+def due_replicas(
+    spaces: Iterable[Namespace], nodes: Iterable[pb.Node], *, was_recovered: bool
+) -> dict[str, int]:
+    """See Picture. A cluster may be meant to have few nodes, unless a recovery has left it with them."""
+    takers = sum(map(problems.takes_replicas, nodes))
+    due = {
+        space.name: space.replicas if was_recovered else replicas_wanted(space, 0, takers) for space in spaces
+    }
+    return due | {PLACEMENT_NAMESPACE: REPLICAS_USUAL if takers >= REPLICAS_USUAL else 1}
+
+
+def replica_problems(name: str, wanted: int, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
+    """The shards of a namespace, or the placement group, that have fewer replicas than wanted."""
+    counts = [count for count in map(picture.replica_count, shards) if count < wanted]
+    needed = min(REPLICAS_USUAL, picture.due_replicas.get(name, 0))
+    if fragile := [count for count in counts if count < needed]:
+        what = (
+            f"namespace {name} has {count_text(len(fragile), 'shard')} with"
+            if name
+            else "the placement group has"
+        )
+        have = " or ".join(map(str, sorted(set(fragile))))
+        text = f"{what} only {have} of {wanted} replicas, too few to survive the loss of a node"
+        yield Problem("no-redundancy", text, group=0 if name else shards[0].group, namespace=name)
+    elif counts and name and len(picture.overview.nodes) > 1:  # nobody expects replicas of a lone node
+        text = (
+            f"namespace {name} has {count_text(len(counts), 'shard')} with fewer than its {wanted} replicas"
+        )
+        yield Problem("few-replicas", text, namespace=name)
+
+
 def namespace_problems(space: pb.Namespace, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
     """Limits and budgets that refuse operations, or soon will, and shards with too few replicas."""
     name = space.name
     for limit in sorted(picture.refusing_limits(name)):
         yield Problem("at-limit", f"the limit on {limit} refuses operations of {name}", namespace=name)
-    count = sum(len(shard.replicas) < space.replicas for shard in shards)
-    if count and len(picture.overview.nodes) > 1:  # nobody expects replicas of a lone node
-        lacking = f"{count_text(count, 'shard')} with fewer than its {space.replicas} replicas"
-        text = f"namespace {name} has {lacking}"
-        yield Problem("few-replicas", text, namespace=name)
+    yield from replica_problems(name, space.replicas, shards, picture)
     if space.eviction != space.EVICTION_NOEVICT:
         return  # a cache is meant to be full
     rows = [picture.shards[shard.group] for shard in shards]

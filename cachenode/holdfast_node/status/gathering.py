@@ -29,6 +29,8 @@ from holdfast_node.access.identity import Holder
 from holdfast_node.jobs import listing as jobs
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.cluster import REPLICAS_USUAL
+from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
@@ -100,9 +102,11 @@ class Gatherer:
         placement: PlacementService,
         forwarder: Forwarder,
         store: Callable[[str, Call], Store],
+        survivor: Survivor,
     ) -> None:
         self._context, self._core, self._placement = context, core, placement
-        self._forwarder, self._store = forwarder, store
+        self._forwarder, self._store, self._survivor = forwarder, store, survivor
+        self._incarnation = context.incarnation
         self._caller = context.caller(Credentials(holder=Holder(NODE)))
         self._task: asyncio.Task[Gathered] | None = None
         self._last: Picture | None = None
@@ -126,6 +130,8 @@ class Gatherer:
 
     def _is_due(self) -> bool:
         now = self._context.now()
+        if self._incarnation != self._context.incarnation:
+            return True
         return now >= self._shared_until and (now >= self._calm_until or self._local_signs() != self._signs)
 
     def _local_signs(self) -> object:
@@ -137,6 +143,7 @@ class Gatherer:
 
     async def _gather(self) -> Gathered:
         context, signs, began = self._context, self._local_signs(), self._context.now()
+        self._incarnation = context.incarnation
         asks_stored = began >= self._stored_until or signs != self._signs
         others = [self._ask_placement()] if asks_stored else []
         wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
@@ -170,6 +177,8 @@ class Gatherer:
         yield from checks.node_problems(picture.overview.nodes, picture.reports)
         yield from checks.backup_problems(picture.reports.values(), now_ms)
         yield from checks.spread_problems(picture.overview)
+        if (group := picture.overview.placement) is not None:
+            yield from checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], picture)
         for space in spaces:
             own = shards.overlapping(space.name, KeyRange(b"", b""))
             yield from checks.namespace_problems(space, own, picture)
@@ -187,8 +196,11 @@ class Gatherer:
             yield from plan_problems(self._stored.plans, now_ms)
             for space in self._stored.namespaces:
                 yield from checks.queue_problems(space)
-        elif any(space.consumers for space in spaces):
-            unchecked.append("the queues of consumers")
+        else:
+            has_queues = any(space.consumers for space in spaces)
+            unchecked.append(
+                "plans, memory and the queues of consumers" if has_queues else "plans and memory"
+            )
         for what in unchecked:
             yield Problem("unchecked", f"{what} are not checked: the cluster did not answer in time")
 
@@ -201,7 +213,9 @@ class Gatherer:
         found, _ = await asyncio.gather(asyncio.gather(*map(self._report_of, numbers)), stored)
         answers = dict(zip(numbers, found, strict=True))
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
-        return Picture(self._overview(shards, answers), reports, at, self._last), shards
+        overview, was_recovered = self._overview(shards, answers), bool(self._survivor.latest().incarnation)
+        due = checks.due_replicas(self._core.namespaces.values(), overview.nodes, was_recovered=was_recovered)
+        return Picture(overview, reports, at, self._last, due), shards
 
     def _overview(self, shards: ShardMap, answers: dict[int, Report | str]) -> Overview:
         nodes = self._placement.nodes_with(self._stored.nodes if self._stored else {})

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from holdfast._shared.status import problems
@@ -36,6 +37,7 @@ class Picture:
     """The cluster at one moment.
 
     Attributes:
+        due_replicas: by namespace, how many a shard should have by now. The placement group has the name "".
         next_at: when a caller that keeps polling asks for the next picture. The gatherer sets it.
         problems: of nodes, leaders and replicas.
         outages: node and group of those problems that are about a missing node or leader.
@@ -48,9 +50,15 @@ class Picture:
     """
 
     def __init__(
-        self, overview: Overview, reports: Mapping[int, Report], at: float, before: Picture | None
+        self,
+        overview: Overview,
+        reports: Mapping[int, Report],
+        at: float,
+        before: Picture | None,
+        due_replicas: Mapping[str, int] = MappingProxyType({}),
     ) -> None:
         """Also completes the nodes of the overview. before: the picture from which rates are measured."""
+        self.due_replicas, self._members = due_replicas, {node.id for node in overview.nodes}
         self.overview, self.reports, self.at = overview, reports, at
         self.next_at = at
         self.problems = list(problems.node_problems(overview))
@@ -58,7 +66,11 @@ class Picture:
         self.rates: defaultdict[str, Sums] = defaultdict(Sums)
         self.hot_keys = _hot_keys(reports.values())
         self._totals: dict[int, tuple[float, dict[str, Sums]]] = {}
-        self._full_disks = {node for node, each in reports.items() if "disk-full" in each.answer.own_problems}
+        self._bad_disks = {
+            node
+            for node, each in reports.items()
+            if {"disk-full", "disk-fault"} & {*each.answer.own_problems}
+        }
         before = before if before is not None and before.at < at < before.next_at + RECENT_S else None
         for shard in overview.groups:
             found = list(problems.shard_problems(overview, shard))
@@ -81,6 +93,10 @@ class Picture:
         causes = (key[1] for key in self.rates.get(namespace, ()) if key[0] == "refusals")
         return [cause.removeprefix("limits.") for cause in causes if cause.startswith("limits.")]
 
+    def replica_count(self, shard: Shard) -> int:
+        """Without those on nodes that have lost their data, which the map still names."""
+        return sum(replica.node in self._members for replica in shard.replicas)
+
     def _shard_status(self, shard: Shard, found: list[Problem], before: Picture | None) -> pb.ShardStatus:
         if (best := self.overview.best.get(shard.group)) is None:
             lag = [NO_ANSWER] * len(shard.replicas)
@@ -90,17 +106,21 @@ class Picture:
             behind = min(max(0, status.commit_index - own.applied_index), 2**31 - 1)
             lags[node] = STOPPED if own.stopped_because else behind
         lag = [lags.get(replica.node, NO_ANSWER) for replica in shard.replicas]
-        row = pb.ShardStatus(group=shard.group, keys=status.keys, bytes=status.bytes)
+        row = pb.ShardStatus(group=shard.group)
         if any(lag):
             row.lag.extend(lag)
         if any(problem.kind in UNAVAILABLE for problem in found):
             row.state = row.STATE_UNAVAILABLE
         else:
-            is_degraded = found or min(lag) < 0 or not self._full_disks.isdisjoint(lags)
+            is_short = self.replica_count(shard) < self.due_replicas.get(shard.namespace, 0)
+            is_degraded = found or is_short or min(lag) < 0 or not self._bad_disks.isdisjoint(lags)
             row.state = row.STATE_DEGRADED if is_degraded else row.STATE_HEALTHY
             row.leader = best.node if best.role == "leader" else status.shard.leader
-        if before is not None and (earlier := before.overview.best.get(shard.group)):
-            changes = max(0, status.revision - earlier.status.revision)
+        if (current := self.overview.current(shard)) is None:
+            return row
+        row.keys, row.bytes = current.keys, current.bytes
+        if before is not None and (earlier := before.overview.current(shard)):
+            changes = max(0, current.revision - earlier.revision)
             row.changes_per_s = min(round(changes / (self.at - before.at)), 2**32 - 1)
         return row
 

@@ -60,7 +60,7 @@ class TracingService:
         why = "it is down"
         if self._context.is_connected(node) and (address := self._context.address_of(node)):
             try:
-                return await self._forwarder.forward(address, request, PEER_S, caller=call.caller.vouched())
+                return await self._forwarder.forward(address, request, PEER_S, caller=call.caller.forwarded())
             except HoldfastError as problem:
                 why = "it runs a release without this list" if problem.field == "method" else problem.message
         silent = pb.ListSlowOperationsResponse.SilentNode(node=node, problem=why)

@@ -311,11 +311,16 @@ class Seal(_message.Message):
     DECIDES_FIELD_NUMBER: _builtins.int
     TARGETS_FIELD_NUMBER: _builtins.int
     OTHERS_FIELD_NUMBER: _builtins.int
+    AHEAD_MS_FIELD_NUMBER: _builtins.int
     plan: _builtins.int
     """The plan's id, >= 1."""
     decides: _builtins.bool
     """True: the plan takes effect with this entry. False: the shard is a source of a merge and waits until the
     last source is sealed, or for an Unseal.
+    """
+    ahead_ms: _builtins.int
+    """How far the group's clock is ahead of its voters' wall clocks, in ms. 0 unless those were wrong. From feature
+    level 5, a merge moves the deadlines of its sources by the differences of this field.
     """
     @_builtins.property
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___Target]:
@@ -334,10 +339,11 @@ class Seal(_message.Message):
         decides: _builtins.bool = ...,
         targets: _abc.Iterable[Global___Target] | None = ...,
         others: _abc.Iterable[Global___OtherSource] | None = ...,
+        ahead_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["decides", b"decides", "others", b"others", "plan", b"plan", "targets", b"targets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead_ms", b"ahead_ms", "decides", b"decides", "others", b"others", "plan", b"plan", "targets", b"targets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

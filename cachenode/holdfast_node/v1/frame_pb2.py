@@ -16,7 +16,7 @@ from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
 from google.protobuf import any_pb2 as google_dot_protobuf_dot_any__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1choldfast_node/v1/frame.proto\x12\x10holdfast_node.v1\x1a\x17holdfast/v1/cache.proto\x1a\x19google/protobuf/any.proto\"\xed\x01\n\x10RawStreamRequest\x12\r\n\x05hello\x18\x01 \x01(\x0c\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\noperations\x18\x03 \x03(\x0c\x12\r\n\x05token\x18\x04 \x01(\x0c\x12\x16\n\x0e\x61nswered_below\x18\x05 \x01(\x04\x12\x12\n\ntimeout_ms\x18\x06 \x01(\r\x12\x0c\n\x04ping\x18\x07 \x01(\x08\x12\x15\n\rforwarded_for\x18\x08 \x01(\t\x12\x0b\n\x03tag\x18\t \x01(\x04\x12\x0f\n\x07session\x18\n \x01(\x0c\x12\x15\n\rfor_consumers\x18\x0b \x01(\x08\x12\x0e\n\x06traces\x18\x0c \x03(\x0c\"\xbb\x01\n\x10RawWatchResponse\x12\r\n\x05watch\x18\x01 \x01(\x04\x12\x0e\n\x06\x65vents\x18\x02 \x03(\x0c\x12\r\n\x05point\x18\x03 \x01(\x0c\x12\x0f\n\x07started\x18\x04 \x01(\x08\x12\x11\n\tcaught_up\x18\x05 \x01(\x08\x12\x11\n\tcancelled\x18\x06 \x01(\x0c\x12\x0c\n\x04\x61lso\x18\x07 \x03(\x0c\x12\x15\n\rfeature_level\x18\x08 \x01(\r\x12\r\n\x05probe\x18\t \x01(\x04\x12\x0e\n\x06\x61ge_ms\x18\n \x01(\x04\"Q\n\tRpcStatus\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x0f\n\x07message\x18\x02 \x01(\t\x12%\n\x07\x64\x65tails\x18\x03 \x03(\x0b\x32\x14.google.protobuf.Any\"j\n\x07Receipt\x12%\n\x07\x63onfirm\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Confirm\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x10\n\x08key_sums\x18\x04 \x03(\x07\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1choldfast_node/v1/frame.proto\x12\x10holdfast_node.v1\x1a\x17holdfast/v1/cache.proto\x1a\x19google/protobuf/any.proto\"\x85\x02\n\x10RawStreamRequest\x12\r\n\x05hello\x18\x01 \x01(\x0c\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\noperations\x18\x03 \x03(\x0c\x12\r\n\x05token\x18\x04 \x01(\x0c\x12\x16\n\x0e\x61nswered_below\x18\x05 \x01(\x04\x12\x12\n\ntimeout_ms\x18\x06 \x01(\r\x12\x0c\n\x04ping\x18\x07 \x01(\x08\x12\x15\n\rforwarded_for\x18\x08 \x01(\t\x12\x0b\n\x03tag\x18\t \x01(\x04\x12\x0f\n\x07session\x18\n \x01(\x0c\x12\x15\n\rfor_consumers\x18\x0b \x01(\x08\x12\x0e\n\x06traces\x18\x0c \x03(\x0c\x12\x16\n\x0e\x66orwarded_with\x18\r \x01(\t\"\xbb\x01\n\x10RawWatchResponse\x12\r\n\x05watch\x18\x01 \x01(\x04\x12\x0e\n\x06\x65vents\x18\x02 \x03(\x0c\x12\r\n\x05point\x18\x03 \x01(\x0c\x12\x0f\n\x07started\x18\x04 \x01(\x08\x12\x11\n\tcaught_up\x18\x05 \x01(\x08\x12\x11\n\tcancelled\x18\x06 \x01(\x0c\x12\x0c\n\x04\x61lso\x18\x07 \x03(\x0c\x12\x15\n\rfeature_level\x18\x08 \x01(\r\x12\r\n\x05probe\x18\t \x01(\x04\x12\x0e\n\x06\x61ge_ms\x18\n \x01(\x04\"Q\n\tRpcStatus\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x0f\n\x07message\x18\x02 \x01(\t\x12%\n\x07\x64\x65tails\x18\x03 \x03(\x0b\x32\x14.google.protobuf.Any\"j\n\x07Receipt\x12%\n\x07\x63onfirm\x18\x01 \x01(\x0b\x32\x14.holdfast.v1.Confirm\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x11\n\tnamespace\x18\x03 \x01(\t\x12\x10\n\x08key_sums\x18\x04 \x03(\x07\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -24,11 +24,11 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast_node.v1.frame_pb2'
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RAWSTREAMREQUEST']._serialized_start=103
-  _globals['_RAWSTREAMREQUEST']._serialized_end=340
-  _globals['_RAWWATCHRESPONSE']._serialized_start=343
-  _globals['_RAWWATCHRESPONSE']._serialized_end=530
-  _globals['_RPCSTATUS']._serialized_start=532
-  _globals['_RPCSTATUS']._serialized_end=613
-  _globals['_RECEIPT']._serialized_start=615
-  _globals['_RECEIPT']._serialized_end=721
+  _globals['_RAWSTREAMREQUEST']._serialized_end=364
+  _globals['_RAWWATCHRESPONSE']._serialized_start=367
+  _globals['_RAWWATCHRESPONSE']._serialized_end=554
+  _globals['_RPCSTATUS']._serialized_start=556
+  _globals['_RPCSTATUS']._serialized_end=637
+  _globals['_RECEIPT']._serialized_start=639
+  _globals['_RECEIPT']._serialized_end=745
 # @@protoc_insertion_point(module_scope)

@@ -40,6 +40,7 @@ class RawStreamRequest(_message.Message):
     SESSION_FIELD_NUMBER: _builtins.int
     FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
     TRACES_FIELD_NUMBER: _builtins.int
+    FORWARDED_WITH_FIELD_NUMBER: _builtins.int
     hello: _builtins.bytes
     namespace: _builtins.str
     token: _builtins.bytes
@@ -50,6 +51,7 @@ class RawStreamRequest(_message.Message):
     tag: _builtins.int
     session: _builtins.bytes
     for_consumers: _builtins.bool
+    forwarded_with: _builtins.str
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -69,10 +71,11 @@ class RawStreamRequest(_message.Message):
         session: _builtins.bytes = ...,
         for_consumers: _builtins.bool = ...,
         traces: _abc.Iterable[_builtins.bytes] | None = ...,
+        forwarded_with: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

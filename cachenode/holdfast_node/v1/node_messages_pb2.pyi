@@ -234,6 +234,7 @@ class MemoryReport(_message.Message):
     CACHE_BYTES_MAX_FIELD_NUMBER: _builtins.int
     HISTORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
     PAUSED_GROUPS_FIELD_NUMBER: _builtins.int
+    DISK_FIELD_NUMBER: _builtins.int
     limit_bytes: _builtins.int
     """The memory that the process may use, and uses."""
     used_bytes: _builtins.int
@@ -251,6 +252,10 @@ class MemoryReport(_message.Message):
     def paused_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Their leaders should propose no writes until this node has shortened its logs."""
 
+    @_builtins.property
+    def disk(self) -> Global___DiskReport:
+        """Absent: the node runs an earlier release."""
+
     def __init__(
         self,
         *,
@@ -263,14 +268,61 @@ class MemoryReport(_message.Message):
         cache_bytes_max: _builtins.int = ...,
         history_bytes_max: _builtins.int = ...,
         paused_groups: _abc.Iterable[_builtins.int] | None = ...,
+        disk: Global___DiskReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes_max", b"cache_bytes_max", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "kept_bytes", b"kept_bytes", "keys_bytes", b"keys_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "paused_groups", b"paused_groups", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes_max", b"cache_bytes_max", "disk", b"disk", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "kept_bytes", b"kept_bytes", "keys_bytes", b"keys_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "paused_groups", b"paused_groups", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MemoryReport: _TypeAlias = MemoryReport  # noqa: Y015
+
+@_typing.final
+class DiskReport(_message.Message):
+    """The disk of a node, and what it allows its shards."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    NEEDED_BYTES_FIELD_NUMBER: _builtins.int
+    KEYS_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    IS_FULL_FIELD_NUMBER: _builtins.int
+    CACHE_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    IS_OUT_FIELD_NUMBER: _builtins.int
+    KEPT_BYTES_FIELD_NUMBER: _builtins.int
+    limit_bytes: _builtins.int
+    """The space that the node has, which is its files and what is free; and how much of it its keys and its WAL need."""
+    needed_bytes: _builtins.int
+    keys_bytes_max: _builtins.int
+    """As in MemoryReport, of the sizes in snapshots."""
+    is_full: _builtins.bool
+    cache_bytes_max: _builtins.int
+    history_bytes_max: _builtins.int
+    is_out: _builtins.bool
+    """It has less space than these figures assume, and must not be counted on for entries that add to a state."""
+    kept_bytes: _builtins.int
+    """The part of keys_bytes_max that is taken by what cannot be evicted."""
+    def __init__(
+        self,
+        *,
+        limit_bytes: _builtins.int = ...,
+        needed_bytes: _builtins.int = ...,
+        keys_bytes_max: _builtins.int = ...,
+        is_full: _builtins.bool = ...,
+        cache_bytes_max: _builtins.int = ...,
+        history_bytes_max: _builtins.int = ...,
+        is_out: _builtins.bool = ...,
+        kept_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes_max", b"cache_bytes_max", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "is_out", b"is_out", "kept_bytes", b"kept_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "needed_bytes", b"needed_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DiskReport: _TypeAlias = DiskReport  # noqa: Y015
 
 @_typing.final
 class Usage(_message.Message):
@@ -968,17 +1020,25 @@ class AccessPoll(_message.Message):
 
     VERSION_FIELD_NUMBER: _builtins.int
     STORED_FIELD_NUMBER: _builtins.int
+    ASKED_US_FIELD_NUMBER: _builtins.int
+    IS_UNHEARD_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     stored: _builtins.int
+    asked_us: _builtins.int
+    """When it was sent, by the sender's monotonic clock. Earlier releases ignore the fields from here on."""
+    is_unheard: _builtins.bool
+    """The sender lacks a recent confirmation. It asks all nodes, and each one answers."""
     def __init__(
         self,
         *,
         version: _builtins.int = ...,
         stored: _builtins.int = ...,
+        asked_us: _builtins.int = ...,
+        is_unheard: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked_us", b"asked_us", "is_unheard", b"is_unheard", "stored", b"stored", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1013,9 +1073,15 @@ class AccessUpdate(_message.Message):
     BASE_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
+    ASKED_US_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     base: _builtins.int
     """`rows` has what changed after this version. 0: it is the whole table."""
     version: _builtins.int
+    asked_us: _builtins.int
+    """Of the receiver's latest poll. 0: one of the two runs an earlier release."""
+    age_ms: _builtins.int
+    """No later version existed so long before this was sent."""
     @_builtins.property
     def rows(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """Empty: the row was deleted."""
@@ -1026,10 +1092,12 @@ class AccessUpdate(_message.Message):
         base: _builtins.int = ...,
         version: _builtins.int = ...,
         rows: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        asked_us: _builtins.int = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["base", b"base", "rows", b"rows", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "asked_us", b"asked_us", "base", b"base", "rows", b"rows", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#holdfast_node/v1/prefix_point.proto\x12\x10holdfast_node.v1\"\x87\x01\n\x0bPrefixPoint\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x0f\n\x07subject\x18\x03 \x01(\x0c\x12\r\n\x05units\x18\x04 \x01(\x0c\x12\x0c\n\x04\x63uts\x18\x05 \x03(\x0c\x12\x0e\n\x06groups\x18\x06 \x03(\x04\x12\x11\n\trevisions\x18\x07 \x03(\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n#holdfast_node/v1/prefix_point.proto\x12\x10holdfast_node.v1\"\xa2\x01\n\x0bPrefixPoint\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x0f\n\x07subject\x18\x03 \x01(\x0c\x12\r\n\x05units\x18\x04 \x01(\x0c\x12\x0c\n\x04\x63uts\x18\x05 \x03(\x0c\x12\x0e\n\x06groups\x18\x06 \x03(\x04\x12\x11\n\trevisions\x18\x07 \x03(\x04\x12\x19\n\x11partial_snapshots\x18\x08 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,5 +22,5 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'holdfast_node.v1.prefix_poi
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_PREFIXPOINT']._serialized_start=58
-  _globals['_PREFIXPOINT']._serialized_end=193
+  _globals['_PREFIXPOINT']._serialized_end=220
 # @@protoc_insertion_point(module_scope)

@@ -31,19 +31,24 @@ class PrefixPoint(_message.Message):
     CUTS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     REVISIONS_FIELD_NUMBER: _builtins.int
+    PARTIAL_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     incarnation: _builtins.int
     subject: _builtins.bytes
     """8 bytes of BLAKE2b of the namespace, NUL and the prefix."""
     units: _builtins.bytes
     """Of a hashed namespace: its holdfast.v1.Units as the separator, then `parts` in decimal digits. Otherwise empty."""
+    partial_snapshots: _builtins.bool
+    """All keys so far were sent to calls with this option, so the client knows their places."""
     @_builtins.property
     def cuts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The places that divide the prefix into parts, ascending. There is one part more than cuts."""
 
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """For each part, the group and the last revision that was sent. Empty: a snapshot is incomplete."""
+        """For each part, the group and the last revision that was sent. Group 0: its snapshot is incomplete.
+        Empty: that of the whole prefix is.
+        """
 
     @_builtins.property
     def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
@@ -57,10 +62,11 @@ class PrefixPoint(_message.Message):
         cuts: _abc.Iterable[_builtins.bytes] | None = ...,
         groups: _abc.Iterable[_builtins.int] | None = ...,
         revisions: _abc.Iterable[_builtins.int] | None = ...,
+        partial_snapshots: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cuts", b"cuts", "groups", b"groups", "incarnation", b"incarnation", "revisions", b"revisions", "subject", b"subject", "units", b"units"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "cuts", b"cuts", "groups", b"groups", "incarnation", b"incarnation", "partial_snapshots", b"partial_snapshots", "revisions", b"revisions", "subject", b"subject", "units", b"units"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

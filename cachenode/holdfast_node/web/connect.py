@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import struct
+from collections.abc import Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from holdfast._shared.network.direct import EOF
 from holdfast.errors import HoldfastError
 
 from holdfast_node.requests.call import StatusError
+from holdfast_node.requests.events import Divisible, Events
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Method, Methods
 from holdfast_node.web import json_mapping
@@ -30,6 +32,9 @@ _UNARY: Final = ("application/json", "application/proto")
 _IN_ENVELOPES: Final = ("application/connect+json", "application/connect+proto")
 _ENVELOPE: Final = struct.Struct(">BI")  # flags and length
 _COMPRESSED, _END = 1, 2
+_ONE_EVENT: Final = Events([b""]).as_field()  # marks where shared events go in the JSON of a response
+_EVENTS: Final = b'"events":['
+_REPEATED_BYTES_MAX: Final = 2048
 # A caller who sends one of these relies on it. Ignoring it would lose or double an update, or keep a key.
 _OF_PLAIN_PATHS: Final = {
     "If-Match": "ifRevision",
@@ -87,7 +92,7 @@ def _classes(path: str) -> tuple[Any, Any]:
     return GetMessageClass(described.input_type), GetMessageClass(described.output_type)
 
 
-class _Conversation:
+class _Conversation(Divisible):
     """One call in one content type. It is the `Call.stream`."""
 
     def __init__(self, methods: Methods, method: Method, exchange: Exchange, kind: str) -> None:
@@ -96,7 +101,8 @@ class _Conversation:
         self._exchange = exchange
         self._kind = kind
         self._head = (("content-type", kind),)
-        self._has_begun = False
+        self._has_begun = self._is_amid_message = False
+        self._last: tuple[bytes, bytes] | None = None  # a response and its JSON; an idle watch repeats it
         self._call = HttpCall(exchange)
         self._bodies = Bodies(methods, exchange, None if method.takes_stream else self._call.deadline)
 
@@ -159,10 +165,51 @@ class _Conversation:
     async def _response(self, data: bytes) -> bytes:
         if not self._kind.endswith("json"):
             return data
-        printer = json_mapping.Printer(_classes(self._method.path)[1], data)
+        if self._last is not None and self._last[0] == data:
+            return self._last[1]
+        printer = self._printer(data)
         while not printer.is_done:
             await self._exchange.paced(printer.step)
-        return b"".join(printer.parts)
+        text = b"".join(printer.parts)
+        self._last = (data, text) if len(text) <= _REPEATED_BYTES_MAX else None
+        return text
+
+    def _printer(self, data: bytes) -> json_mapping.Printer:
+        return json_mapping.Printer(_classes(self._method.path)[1], data)
+
+    async def _json_of(self, events: Events) -> bytes:
+        """All calls that need it work on one printer, so any of them may be cancelled."""
+
+        def step() -> None:
+            if not events.json:
+                printer = events.printer = events.printer or self._printer(events.as_field())
+                printer.step()
+                if printer.is_done:
+                    events.json = b"".join(printer.parts).partition(_EVENTS)[2].removesuffix(b"]}")
+                    events.printer = None
+
+        while not events.json:
+            await self._exchange.paced(step)
+        return events.json
+
+    async def framed(self, rest: bytes, events: Sequence[Events]) -> list[bytes]:
+        if events and self._kind.endswith("json"):
+            before, _, after = (await self._response(rest + _ONE_EVENT)).partition(_EVENTS + b"{}")
+            parts = [before + _EVENTS]
+            for each in events:
+                parts += (await self._json_of(each), b",")
+            parts[-1] = after
+        else:
+            parts = [await self._response(rest), *map(Events.as_field, events)]
+        return [*parts, b"\n"] if self._kind == _LINES else [_ENVELOPE.pack(0, sum(map(len, parts))), *parts]
+
+    async def write_piece(self, data: bytes, /, *, is_last: bool) -> None:
+        self._begin()
+        self._is_amid_message = not is_last
+        await self._exchange.write(data)
+
+    def break_off(self, status: StatusError) -> None:
+        self._fail(status)
 
     async def write(self, data: bytes, /) -> None:
         """Sends one response of a stream."""
@@ -180,7 +227,9 @@ class _Conversation:
 
     def _fail(self, problem: HoldfastError | StatusError) -> None:
         status = problem if isinstance(problem, StatusError) else self._methods.status_of(problem)
-        if self._has_begun:
+        if self._is_amid_message:  # the error would be read as the rest of it
+            self._exchange.abort()
+        elif self._has_begun:
             self._end({"error": error_json(status)})
         else:
             self._exchange.respond(failure(self._exchange.request, status))

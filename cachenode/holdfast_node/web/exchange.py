@@ -95,5 +95,8 @@ class Exchange(Protocol):
     def finish(self, last: bytes = b"") -> None:
         """Ends it with these bytes."""
 
+    def abort(self) -> None:
+        """Ends it so that the client sees a broken response, and drops what has not been sent."""
+
     def on_end(self, act: Callable[[], object]) -> None:
         """Calls `act` when the response has left or the client has gone, which may be now."""

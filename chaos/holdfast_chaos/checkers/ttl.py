@@ -1,46 +1,39 @@
-"""Time to live: a key neither disappears early nor stays much longer than promised.
+"""Time to live: it means real time, measured by the recorder's monotonic clock.
 
-Promises, checked by LINEARIZABLE reads (weaker ones may be old):
-- *early*: a key exists until its time to live has passed since the write began;
-- *late*: it is gone when its time to live and a bound have passed since the write was acknowledged. Time
-  without a leader does not count, and after it the bound applies again;
+LINEARIZABLE reads and touches show whether a key exists (weaker reads may be old). Rules:
+- *early*: a key exists until its time to live has passed since its write was sent;
+- *late*: it is missed by a call that begins LATE_MS after that time, counted from the write's answer. No
+  fault excuses this: a cluster that cannot decide must not answer;
 - *remaining*: the remaining time in an answer is not more than what was given.
 
-How it decides: a read is checked only if it is certain which write it must show, so no other operation may
-have changed the key in between, not even one of unknown outcome. The workload therefore writes a key once and
-then only reads it.
+How it decides: any write that may have been the last one can explain an answer, also one of unknown outcome.
+A rule is broken only if none of them does.
 
-The group's clock differs from the recorder's by up to 1 % (`drift`). If faults move wall clocks, the harness
-allows more.
+While a nemesis makes a wall clock wrong, and for SETTLE_MS after it, both times may be off by WRONG_MS. While
+two do, a majority may be wrong, and nothing is judged. The run is VOID unless enough answers came so close to
+the two times that an error of CLOSE_MS would have shown.
 Source: docs/design/state-machine.md#time.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import combinations
 from typing import Final, NamedTuple
 
 from holdfast_chaos.history.operation import Operation, text_of
 from holdfast_chaos.history.record import Type
 from holdfast_chaos.verdict import CheckResult, Finding, conclude
 
-BOUND_MS: Final = 100.0
-"""The promised bound: an expired key is removed within this time, while there is a leader."""
-
-
-class Bounds(NamedTuple):
-    """The tolerance of the check.
-
-    Attributes:
-        bound_ms: after its time to live, a key must be gone within this time.
-        slack_ms: for what the bound excludes: the time of a read, or a thousand keys that expire together.
-        drift: the relative error of the group's clock against the recorder's.
-    """
-
-    bound_ms: float = BOUND_MS
-    slack_ms: float = 200.0
-    drift: float = 0.01
+LATE_MS: Final = 200.0
+ROUNDING_MS: Final = 1.0
+"""Stamps are whole milliseconds."""
+WRONG_MS, SETTLE_MS = 250.0, 20_000.0
+CLOSE_MS: Final = 100.0
+CLOSE_MIN: Final = 5
+"""Answers that a run needs on each side."""
 
 
 class Span(NamedTuple):
@@ -50,86 +43,80 @@ class Span(NamedTuple):
     end_ns: int
 
 
-def check(
-    operations: Iterable[Operation], leaderless: Iterable[Span] = (), bounds: Bounds | None = None
-) -> CheckResult:
-    """Checks every read of a key with a time to live.
+class Clocks:
+    """When wall clocks were wrong. wrong: a span for each fault, which changes the clock of one node."""
 
-    Args:
-        operations: of a record.
-        leaderless: times in which a shard may have had no leader.
-        bounds: None: the promised ones.
-    """
-    limits = bounds or Bounds()
-    without = sorted(leaderless)
+    def __init__(self, wrong: Iterable[Span] = ()) -> None:
+        self._one = sorted(wrong)
+        pairs = combinations(self._one, 2)
+        self._two = [Span(b.begin_ns, max(a.end_ns, b.end_ns)) for a, b in pairs if b.begin_ns < a.end_ns]
+
+    def error_ms(self, begin_ns: int, end_ns: int) -> float:
+        """By how much the cluster may mismeasure the time between these two moments."""
+        for spans, error_ms in ((self._two, math.inf), (self._one, WRONG_MS)):
+            if any(span.begin_ns <= end_ns and begin_ns <= span.end_ns + SETTLE_MS * 1e6 for span in spans):
+                return error_ms
+        return 0.0
+
+
+def check(operations: Iterable[Operation], clocks: Clocks | None = None) -> CheckResult:
+    """Checks every answer about a key with a time to live. clocks: None: all were right."""
     keys: dict[str, list[Operation]] = {}
     for operation in operations:
         if operation.f in ("get", "put", "delete", "increment", "touch"):
             keys.setdefault(operation.key or "", []).append(operation)
     violations: list[Finding] = []
-    judged_count = certain_gone = 0
-    for key, own in keys.items():
-        changes = _Changes(own)
-        for read in own:
-            given = changes.write_seen_by(read)
-            if given is None:
-                continue
-            judged_count += 1
-            certain_gone += read.revision == 0
-            violations += _check_read(key, given, read, without, limits)
-    figures = {"reads": judged_count, "found_gone": certain_gone}
-    return conclude("ttl", violations=violations, figures=figures)
+    figures = Counter(answers=0, just_before_the_end=0, just_after_it=0, under_wrong_clocks=0)
+    for own in keys.values():
+        # Revision 0: a touch or delete that found nothing.
+        writes = [o for o in own if o.is_write and o.outcome is not Type.FAIL and o.revision != 0]
+        for answer in filter(_shows_existence, own):
+            if last := _possibly_last(writes, answer):
+                violations += _judge(answer, last, clocks or Clocks(), figures)
+    missing = [
+        Finding("too little", f"{figures[name]} answers {name.replace('_', ' ')}, {CLOSE_MIN} are needed")
+        for name in ("just_before_the_end", "just_after_it")
+        if figures[name] < CLOSE_MIN
+    ]
+    return conclude("ttl", violations=violations, missing=missing, figures=dict(figures))
 
 
-class _Changes:
-    """The operations that may have changed a key, in the order of their invokes."""
-
-    def __init__(self, own: Sequence[Operation]) -> None:
-        writes = [o for o in own if o.is_write and o.outcome is not Type.FAIL]
-        self._changes = sorted((o for o in writes if o.revision != 0), key=lambda o: o.start_ns)
-        self._starts = [change.start_ns for change in self._changes]
-        self._ends: list[int] = []  # the latest end of all changes up to this one
-        for change in self._changes:
-            self._ends.append(max(change.end_ns, self._ends[-1] if self._ends else 0))
-
-    def write_seen_by(self, read: Operation) -> Operation | None:
-        """The write whose time to live a read must show; None if that is uncertain."""
-        if read.f != "get" or not read.is_ok or read.level != "LINEARIZABLE":
-            return None
-        at = bisect_right(self._starts, read.end_ns) - 1
-        if at < 0:
-            return None
-        last = self._changes[at]
-        overlaps = at > 0 and self._ends[at - 1] >= last.start_ns
-        if overlaps or not last.is_ok or last.end_ns >= read.start_ns:
-            return None
-        return last if last.f in ("put", "touch") and last.invoke.ttl_ms else None
+def _shows_existence(operation: Operation) -> bool:
+    is_current = operation.f == "touch" or (operation.f == "get" and operation.level == "LINEARIZABLE")
+    return is_current and operation.is_ok and operation.revision is not None
 
 
-def _check_read(
-    key: str, given: Operation, read: Operation, leaderless: Sequence[Span], limits: Bounds
+def _possibly_last(writes: Sequence[Operation], answer: Operation) -> list[Operation]:
+    """The writes of which one gave the key its deadline. Empty: it may have none, or may not exist."""
+    begun = [write for write in writes if write is not answer and write.start_ns <= answer.end_ns]
+    ended = [write.start_ns for write in begun if write.end_ns < answer.start_ns]
+    if not ended:
+        return []
+    latest_ns = max(ended)
+    last = [write for write in begun if write.end_ns >= latest_ns]
+    return last if all(write.f in ("put", "touch") and write.invoke.ttl_ms for write in last) else []
+
+
+def _judge(
+    answer: Operation, last: Sequence[Operation], clocks: Clocks, figures: Counter[str]
 ) -> Iterator[Finding]:
-    ttl_ms = given.invoke.ttl_ms or 0
-    story = (text_of(given), text_of(read))
-    if read.revision == 0:
-        lived_ms = (read.end_ns - given.start_ns) / 1e6
-        if lived_ms < ttl_ms * (1 - limits.drift):
-            message = (
-                f"the key was gone {lived_ms:.1f} ms after the write began, its time to live is {ttl_ms} ms"
-            )
-            yield Finding("early", message, key, story)
-        return
-    late_ms = ttl_ms * (1 + limits.drift) + limits.bound_ms + limits.slack_ms
-    due_ns = given.end_ns + int(late_ms * 1e6)
-    for span in leaderless:
-        if span.begin_ns <= due_ns and span.end_ns > given.end_ns:
-            due_ns = max(due_ns, span.end_ns + int((limits.bound_ms + limits.slack_ms) * 1e6))
-    if read.start_ns > due_ns:
-        message = (
-            f"the key still existed {(read.start_ns - given.end_ns) / 1e6:.1f} ms after its write, its time"
-            f" to live is {ttl_ms} ms"
-        )
-        yield Finding("late", message, key, story)
-    left_ms = None if read.reply is None else read.reply.ttl_ms
-    if left_ms is not None and left_ms > ttl_ms:
-        yield Finding("remaining", f"{left_ms} ms remain of a time to live of {ttl_ms} ms", key, story)
+    key, story = answer.key or "", tuple(map(text_of, (*last, answer)))
+    error_ms = clocks.error_ms(last[0].start_ns, answer.end_ns)
+    early_ms = min((w.start_ns - answer.end_ns) / 1e6 + _ttl_ms(w) for w in last)
+    late_ms = min((answer.start_ns - w.end_ns) / 1e6 - _ttl_ms(w) for w in last)
+    figures["answers"] += 1
+    figures["under_wrong_clocks"] += error_ms > 0
+    if error_ms < math.inf:
+        figures["just_before_the_end"] += 0 < early_ms <= CLOSE_MS
+        figures["just_after_it"] += 0 <= late_ms - LATE_MS <= CLOSE_MS
+    if not answer.revision and early_ms > ROUNDING_MS + error_ms:
+        yield Finding("early", f"the key was gone at least {early_ms:.1f} ms before its time", key, story)
+    if answer.revision and late_ms >= LATE_MS + error_ms:
+        yield Finding("late", f"the key still existed at least {late_ms:.1f} ms after its time", key, story)
+    left_ms, given_ms = answer.reply and answer.reply.ttl_ms, max(map(_ttl_ms, last))
+    if left_ms and left_ms > given_ms:
+        yield Finding("remaining", f"{left_ms} ms remain of a time to live of {given_ms} ms", key, story)
+
+
+def _ttl_ms(write: Operation) -> int:
+    return write.invoke.ttl_ms or 0

@@ -189,7 +189,7 @@ class Admin:
         await self.call_until_answered(Rpc.set_namespace, request)
 
     async def stop_eviction(self) -> None:
-        """Of the default namespace, so that it may hold device documents."""
+        """Of the default namespace, so that it may hold device documents and locks."""
         request = pb.SetNamespaceRequest(name="default", eviction=pb.Namespace.EVICTION_NOEVICT)
         await self.call_until_answered(Rpc.set_namespace, request)
 

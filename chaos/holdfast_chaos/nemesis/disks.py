@@ -1,5 +1,5 @@
-"""Faults of disks and wall clocks, on nodes that accept commands: slow, failing or full disks, loss of power,
-failpoints.
+"""Faults of disks and wall clocks, on nodes that accept commands: slow, hung, failing or full disks, lost
+directories, loss of power, failpoints.
 
 Commands go through `node/control_server.py`. The proof is the node's count of the fault's effects, or the
 exit status of its process.
@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import shutil
 from contextlib import suppress
 from typing import Any, Final
 
 from holdfast_chaos.cluster.control_client import NoControlError, command
-from holdfast_chaos.cluster.node_process import NodeProcess
+from holdfast_chaos.cluster.node_process import NodeProcess, eventually
 from holdfast_chaos.nemesis import compaction
 from holdfast_chaos.nemesis.fault_context import FaultContext
 from holdfast_chaos.nemesis.kills import KILLED_STATUS, restarted_after, wait_ready
@@ -105,6 +106,52 @@ async def slow_disks(fault: FaultContext) -> None:
         await asyncio.gather(*(_command_if_running(node, "healed") for node in nodes))
 
 
+async def hung_disk(fault: FaultContext) -> None:
+    """No sync ends on the node that leads most groups."""
+    node = fault.cluster.nodes[await fault.leader()]
+    before = await _fired(node, "slow")
+    await _command(node, "slow", seconds="inf")
+    try:
+        if await _fired_until_end(fault, node, "slow", before) > 0:
+            leaders = await fault.cluster.admin.leaders()
+            count = sum(leader == node.id for leader in leaders.values())
+            fault.prove(f"the syncs of node {node.number} hung; at the end it led {count} groups")
+    finally:
+        await _healed(node)
+
+
+async def lost_directory(fault: FaultContext) -> None:
+    """The data directory of the node that leads most groups is gone, replaced by a copy, or read-only.
+
+    The node must say so, and end once the directory is back. It is restarted on the original.
+    """
+    node = fault.cluster.nodes[await fault.leader()]
+    how = fault.rng.choice(("gone", "replaced", "read-only"))
+    if how == "read-only":  # as after a remount, which would need root
+        await _failing_call(fault, node, "write", errno.EROFS, "a read-only file system")
+        return
+    data, aside = node.spec.data, node.spec.data.with_name("data-aside")
+    data.rename(aside)
+    try:
+        if how == "replaced":
+            with suppress(shutil.Error):  # it has a socket, or files that were being removed
+                await asyncio.to_thread(shutil.copytree, aside, data)
+        await eventually(lambda: _reports_loss(node), f"node {node.number} reports its loss", ENDS_WITHIN_S)
+        await fault.wait_until_end()
+    finally:
+        shutil.rmtree(data, ignore_errors=True)
+        aside.rename(data)
+        await _ended(fault, node, {DISK_FAILED: f"its directory was {how}"})
+        await _healed(node)
+
+
+def _reports_loss(node: NodeProcess) -> bool:
+    """It ends at once if the WAL needs a new file."""
+    with suppress(OSError):
+        return "the data directory is lost" in node.ask("/readyz")[1]
+    return not node.is_running
+
+
 async def _command_if_running(node: NodeProcess, do: str, **facts: Any) -> None:
     """Ignores a node that has ended: by another fault, or by this command before it could answer."""
     with suppress(NoControlError):
@@ -114,9 +161,15 @@ async def _command_if_running(node: NodeProcess, do: str, **facts: Any) -> None:
 async def fsync_error(fault: FaultContext) -> None:
     """The next sync of one node fails: it must end immediately. It is restarted at the end."""
     node = fault.cluster.nodes[fault.pick_healthy(1)[0]]
-    await _command_if_running(node, "error", operation="sync", errno=errno.EIO)
+    await _failing_call(fault, node, "sync", errno.EIO, "a failed sync")
+
+
+async def _failing_call(
+    fault: FaultContext, node: NodeProcess, operation: str, error: int, cause: str
+) -> None:
+    await _command_if_running(node, "error", operation=operation, errno=error)
     try:
-        await _ended(fault, node, {DISK_FAILED: "a failed sync"})
+        await _ended(fault, node, {DISK_FAILED: cause})
         await fault.wait_until_end()
     finally:
         await _healed(node)

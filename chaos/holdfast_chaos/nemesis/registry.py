@@ -18,6 +18,7 @@ from holdfast_chaos.nemesis import (
     late_messages,
     partitions,
     pauses,
+    returning_leader,
 )
 from holdfast_chaos.nemesis.fault_context import Nemesis
 from holdfast_chaos.nemesis.maintenance import hosts, upgrades
@@ -33,6 +34,7 @@ NEMESES: Final[Mapping[str, Nemesis]] = {
     "pause-leader": pauses.pause_leader,
     "pause-follower": pauses.pause_follower,
     "pause-all-but-one": pauses.pause_all_but_one,
+    "lead-again": returning_leader.lead_again,
     "isolate-leader": partitions.isolate_leader,
     "isolate-briefly": partitions.isolate_briefly,
     "partition-halves": partitions.partition_halves,
@@ -48,6 +50,8 @@ NEMESES: Final[Mapping[str, Nemesis]] = {
     "half-open": connections.half_open,
     "slow-disk": disks.slow_disk,
     "slow-disks": disks.slow_disks,
+    "hung-disk": disks.hung_disk,
+    "lost-directory": disks.lost_directory,
     "fsync-error": disks.fsync_error,
     "disk-full": disks.disk_full,
     "power-loss": disks.power_loss,
@@ -88,6 +92,7 @@ MOVES_SHARDS: Final = frozenset(
         "upgrade",
         "downgrade",
         "reshape",
+        "lead-again",
         "take-back",
         "late-orders",
         "kill-receiver",
@@ -114,6 +119,8 @@ NEEDS_CONTROL: Final = NEEDS_UNSYNCED_DISK | frozenset(
     {
         "slow-disk",
         "slow-disks",
+        "hung-disk",
+        "lost-directory",
         "fsync-error",
         "disk-full",
         "clock-jump",

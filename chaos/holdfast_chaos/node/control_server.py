@@ -1,6 +1,6 @@
 """Accepts commands to a running node over a local socket: one JSON object per line, one answer per line.
 
-    {"do": "slow", "seconds": 0.2}                 each sync takes this much longer; 0: normal
+    {"do": "slow", "seconds": 0.2}                 each sync takes this much longer; "inf": until healed
     {"do": "error", "operation": "sync", "errno": 5}   syncs fail, up to the next one of the WAL
     {"do": "full", "is": true}                     no file can be created
     {"do": "point", "at": "after write wal", "stall_s": 0}   the process ends there, or stops for this time

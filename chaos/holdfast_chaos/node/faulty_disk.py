@@ -1,4 +1,4 @@
-"""A disk that becomes slow, fails, is full, or ends its process at a failpoint, on command.
+"""A disk that becomes slow, hangs, fails, is full, or ends its process at a failpoint, on command.
 
 It wraps another disk: the operating system's, or one that forgets unsynced data. A failpoint is before or
 after an operation on a folder: `before sync wal`, `after rename snapshots`. Commands come from another
@@ -11,6 +11,7 @@ files).
 from __future__ import annotations
 
 import errno
+import math
 import os
 import threading
 import time
@@ -24,6 +25,7 @@ from holdfast_raft.platform.disk import Disk, File
 OPERATIONS: Final = ("create", "write", "sync", "rename", "unlink", "sync_dir")
 MOMENTS: Final = ("before", "after")
 FOLDERS: Final = ("wal", "snapshots")
+HUNG_POLL_S: Final = 0.02
 KILLED_STATUS: Final = 137
 """Exit status of a process that ended at a failpoint: that of a kill -9."""
 
@@ -50,7 +52,7 @@ class DiskFaults:
     """The faults that are active now.
 
     Attributes:
-        slow_s: each sync takes this much longer.
+        slow_s: each sync takes this much longer. Infinite: none ends until this changes.
         errors: operation -> errno with which its next call fails.
         is_full: no file can be created.
         point: the failpoint; None: none.
@@ -122,6 +124,9 @@ class FaultyDisk:
     def free_bytes(self) -> int:
         return 0 if self.faults.is_full else self.under.free_bytes()
 
+    def used_bytes(self) -> int:
+        return self.under.used_bytes()
+
     # ---- faults ----
 
     def before(self, operation: str, path: str) -> None:
@@ -130,7 +135,10 @@ class FaultyDisk:
         self._at("before", operation, path)
         if operation == "sync" and faults.slow_s:
             faults.fired["slow"] += 1
-            self._rest(faults.slow_s)
+            while self.faults.slow_s == math.inf:  # healing replaces the faults
+                self._rest(HUNG_POLL_S)
+            if (slow_s := faults.slow_s) < math.inf:
+                self._rest(slow_s)
         error = faults.errors.get(operation)
         if error is not None:
             if path.startswith("wal"):  # a node survives the failure of other files

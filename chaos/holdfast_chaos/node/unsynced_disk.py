@@ -183,6 +183,10 @@ class UnsyncedDisk:
         self.check()
         return 1 << 40 if self.space_bytes is None else self.space_bytes
 
+    def used_bytes(self) -> int:
+        self.check()
+        return sum(inode.size for names in list(self._folders.values()) for inode in list(names.values()))
+
     # ---- for tests -----------------------------------------------------------------------------------
 
     def power_off(self, *, torn: bool = False) -> None:

@@ -87,7 +87,13 @@ class Generator:
 
     def read(self, f: str, key: str) -> Request:
         """A read at a random level."""
-        level = self.pick(LEVELS)
+        return self._read_at(self.pick(LEVELS), f, key)
+
+    def current_read(self, key: str) -> Request:
+        """A get that is served LINEARIZABLE, by the leader or by a follower."""
+        return self._read_at(self.pick(LEVELS[:2]), "get", key)
+
+    def _read_at(self, level: str, f: str, key: str) -> Request:
         if level == PROVEN:
             return Request(f, key, level="BOUNDED", bound_ms=1, or_linearizable=True)
         bound = self.rng.choice(BOUNDS_MS) if level == "BOUNDED" else None

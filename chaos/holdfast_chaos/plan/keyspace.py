@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from typing import Final
 
 PARTS: Final = 3
+QUIET_PART: Final = 0
+"""Of the workload `ttl`: only `workloads/timed_users.py` writes there, and seldom."""
 PREFIXES: Final[Mapping[str, str]] = {
     "register": "k",
     "session": "k",

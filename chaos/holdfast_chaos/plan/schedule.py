@@ -37,6 +37,7 @@ KINDS: Final[dict[str, Kind]] = {
         Kind("pause-leader", 0.1, 5, True),
         Kind("pause-follower", 0.1, 5, True),
         Kind("pause-all-but-one", 0.1, 3, False),
+        Kind("lead-again", 1, 2.5, True),
         Kind("crash-loop", 2, 6, True),
         Kind("isolate-leader", 1, 5, True),
         Kind("isolate-briefly", 2, 5, True),
@@ -53,6 +54,8 @@ KINDS: Final[dict[str, Kind]] = {
         Kind("half-open", 1, 5, True),
         Kind("slow-disk", 1, 5, True),
         Kind("slow-disks", 1, 4, False),
+        Kind("hung-disk", 4, 11, True),
+        Kind("lost-directory", 1, 5, True),
         Kind("fsync-error", 0.5, 3, True),
         Kind("disk-full", 1, 5, True),
         Kind("torn-tail", 0.5, 3, True),
@@ -82,6 +85,8 @@ KINDS: Final[dict[str, Kind]] = {
         Kind("finalize", 1, 2, True),
     )
 }
+WRONG_CLOCKS: Final = frozenset({"clock-jump", "clock-drift"})
+"""Each makes the wall clock of one node wrong. All other faults leave the clocks right."""
 
 
 class Planned(NamedTuple):

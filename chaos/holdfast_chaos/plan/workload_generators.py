@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from holdfast_chaos.plan.generator import SEEN, Generator, Request
 from holdfast_chaos.plan.key_rotation import KeyRotation
-from holdfast_chaos.plan.keyspace import PARTS, named
+from holdfast_chaos.plan.keyspace import PARTS, QUIET_PART, named
 
 ACCOUNTS: Final = ("a", "b", "c", "d", "e")
 BALANCE: Final = 100
@@ -148,19 +148,21 @@ class Watching(Generator):
 
 
 class Ttl(Generator):
-    """Keys that are written once with a time to live, and then read until they are gone."""
+    """Keys that are written once with a time to live, and then read and touched by all clients."""
 
     def __init__(self, rng: random.Random, clients: int, at_once: int) -> None:
         super().__init__(rng, clients, at_once)
-        self.keys = KeyRotation(4 * at_once, operations_max=25, prefix="ttl/")
+        self.keys = KeyRotation(at_once, operations_max=25, prefix="ttl/")
         self._written: set[str] = set()
 
     def next(self, client: int, part: int) -> Request:
-        key = self.keys.take(self.rng, part)
+        key = self.keys.take(self.rng, part + (part == QUIET_PART))
         if key not in self._written:
             self._written.add(key)
             return Request("put", key, self.value(client), ttl_ms=self.rng.choice(TTLS_MS))
-        return Request("get", key, level="LINEARIZABLE")
+        if self.rng.random() < 0.1:
+            return Request("touch", key, ttl_ms=self.rng.choice(TTLS_MS))
+        return self.current_read(key)
 
 
 class Txn(Generator):

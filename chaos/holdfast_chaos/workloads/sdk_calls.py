@@ -64,6 +64,10 @@ class Calls:
         result = await self._client.delete(request.key, if_revision=expect)
         return {"revision": result.revision}
 
+    async def touch(self, request: Event) -> Facts:
+        assert request.key is not None
+        return {"revision": await self._client.touch(request.key, ttl_ms=request.ttl_ms)}
+
     # ---- numbers, lists, sets ----
 
     async def add(self, request: Event) -> Facts:
@@ -180,6 +184,7 @@ _DO: Final[dict[str, Callable[[Calls, Event], Awaitable[Facts]]]] = {
     "get": Calls.get,
     "put": Calls.put,
     "delete": Calls.delete,
+    "touch": Calls.touch,
     "add": Calls.add,
     "append": Calls.append,
     "read": Calls.read,

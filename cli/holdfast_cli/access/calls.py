@@ -23,11 +23,17 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 
-def change(options: Options, work: Work[Message], done: str) -> Fields:
-    """Changes something, reports it, and returns the JSON fields. A new token goes to stdout."""
+def changed(options: Options, work: Work[Message]) -> Fields:
+    """Changes something, and returns the JSON fields."""
     found: Fields = {}
     for name, value in json_fields(ask(options, work, writes=True)).items():
         found |= value if isinstance(value, dict) else {name: value}
+    return found
+
+
+def change(options: Options, work: Work[Message], done: str) -> Fields:
+    """Changes something, reports it, and returns the JSON fields. A new token goes to stdout."""
+    found = changed(options, work)
     print_result(options, found, done if found["changed"] else "no change: it was so before")
     if "secret" in found and not options.is_json:
         if found["device"]:

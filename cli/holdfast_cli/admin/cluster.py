@@ -5,13 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.overview import PLANS_MAX, Overview, node_state
+from holdfast._shared.status.overview import PLANS_MAX, Overview, clock_offset_ms, node_state
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import cluster_check, cluster_health, cluster_slow, cluster_upgrade
 from holdfast_cli.admin.overview import (
     node_fields,
     note_unanswered,
+    offset_text,
     placement_fields,
     placement_text,
     shard_row_fields,
@@ -77,18 +78,14 @@ def status(options: Options) -> None:
         "plans": None if running is None else [plan_fields(plan) for plan in running],
         "unanswered": list(overview.unanswered),
     }
-    leaders = [row["leader"] for row in rows]
     states = {node.id: _state_text(overview, node) for node in overview.nodes}
     up = f"{list(states.values()).count('up')} of {count_text(len(states), 'node')} up"
-    remark(
-        options,
-        f"cluster {overview.cluster_id}: {up}, {count_text(len(rows), 'shard')}, {_content_text(rows)}",
-    )
+    remark(options, f"cluster {overview.cluster_id}: {up}, {_shards_text(rows)}, {_content_text(rows)}")
     columns: Columns[Node] = {
         "NODE": "id", "ADDRESS": "address", "STATE": ("id", states.get), "SCHEDULING": "standing",
-        "LEADERS": ("id", leaders.count),
+        "LEADERS": lambda node: _leaders(node, rows),
         "REPLICAS": lambda node: sum(node.id in row["replicas"] for row in rows),
-        "CLOCK OFFSET": lambda node: f"{node.clock_offset_ms:+d} ms",
+        "CLOCK OFFSET": lambda node: offset_text(clock_offset_ms(node, overview.nodes)),
     }  # fmt: skip
     print_rows(options, overview.nodes, columns, node_fields, document=document)
     if overview.placement is not None:
@@ -108,6 +105,18 @@ def _state_text(overview: Overview, node: Node) -> str:
     """The state of a node as other nodes see it, unless it did not answer this command."""
     state = node_state(node)
     return "no answer" if state == "up" and node.id in overview.unanswered else state
+
+
+def _leaders(node: Node, rows: list[Fields]) -> int | None:
+    """None: the node did not answer, and may lead a shard whose leader is not known."""
+    if any(row["leader"] is None and node.id in row["unanswered"] for row in rows):
+        return None
+    return [row["leader"] for row in rows].count(node.id)
+
+
+def _shards_text(rows: list[Fields]) -> str:
+    unled = sum(row["leader"] is None for row in rows)
+    return count_text(len(rows), "shard") + (f" ({unled} without a known leader)" if unled else "")
 
 
 def _content_text(rows: list[Fields]) -> str:

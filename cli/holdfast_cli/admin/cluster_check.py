@@ -23,6 +23,7 @@ from holdfast._shared.status.problems import (
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import comparison as replicas
+from holdfast_cli.admin.cluster_health import node_findings
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -86,7 +87,7 @@ async def _planner_problems(admin: Connection, overview: Overview) -> list[str]:
     if settings.POLICY_BALANCE in settings.paused:
         note("balance was not checked: balancing is paused (`holdfast plan resume balance`)")
         return found
-    if any(shard.group not in overview.best for shard in overview.shards):
+    if any(overview.current(shard) is None for shard in overview.shards):
         note("balance was not checked: the size of some shards is not known")
         return found
     skew_percent = settings.skew_percent or 10
@@ -111,7 +112,14 @@ async def _check(admin: Connection, wait_s: float) -> tuple[Overview, list[Field
         }
         for shard, comparison in zip(overview.groups, comparisons, strict=True)
     ]
-    return overview, rows, [*_texts(node_problems(overview)), *await _planner_problems(admin, overview)]
+    fragile = [
+        finding["text"] for finding in await node_findings(admin) if finding["kind"] == "no-redundancy"
+    ]
+    return (
+        overview,
+        rows,
+        [*_texts(node_problems(overview)), *fragile, *await _planner_problems(admin, overview)],
+    )
 
 
 @click.option(
@@ -131,6 +139,7 @@ def check(ctx: click.Context, options: Options, wait_s: float) -> None:
     - its replicas are spread over as many zones and hosts as possible
     For the cluster:
     - no node is down
+    - no shard lacks the replicas to survive the loss of a node, as after a recovery
     - no plan is overdue
     - every node has its share of data and leaders
 

@@ -7,11 +7,12 @@ broken network, and nodes of earlier releases. It takes all other findings from 
 from __future__ import annotations
 
 import itertools
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.advice import CRITICAL, advice_for, rank_of, severity_of
-from holdfast._shared.status.overview import word
+from holdfast._shared.status.advice import CRITICAL, NOTICE, WARNING, advice_for, rank_of, severity_of
+from holdfast._shared.status.overview import Overview, word
 from holdfast._shared.status.problems import FOUND_KINDS, Problem, find_problems
 from holdfast.errors import HoldfastError
 
@@ -31,6 +32,7 @@ $ holdfast cluster health
 # In a script
 $ holdfast cluster health -o json | jq .healthy
 """
+REDUNDANT_REPLICAS = 3
 
 
 @cluster_options
@@ -38,18 +40,16 @@ $ holdfast cluster health -o json | jq .healthy
 def health(ctx: click.Context, options: Options) -> None:
     """Checks that all nodes are up and all shards have a leader.
 
-    The leader of each shard, and of the placement group, must also have a quorum. Further problems are a full
-    disk, a wrong clock, a replica that has stopped, lags or differs, and a second cluster of this name. Exit
-    code 1: there is a problem.
+    The leader of each shard, and of the placement group, must also have a quorum. Further problems are a disk
+    that is full, hangs or is lost, a wrong clock, a replica that has stopped, lags or differs, and a second
+    cluster of this name. So are shards that lack the replicas to survive the loss of a node, unless the
+    cluster was made that small. Exit code 1: there is a problem.
 
     Like the console, it also warns about memory, limits, queues, jobs, rollouts, certificates and backups.
     These warnings do not change the exit code.
     """
-    overview, (further, why_not) = ask(
-        options, lambda admin: asyncio.gather(survey.overview(admin), _further(admin))
-    )
-    if why_not:
-        note(f"only nodes and shards were checked: {why_not}")
+    overview, found = ask(options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin)))
+    further = list(_further(found, overview))
     warn(options, *overview.warnings)
     problems = [_problem_fields(problem) for problem in sorted(find_problems(overview), key=rank_of)]
     problems += [finding for finding in further if finding["severity"] == CRITICAL]
@@ -66,8 +66,7 @@ def health(ctx: click.Context, options: Options) -> None:
         )
     else:
         if not problems:
-            nodes, shards = count_text(len(overview.nodes), "node"), count_text(len(overview.shards), "shard")
-            click.echo(f"healthy: {nodes} up, {shards} with a leader and a quorum")
+            click.echo(_summary(overview, warnings))
         _print(problems, are_problems=True)
         # Every command that lists the nodes warns of insecure ones.
         _print([finding for finding in warnings if finding["kind"] != "insecure"], are_problems=False)
@@ -75,15 +74,38 @@ def health(ctx: click.Context, options: Options) -> None:
         ctx.exit(EXIT_ERROR)
 
 
-async def _further(admin: Connection) -> tuple[list[Fields], str]:
-    """The findings that the command does not make itself, or why they are not known."""
+def _summary(overview: Overview, warnings: list[Fields]) -> str:
+    """The line of a cluster without problems."""
+    nodes = count_text(sum(not node.expected for node in overview.nodes), "node")
+    parts = [f"healthy: {nodes} up, {count_text(len(overview.shards), 'shard')} with a leader and a quorum"]
+    if fragile := sum(len(shard.replicas) < REDUNDANT_REPLICAS for shard in overview.shards):
+        parts.append(f"{fragile} without the replicas to survive the loss of a node")
+    if count := sum(1 + each["more"] for each in warnings if each["severity"] == WARNING):
+        parts.append(count_text(count, "warning"))
+    if any(each["kind"] == "unchecked" for each in warnings):
+        parts.append("not fully checked")
+    return "; ".join(parts)
+
+
+async def node_findings(admin: Connection) -> list[Fields]:
+    """Those of a node. If it fails to give them, that is a problem, because they may include one."""
     try:
-        findings = (await admin.get_status(cluster_pb2.GetStatusRequest())).findings
+        return list(map(_finding_fields, (await admin.get_status(cluster_pb2.GetStatusRequest())).findings))
     except admin_failures.UnsupportedError:
-        return [], "the node that was asked runs an earlier release"
+        severity, why = NOTICE, "the node that was asked runs an earlier release"
     except HoldfastError as problem:
-        return [], str(problem)
-    return [_finding_fields(finding) for finding in findings if finding.kind not in FOUND_KINDS], ""
+        severity, why = CRITICAL, str(problem)
+    return [_fields(Problem("unchecked", f"only nodes and shards were checked: {why}"), severity, "", more=0)]
+
+
+def _further(findings: list[Fields], overview: Overview) -> Iterator[Fields]:
+    """The findings that the command does not make itself."""
+    for finding in findings:
+        if finding["kind"] not in FOUND_KINDS:
+            yield finding
+        elif finding["kind"] == "node-silent" and finding["node"] not in overview.unanswered:
+            text = f"the disk and the certificate of a node are not checked: {finding['text']}"
+            yield _problem_fields(Problem("unchecked", text, finding["node"]))
 
 
 def _problem_fields(problem: Problem) -> Fields:

@@ -49,6 +49,7 @@ def slow(options: Options, namespace: str | None, limit: int) -> None:
     found, none = json_fields(answer), "the node keeps no slow operations: its setting slow_ms is 0"
     if answer.threshold_ms:
         none = f"no operation has taken {answer.threshold_ms} ms or more"
+        none += " on the nodes that have answered" * bool(answer.silent_nodes)
     print_rows(options, found["operations"], _COLUMNS, document=found, empty=none)
     if answer.operations:
         remark(options, f"the slowest: {max(answer.operations, key=lambda each: each.duration_us).advice}")

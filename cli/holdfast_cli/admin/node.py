@@ -6,13 +6,21 @@ import time
 from typing import TYPE_CHECKING
 
 import click
-from holdfast._shared.status.overview import Overview, is_placed, node_state, scheduling_state
+from holdfast._shared.status.overview import (
+    Overview,
+    clock_offset_ms,
+    has_report,
+    has_settings,
+    node_state,
+    scheduling_state,
+)
 
 from holdfast_cli.admin import node_drain, node_reset, node_settings
 from holdfast_cli.admin.overview import (
     keys_text,
     memory_text,
     node_fields,
+    offset_text,
     read_overview,
     replica_fields,
     unknown_replica_fields,
@@ -83,12 +91,13 @@ def list_nodes(options: Options) -> None:
 
 def _scheduling_text(node: Node) -> str:
     """The node's scheduling state with its details."""
+    if not has_settings(node):
+        return "its scheduling, weight and labels are not known"
     now_ms = time.time() * 1000
     text = scheduling_state(node)
     if text == "cordoned":
         text += f" for {age_text((node.cordoned_until_ms - now_ms) / 1000)} more"
-    if is_placed(node):
-        text += f", weight {node.weight}" + f", busy {node.busy_percent} %" * (node.heard_ms_ago > 0)
+    text += f", weight {node.weight}" + f", busy {node.busy_percent} %" * has_report(node)
     labels = ",".join(f"{name}={value}" for name, value in sorted(node.labels.items()))
     return text + (f", labels {labels}" if labels else "")
 
@@ -104,8 +113,8 @@ def show(options: Options, node: int) -> None:
     found = next((entry for entry in overview.nodes if entry.id == node), None)
     if found is None:
         raise CommandError(f"no node {node}; the nodes are {', '.join(str(n.id) for n in overview.nodes)}")
-    pid = found.pid or "unknown"
-    offset = f"clock offset {found.clock_offset_ms:+d} ms"
+    pid, offset_ms = found.pid or "unknown", clock_offset_ms(found, overview.nodes)
+    offset = f"clock offset {offset_text(offset_ms) or 'unknown'}"
     remark(
         options,
         f"node {node} at {found.address}: {node_state(found)}, pid {pid}, {offset}",
@@ -121,7 +130,7 @@ def show(options: Options, node: int) -> None:
         "APPLIED": "applied_index", "QUORUM": "has_quorum",
         "KEYS": lambda shard: states[shard]["keys"] if shard.namespace else None,
     }  # fmt: skip
-    own = {"clock_offset_ms": found.clock_offset_ms, "unanswered": [node] * (node in overview.unanswered)}
+    own = {"clock_offset_ms": offset_ms, "unanswered": [node] * (node in overview.unanswered)}
     # Here `replicas` is the list; in `node list` it is the number.
     document = {**node_fields(found), **own, "replicas": list(map(fields, states))}
     print_rows(options, states, columns, fields, document=document)

@@ -8,6 +8,8 @@ from holdfast._shared.status.overview import (
     NodeReplica,
     Overview,
     best_replica,
+    has_report,
+    has_settings,
     is_placed,
     node_state,
     scheduling_state,
@@ -55,19 +57,20 @@ def with_leader(shard: Shard, best: NodeReplica | None) -> Shard:
     """The shard with the leader that its replicas report. The map may name an older one."""
     if best is None:
         return shard
-    return shard._replace(leader=best.node if best.role == "leader" else best.status.shard.leader)
+    heard = best.status.shard.leader if best.status.has_quorum else 0
+    return shard._replace(leader=best.node if best.role == "leader" else heard)
 
 
 def shard_row_fields(overview: Overview, shard: Shard) -> Fields:
-    """The JSON fields of a shard in `shard list`. Null: only nodes that did not answer know it."""
-    best = overview.best.get(shard.group)
+    """The JSON fields of a shard in `shard list`. Null: no replica that answers knows it."""
+    best, current = overview.best.get(shard.group), overview.current(shard)
     unanswered = overview.unanswered_of(shard)
     if best is None and unanswered:
         shard = shard._replace(leader=0)  # the map may name one that is gone
     return {
         **shard_fields(with_leader(shard, best)),
-        "keys": best.status.keys if best else None,
-        "bytes": best.status.bytes if best else None,
+        "keys": current.keys if current else None,
+        "bytes": current.bytes if current else None,
         "unanswered": unanswered,
     }
 
@@ -102,23 +105,25 @@ def replica_fields(replica: NodeReplica) -> Fields:
 
 def node_fields(node: Node) -> Fields:
     """The JSON fields of a node. Null: the node that answered does not know it."""
-    known = is_placed(node)
-    reports = known and node.heard_ms_ago > 0
+    known = has_settings(node)
+    reports = is_placed(node) and has_report(node)
     return {
         **json_fields(node, "id address http zone"),
         "state": node_state(node),
-        **json_fields(node, "pid? version tls? insecure"),
-        "standing": scheduling_state(node),
+        **json_fields(node, "pid? version tls?"),
+        "insecure": node.insecure if node.tls or node.insecure else None,
+        "standing": scheduling_state(node) if known else None,
         "incarnation": f"{node.incarnation:016x}" if node.incarnation else None,
-        **json_fields(node, "labels"),
+        **json_fields(node, "labels" if known else "labels?"),
         "weight": node.weight if known else None,
-        **json_fields(node, "cordoned_until_ms? draining expected"),
+        **json_fields(node, "cordoned_until_ms?"),
+        "draining": node.draining if known else None,
+        "expected": node.expected,
         "replicas": node.replicas if known else None,
         "leaders": node.leaders if reports else None,
         "bytes": node.bytes if known and not node.uncounted_shards else None,
         "busy_percent": node.busy_percent if reports else None,
-        "heard_ms_ago": node.heard_ms_ago if reports else None,
-        **json_fields(node, "memory_used_bytes? memory_limit_bytes?"),
+        **json_fields(node, "heard_ms_ago? memory_used_bytes? memory_limit_bytes?"),
         "memory_full": node.memory_full if node.memory_limit_bytes else None,
     }
 
@@ -126,6 +131,11 @@ def node_fields(node: Node) -> Fields:
 def keys_text(shard: Shard) -> str | None:
     """The range of a shard. The placement group has none."""
     return range_text(shard) if shard.namespace else None
+
+
+def offset_text(offset_ms: int | None) -> str | None:
+    """That of a clock. None: unknown."""
+    return None if offset_ms is None else f"{offset_ms:+d} ms"
 
 
 def memory_text(node: Node) -> str | None:

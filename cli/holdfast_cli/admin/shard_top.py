@@ -65,9 +65,9 @@ _KEY_COLUMNS: Columns[HotKey] = {
 
 
 def revisions(replicas: Iterable[NodeReplica]) -> dict[int, int]:
-    """For each group, the highest revision that any of its replicas has applied."""
+    """For each group, the highest revision that any of its current replicas has applied."""
     highest: dict[int, int] = {}
-    for entry in replicas:
+    for entry in (entry for entry in replicas if entry.is_current):
         highest[entry.group] = max(entry.status.revision, highest.get(entry.group, 0))
     return highest
 
@@ -131,7 +131,7 @@ def top(
 ) -> None:
     """Lists the busiest or largest shards.
 
-    A shard that was created during the measurement has no write rate.
+    A shard has no write rate if it was created during the measurement, or had no leader.
     """
     if of_keys:
         found = ask(options, lambda admin: _hot_keys(options, admin))

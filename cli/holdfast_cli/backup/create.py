@@ -73,11 +73,12 @@ async def _record(admin: Connection, request: pb.RecordBackupRequest) -> None:
 def _unstored(catalog: pb.Catalog) -> list[str]:
     """Warns of writes that may be neither in the backup nor in a database."""
     return [
-        f"consumer {each.name} of namespace {space.name} had not stored {count_text(count, 'change')}. The"
+        f"consumer {each.name} of namespace {space.name} had not stored"
+        f" {'an unknown number of changes' if space.uncounted_shards else count_text(count, 'change')}. The"
         " backup has no queues, so it lacks the removals among them, and the values that were evicted"
         for space in catalog.namespaces
         for each in space.consumers
-        if each.stores and (count := each.figures.keys + each.figures.refused)
+        if each.stores and ((count := each.figures.keys + each.figures.refused) or space.uncounted_shards)
     ]
 
 

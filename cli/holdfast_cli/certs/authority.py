@@ -26,6 +26,7 @@ from holdfast._shared.device_names import URI_START, named_in, uri_of
 from holdfast._shared.network.credentials import FILE_BYTES_MAX
 from holdfast._shared.network.x509 import fields_of
 
+from holdfast_cli.certs import records
 from holdfast_cli.commands import CommandError
 from holdfast_cli.safe_files import replace_file
 
@@ -69,7 +70,10 @@ class Authority:
         """Trusts only the CA that signs. Refused while a certificate in the folder needs another one."""
         ca, _ = self._signer()
         others = (file for file in sorted(self.folder.glob("*.crt")) if file != self.bundle)
-        needing = [file.name for file in others if read(file)[0].issuer != ca.subject]
+        earlier = (file for file in others if read(file)[0].issuer != ca.subject)
+        needing = [
+            file.name for file in earlier if not records.is_revoked(self.folder, describe(file)[0]["key"])
+        ]
         if needing:
             raise CommandError(
                 f"an earlier CA has signed {', '.join(needing)}: run `holdfast certs renew` and install the"
@@ -108,6 +112,7 @@ class Authority:
         if others:
             builder = builder.add_extension(x509.SubjectAlternativeName(others), critical=False)
         certificate, file = builder.sign(ca_key, hashes.SHA256()), self.folder / f"{stem}.crt"
+        records.keep_replaced(file, now.timestamp(), syncs=not self._batch_signer)
         _write_key(self.folder / f"{stem}.key", key, syncs=not self._batch_signer)
         _write_certificates(file, [certificate], syncs=not self._batch_signer)
         return file

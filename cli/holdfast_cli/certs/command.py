@@ -12,9 +12,9 @@ import click
 from holdfast._shared.device_names import USER_NAME, USER_PATTERN, name_problem
 
 from holdfast_cli.access.calls import change
-from holdfast_cli.access.devices import device_options, key_of, names_of, revocation_name, revoke_device
+from holdfast_cli.access.devices import device_options, key_of, names_of, revoke_device
 from holdfast_cli.calls import ask
-from holdfast_cli.certs import authority, subjects
+from holdfast_cli.certs import authority, records, revocations, subjects
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import (
@@ -217,12 +217,25 @@ def client(
 @click.argument("names", nargs=-1)
 @_days_option
 @_folder_option
-@output_option
+@cluster_options
 def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> None:
-    """Issues certificates again, with new keys. By default all of the folder."""
+    """Issues certificates again, with new keys. By default all of the folder.
+
+    The earlier certificates stay valid, and are kept in the subfolder `replaced`. A revoked one is not
+    renewed: the folder knows those that were revoked from it, and a named cluster is asked for the others.
+    """
     with _opened(folder) as signer:
         named = [folder / f"{_checked(Path(name).name.removesuffix('.crt'))}.crt" for name in names]
         old = {file: authority.describe(file)[0] for file in named or _files_in(folder)}
+        revoked = revocations.revoked_among(options, {fields["key"] for fields in old.values()}, folder)
+        if refused := [str(file) for file, fields in old.items() if fields["key"] in revoked]:
+            message = (
+                f"revoked, and so not renewed: {', '.join(refused)}. To let its holder in again, make a new"
+                " certificate with `holdfast certs client NAME --replace` or `certs node --replace`"
+            )
+            if named:
+                raise CommandError(message)
+            note(message)
         issued = [
             signer.issue_for_device(
                 file.stem, fields["name"], fields["user"], fields["device"], timedelta(days)
@@ -230,7 +243,7 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
             if fields["kind"] == "device"
             else signer.issue(file.stem, fields["name"], fields["hosts"], timedelta(days))
             for file, fields in old.items()
-            if fields["kind"] != "ca"
+            if fields["kind"] != "ca" and fields["key"] not in revoked
         ]
     _print(options, issued)
 
@@ -245,17 +258,21 @@ def show(options: Options, files: tuple[Path, ...], folder: Path) -> None:
 
 @click.argument("certificate", metavar="[FILE|KEY]", required=False)
 @click.option("--device", metavar="NAME", help="All certificates and tokens of this device. Needs rights on.")
+@_folder_option
 @cluster_options
-def revoke(options: Options, certificate: str | None, device: str | None) -> None:
+def revoke(options: Options, certificate: str | None, device: str | None, folder: Path) -> None:
     """Shuts out every certificate with this public key, also on open connections.
+
+    The present FILE of a name takes along the certificates that it has replaced. Any other FILE, or a KEY,
+    is shut out alone, and the command lists the certificates of that name that still work.
 
     Refused while a node of the cluster uses the key, or you do.
     """
-    request = _named(certificate, device)
-    if device is not None:
-        revoke_device(options, device)
+    request, named = _named(certificate, device)
+    if certificate is None:
+        revoke_device(options, device or "")
     else:
-        change(options, lambda admin: admin.revoke_certificate(request), f"the key {request.key} is revoked")
+        revocations.revoke(options, request, named, revocations.folder_of(certificate, folder))
 
 
 @cluster_options
@@ -269,27 +286,28 @@ def revoked(options: Options) -> None:
 
 @click.argument("certificate", metavar="[FILE|KEY]", required=False)
 @click.option("--device", metavar="NAME", help="Undo `revoke --device`. Its earlier credentials work again.")
+@_folder_option
 @cluster_options
-def unrevoke(options: Options, certificate: str | None, device: str | None) -> None:
-    """Undoes a revocation."""
-    request = pb.UnrevokeCertificateRequest(key=_named(certificate, device).key)
+def unrevoke(options: Options, certificate: str | None, device: str | None, folder: Path) -> None:
+    """Undoes the revocation of one key, or of a device."""
+    request = pb.UnrevokeCertificateRequest(key=_named(certificate, device)[0].key)
     what = f"the key {request.key}" if device is None else f"device {device!r}"
     change(options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked")
+    records.note_unrevoked(revocations.folder_of(certificate or "", folder), request.key)
 
 
-def _named(text: str | None, device: str | None) -> pb.RevokeCertificateRequest:
-    """The key that is meant. For a file, also the name and the hosts of its first certificate."""
+def _named(text: str | None, device: str | None) -> tuple[pb.RevokeCertificateRequest, Fields | None]:
+    """The key that is meant. For a file, also the fields of its first certificate."""
     if (text is None) == (device is None):
         raise click.UsageError("give one of FILE, KEY and --device NAME")
     if text is None:
-        return pb.RevokeCertificateRequest(key=key_of(device or ""))
+        return pb.RevokeCertificateRequest(key=key_of(device or "")), None
     if re.fullmatch("[0-9a-fA-F]{64}", text):
-        return pb.RevokeCertificateRequest(key=text.lower())
+        return pb.RevokeCertificateRequest(key=text.lower()), None
     if not Path(text).exists():
         raise click.UsageError(f"{text[:200]!r} is neither a file nor a key of 64 hex digits")
     found = authority.describe(Path(text))[0]
-    hosts = [host.lower() for host in found["hosts"]]
-    return pb.RevokeCertificateRequest(key=found["key"], name=revocation_name(found["name"]), hosts=hosts)
+    return revocations.request_for(found), found
 
 
 def _files_in(folder: Path) -> list[Path]:
@@ -351,4 +369,21 @@ def _print(options: Options, files: Iterable[Path]) -> None:
         "FILE": "file", "NAME": lambda row: row["device"] or row["name"], "HOSTS": "hosts",
         "ISSUER": "issuer", "UNTIL": ("valid_until", lambda text: text[:10]), "STATE": "state",
     }  # fmt: skip
-    print_rows(options, [fields for file in files for fields in authority.describe(file)], columns)
+    rows = [fields for file in files for fields in authority.describe(file)]
+    replaced = {folder: records.replaced_in(folder) for folder in {Path(row["file"]).parent for row in rows}}
+    for row in rows:
+        folder = (file := Path(row["file"])).parent
+        earlier = (authority.describe(copy)[0] for copy in replaced[folder].get(file, ()))
+        row["replaced"] = [
+            each["file"]
+            for each in earlier
+            if each["state"] != "expired" and not records.is_revoked(folder, each["key"])
+        ]
+    print_rows(options, rows, columns)
+    if valid := [copy for row in rows for copy in row["replaced"]]:
+        more = f" and {len(valid) - 3} more" * (len(valid) > 3)
+        remark(
+            options,
+            f"earlier certificates stay valid: {', '.join(valid[:3])}{more}. Once the new ones are installed,"
+            " shut them out with `holdfast certs revoke FILE`",
+        )

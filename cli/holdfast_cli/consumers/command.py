@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +28,7 @@ from holdfast_cli.output import (
     print_line,
     print_rows,
     size_text,
+    warn,
 )
 from holdfast_cli.parameters import BYTES
 
@@ -59,11 +60,15 @@ _COLUMNS: Columns[Consumer] = {
     "STORES": "stores",
     "WAITING": lambda each: each.backlog.keys,
     "REFUSED": lambda each: each.backlog.refused,
-    "OLDEST": lambda each: age_text(each.backlog.oldest_ms / 1000) if each.backlog.keys else None,
-    "SIZE": lambda each: size_text(each.backlog.bytes),
-    "FULL": lambda each: f"{each.backlog.fullness:.0%}",
-    "COPYING": lambda each: bool(each.backlog.copying_shards),
+    "OLDEST": lambda each: age_text((each.backlog.oldest_ms or 0) / 1000) if each.backlog.keys else None,
+    "SIZE": lambda each: None if each.backlog.bytes is None else size_text(each.backlog.bytes),
+    "FULL": lambda each: None if each.backlog.fullness is None else f"{each.backlog.fullness:.0%}",
+    "COPYING": lambda each: None if each.backlog.copying_shards is None else each.backlog.copying_shards > 0,
 }
+UNKNOWN_BACKLOG = (
+    "what waits is not known: a shard or the placement group has no leader (see `holdfast cluster health`),"
+    " or you may not read all keys of the namespace"
+)
 
 
 def register(root: click.Group) -> None:
@@ -122,9 +127,11 @@ def consumer_fields(consumer: Consumer) -> dict[str, Any]:
     return {**_settings(consumer), "backlog": consumer.backlog._asdict()}
 
 
-def print_consumers(options: Options, consumers: Iterable[Consumer]) -> None:
+def print_consumers(options: Options, consumers: Sequence[Consumer]) -> None:
     """Prints what waits for each."""
     print_rows(options, consumers, _COLUMNS, consumer_fields)
+    if any(each.backlog.keys is None for each in consumers):
+        warn(options, UNKNOWN_BACKLOG)
 
 
 @click.argument("name")

@@ -28,7 +28,7 @@ async def eviction_counters(options: Options, client: Client) -> Counters | None
             (replica.group, replica.node): replica.status.evicted
             for replica in replicas
             if replica.status.shard.namespace == client.namespace
-        }
+        } or None
     return None
 
 

@@ -21,6 +21,7 @@ from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli import confirmation
 from holdfast_cli.commands import EXIT_UNKNOWN, CommandError, Options, note
+from holdfast_cli.consumers.command import UNKNOWN_BACKLOG
 from holdfast_cli.jobs import tracking
 from holdfast_cli.output import (
     Columns,
@@ -32,6 +33,7 @@ from holdfast_cli.output import (
     print_line,
     print_rows,
     remark,
+    warn,
 )
 
 DRAIN_S: Final = 3.0
@@ -70,6 +72,8 @@ async def list_jobs(options: Options, namespace: str | None) -> None:
         for each in workers
     ]
     remark(options, *(problems + running or ["no worker is running"]))
+    if any(row["queue"] and row["queue"]["keys"] is None for row in document["jobs"]):
+        warn(options, UNKNOWN_BACKLOG)
 
 
 async def show(options: Options, name: str) -> None:
@@ -149,13 +153,14 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
         ):
             note(f"warning: worker {one_line(holder)} is still ending its last step")
         await tracker.jobs.delete(job)
-    lost = f", with about {count_text(discarded, 'change')} that it had not delivered" if discarded else ""
+    count = "the changes" if discarded is None else f"about {count_text(discarded, 'change')}"
+    lost = "" if discarded == 0 else f", with {count} that it had not delivered"
     document = {"namespace": job.namespace, "name": job.name, "deleted": True, "discarded": discarded}
     print_line(options, document, f"job {job.path} is deleted{lost}")
 
 
-async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int:
-    """Returns how many changes were discarded. The node decides whether any wait: figures may be old."""
+async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int | None:
+    """Returns how many changes were discarded, if known. The node decides whether any wait."""
     job, clock = entry.job, asyncio.get_running_loop().time
     others = [each.job for each in await jobs.entries(job.namespace) if each.job.name != job.name]
     if not job.consumer or any(other.consumer == job.consumer for other in others):
@@ -173,14 +178,14 @@ async def _drop_consumer(jobs: Jobs, entry: Entry, *, is_confirmed: bool) -> int
             if not is_confirmed:
                 _ask(job, backlog)
             await changes.drop(job.consumer, discard=True)
-            return max(1, backlog.keys + backlog.refused)
+            return None if backlog.unconfirmed is None else max(1, backlog.unconfirmed)
         await asyncio.sleep(0.3)
     return 0
 
 
 def _ask(job: Job, backlog: Backlog) -> None:
     """Raises click.UsageError unless a person agrees."""
-    count = f" ({_backlog_text(backlog)})" if backlog.keys or backlog.refused else ""
+    count = f" ({_backlog_text(backlog)})" if backlog.unconfirmed else ""
     loss = f"job {job.path} has changes that have not reached its destination{count}"
     if not confirmation.is_interactive():
         raise click.UsageError(f"{loss}: let it deliver them, or discard them with --confirm {job.name}")
@@ -225,6 +230,8 @@ def _progress_text(entry: Entry) -> str:
 
 
 def _backlog_text(backlog: Backlog) -> str:
+    if backlog.keys is None or backlog.oldest_ms is None:
+        return "not known"
     oldest = f", the oldest for up to {age_text(backlog.oldest_ms / 1000)}" if backlog.keys else ""
     refused = f", {backlog.refused} set aside" if backlog.refused else ""
     return f"{count_text(backlog.keys, 'change')}{oldest}{refused}; the queue is {backlog.fullness:.0%} full"

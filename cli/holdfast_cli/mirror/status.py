@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from holdfast.errors import HoldfastError
+from holdfast.v1.cluster_pb2 import Finding, GetStatusRequest
 from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
 from holdfast_worker.mirror.clusters import Clusters, for_all
 from holdfast_worker.mirror.side import Role, lag_s
@@ -32,6 +33,18 @@ async def collect(options: Options, names: tuple[str, ...], max_lag_s: float) ->
         return await for_all(_row(clusters, known[name], max_lag_s) for name in names or sorted(known))
 
 
+async def _critical_finding(clusters: Clusters, name: str) -> str:
+    """Such as that the source has fenced itself. A status lists only a few findings of each kind."""
+    status, critical = (
+        await clusters.here(name).admin.get_status(GetStatusRequest()),
+        Finding.SEVERITY_CRITICAL,
+    )
+    if not any((each.namespace.name, each.severity) == (name, critical) for each in status.namespaces):
+        return ""
+    texts = (each.text for each in status.findings if (each.namespace, each.severity) == (name, critical))
+    return next(texts, "it has a critical problem: see `holdfast cluster health`")
+
+
 async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> dict[str, Any]:
     name, mirror = namespace.name, namespace.mirror
     stored = await clusters.job(name)
@@ -55,8 +68,8 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
             problem = problem or f"it is more than {max_lag_s:g} s behind"
     elif mirror.role == Role.ROLE_PROMOTING:
         problem = f"it refuses writes until `holdfast mirror promote {name}` has ended"
-    elif mirror.role != Role.ROLE_PROMOTED:
-        problem = ""  # of a job from before this cluster became the source
+    elif mirror.role != Role.ROLE_PROMOTED:  # a job is from before this cluster became the source
+        problem = await _critical_finding(clusters, name) if mirror.role == Role.ROLE_LEASED else ""
     is_following = mirror.role == Role.ROLE_FOLLOWING
     return {
         "namespace": name,

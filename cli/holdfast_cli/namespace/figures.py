@@ -67,15 +67,17 @@ def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> Fields
 def print_figures(fields: Fields) -> None:
     """Prints two tables. fields: all JSON fields of the command."""
     total, recent = fields["total"], fields["recent"]
+    least = ">= " if fields["unanswered"] else ""
     click.echo()
-    print_table(("LIMIT", "USED", "OF", "SHARE"), _limit_rows(fields))
+    print_table(("LIMIT", "USED", "OF", "SHARE"), _limit_rows(fields, least))
     click.echo()
     unknown = [(name, UNKNOWN, UNKNOWN) for name in ("hit ratio", "reads", "writes", "evictions", "refusals")]
-    print_table(("FIGURE", "RECENT", "TOTAL"), _figure_rows(recent, total) if total else unknown)
+    print_table(("FIGURE", "RECENT", "TOTAL"), _figure_rows(recent, total, least) if total else unknown)
     note_unanswered(fields["unanswered"])
 
 
-def _limit_rows(fields: Fields) -> Iterable[tuple[str, str, str, str | None]]:
+def _limit_rows(fields: Fields, least: str) -> Iterable[tuple[str, str, str, str | None]]:
+    """least: what stands before a sum over the nodes."""
     recent = fields["recent"]
     rate = recent and recent["reads_per_s"] + recent["writes_per_s"]
     bandwidth = recent and recent["read_bytes_per_s"] + recent["write_bytes_per_s"]
@@ -91,20 +93,21 @@ def _limit_rows(fields: Fields) -> Iterable[tuple[str, str, str, str | None]]:
     ):
         if limit:
             text = size_text if name in ("budget", "max-bytes", "max-bandwidth") else str
-            share = None if used is None else f"{100 * used / limit:.0f} %"
-            yield name, UNKNOWN if used is None else text(round(used)), text(limit), share
+            mark = least if name in ("max-rate", "max-bandwidth", "max-watches") else ""
+            share = None if used is None else f"{mark}{100 * used / limit:.0f} %"
+            yield name, UNKNOWN if used is None else mark + text(round(used)), text(limit), share
 
 
-def _figure_rows(recent: Fields, total: Fields) -> Iterable[tuple[str, object, object]]:
+def _figure_rows(recent: Fields, total: Fields, least: str) -> Iterable[tuple[str, object, object]]:
     yield "hit ratio", percent_text(recent["hit_ratio"]), percent_text(total["hit_ratio"])
     for name in (*COUNTS, "refusals"):
         rate, count = recent[f"{name}_per_s"], total[name]
         if name.endswith("_bytes"):
-            yield name.replace("_", " "), f"{size_text(rate)}/s", size_text(count)
+            yield name.replace("_", " "), f"{least}{size_text(rate)}/s", least + size_text(count)
         else:
-            yield name, f"{rate:.1f}/s", count
+            yield name, f"{least}{rate:.1f}/s", f"{least}{count}"
     for cause, count in total["refusals_by_cause"].items():
-        yield f"  {cause}", f"{recent['refusals_by_cause'].get(cause, 0):.1f}/s", count
+        yield f"  {cause}", f"{least}{recent['refusals_by_cause'].get(cause, 0):.1f}/s", f"{least}{count}"
     for kind in ("read", "write"):
         for percent in _PERCENTILES:
             name = f"{kind}_p{percent}_ms"

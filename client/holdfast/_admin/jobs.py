@@ -17,7 +17,7 @@ from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast._shared.rollouts import KIND as ROLLOUT
 from holdfast.changes import Backlog
-from holdfast.changes._results import consumer_of
+from holdfast.changes._results import backlog_of
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, InvalidError, Reason
 from holdfast.types import Item
@@ -114,7 +114,7 @@ class Jobs:
     async def backlogs(self) -> dict[tuple[str, str], Backlog]:
         """What waits for each consumer, by its namespace and name."""
         spaces = await self._described()
-        return {(s.name, each.name): consumer_of(each, 0).backlog for s in spaces for each in s.consumers}
+        return {(s.name, each.name): backlog_of(each, s) for s in spaces for each in s.consumers}
 
     async def home_of(self, namespace: str) -> int | None:
         """For `Job.home`. None: there is no such namespace."""

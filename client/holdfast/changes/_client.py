@@ -117,15 +117,17 @@ class ChangeQueues:
         request = placement_pb2.SetNamespaceRequest(name=self._client.namespace, set_consumer=settings)
         found = await self._call(request, self._slow(timeout_s))
         return next(
-            consumer_of(each, found.incarnation) for each in found.namespace.consumers if each.name == name
+            consumer_of(each, found.namespace, found.incarnation)
+            for each in found.namespace.consumers
+            if each.name == name
         )
 
     async def list(self, *, timeout_s: float | None = None) -> builtins.list[Consumer]:
-        """The consumers, each with what waits for it."""
+        """The consumers, each with what waits for it, if that is known."""
         found = await self._call(placement_pb2.ListNamespacesRequest(), timeout_s)
         for namespace in found.namespaces:
             if namespace.name == self._client.namespace:
-                return [consumer_of(each, found.incarnation) for each in namespace.consumers]
+                return [consumer_of(each, namespace, found.incarnation) for each in namespace.consumers]
         raise error(Reason.UNKNOWN_NAMESPACE, f"there is no namespace {self._client.namespace!r}")
 
     async def drop(self, name: str, *, discard: bool = False, timeout_s: float | None = None) -> None:

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Callable, Iterator
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -144,7 +145,8 @@ class FakeChanges:
             asked.id = self._created = self._created + 1
             self._queues[asked.name] = _Queue(asked, b"" if asked.copies else None)
         return placement_pb2.SetNamespaceResponse(
-            namespace=placement_pb2.Namespace(consumers=[asked]), incarnation=self.incarnation
+            namespace=placement_pb2.Namespace(consumers=[self._described(asked.name)]),
+            incarnation=self.incarnation,
         )
 
     async def _drop(self, request: Any, _: float) -> None:
@@ -156,14 +158,18 @@ class FakeChanges:
 
     async def _list(self, *_: object) -> Any:
         response = placement_pb2.ListNamespacesResponse(incarnation=self.incarnation)
-        consumers = response.namespaces.add(name=self._namespace).consumers
-        for queue in self._queues.values():
-            consumers.append(queue.consumer)
-            figures = consumers[-1].figures
-            figures.refused = sum(bool(change.refusal) for change in queue.changes.values())
-            figures.keys = len(queue.changes) - figures.refused
-            figures.copying_shards = int(queue.copied_to is not None)
+        response.namespaces.add(name=self._namespace, consumers=map(self._described, self._queues))
         return response
+
+    def _described(self, name: str) -> Any:
+        """A consumer with its figures."""
+        queue = self._queues[name]
+        consumer = deepcopy(queue.consumer)
+        figures = consumer.figures
+        figures.refused = sum(bool(change.refusal) for change in queue.changes.values())
+        figures.keys = len(queue.changes) - figures.refused
+        figures.copying_shards = int(queue.copied_to is not None)
+        return consumer
 
     def _queue(self, name: str, number: int) -> _Queue:
         if name not in self._queues or number not in (0, self._queues[name].consumer.id):

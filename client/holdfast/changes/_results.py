@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from holdfast.keys import KeyRange
 from holdfast.types import EventKind
-from holdfast.v1 import changes_pb2, types_pb2
+from holdfast.v1 import changes_pb2, placement_pb2, types_pb2
 
 PAGE_CHANGES_MAX: Final = 4000
 Refusals = Mapping[bytes, str]
@@ -21,6 +21,9 @@ _new = tuple.__new__  # a third of the time of the constructor
 class Backlog(NamedTuple):
     """What waits for a consumer. The figures are up to a few seconds old.
 
+    All are None while they are not known: a shard or the placement group has no leader, or the user may
+    neither monitor nor read all keys of the namespace.
+
     Attributes:
         keys: changes that are neither confirmed nor refused.
         bytes: the size of these and of the refused ones.
@@ -31,13 +34,18 @@ class Backlog(NamedTuple):
         copying_shards: shards whose first copy has not ended.
     """
 
-    keys: int = 0
-    bytes: int = 0
-    refused: int = 0
-    oldest_ms: int = 0
-    fullness: float = 0.0
-    uncopied_keys: int = 0
-    copying_shards: int = 0
+    keys: int | None = 0
+    bytes: int | None = 0
+    refused: int | None = 0
+    oldest_ms: int | None = 0
+    fullness: float | None = 0.0
+    uncopied_keys: int | None = 0
+    copying_shards: int | None = 0
+
+    @property
+    def unconfirmed(self) -> int | None:
+        """The changes of `keys` and `refused` together."""
+        return None if self.keys is None or self.refused is None else self.keys + self.refused
 
 
 class Consumer(NamedTuple):
@@ -128,10 +136,17 @@ class Round(NamedTuple):
     all_complete_ms: int
 
 
-def consumer_of(message: types_pb2.Consumer, incarnation: int) -> Consumer:
+def consumer_of(
+    message: types_pb2.Consumer, namespace: placement_pb2.Namespace, incarnation: int
+) -> Consumer:
     settings = {name: getattr(message, name) for name in Consumer._fields if hasattr(message, name)}
-    backlog = Backlog(*(getattr(message.figures, name) for name in Backlog._fields))
-    return Consumer(**settings, incarnation=incarnation, backlog=backlog)
+    return Consumer(**settings, incarnation=incarnation, backlog=backlog_of(message, namespace))
+
+
+def backlog_of(message: types_pb2.Consumer, namespace: placement_pb2.Namespace) -> Backlog:
+    if namespace.uncounted_shards or not message.HasField("figures"):
+        return Backlog(*[None] * len(Backlog._fields))
+    return Backlog(*(getattr(message.figures, name) for name in Backlog._fields))
 
 
 def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: float) -> ChangePage:

@@ -1098,6 +1098,7 @@ class StreamRequest(_message.Message):
     SESSION_FIELD_NUMBER: _builtins.int
     FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
     TRACES_FIELD_NUMBER: _builtins.int
+    FORWARDED_WITH_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Namespace of all operations in this frame. Absent: "default"."""
     answered_below: _builtins.int
@@ -1118,6 +1119,10 @@ class StreamRequest(_message.Message):
     """
     for_consumers: _builtins.bool
     """Its operations are those of consumers, which wait for no tenant. Ignored unless a node sends it."""
+    forwarded_with: _builtins.str
+    """With `forwarded_for`: the version of the rights that the node has checked by, and the keys of the caller's
+    certificate. Ignored unless a node sends it.
+    """
     @_builtins.property
     def hello(self) -> Global___Hello:
         """First frame only, required there."""
@@ -1149,10 +1154,11 @@ class StreamRequest(_message.Message):
         session: _builtins.bytes = ...,
         for_consumers: _builtins.bool = ...,
         traces: _abc.Iterable[Global___OperationTrace] | None = ...,
+        forwarded_with: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2963,6 +2969,7 @@ class WatchPrefixRequest(_message.Message):
     WITH_PREVIOUS_FIELD_NUMBER: _builtins.int
     KEYS_ONLY_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
+    PARTIAL_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Absent: "default"."""
     prefix: _builtins.bytes
@@ -2981,6 +2988,10 @@ class WatchPrefixRequest(_message.Message):
     """As in WatchStart."""
     keys_only: _builtins.bool
     text: _builtins.bool
+    partial_snapshots: _builtins.bool
+    """With `or_snapshot`: if only some shards need a snapshot, send `forget` and their keys instead of `start_over` and
+    all keys. Keep Event.hash with each key. Default: false.
+    """
     def __init__(
         self,
         *,
@@ -2992,10 +3003,11 @@ class WatchPrefixRequest(_message.Message):
         with_previous: _builtins.bool = ...,
         keys_only: _builtins.bool = ...,
         text: _builtins.bool = ...,
+        partial_snapshots: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "prefix_text", b"prefix_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "point", b"point", "prefix", b"prefix", "prefix_text", b"prefix_text", "text", b"text", "with_previous", b"with_previous"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "partial_snapshots", b"partial_snapshots", "point", b"point", "prefix", b"prefix", "prefix_text", b"prefix_text", "text", b"text", "with_previous", b"with_previous"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prefix_text: _TypeAlias = _typing.Literal["prefix_text"]  # noqa: Y015
     _WhichOneofArgType__prefix_text: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text"]  # noqa: Y015
@@ -3005,7 +3017,9 @@ Global___WatchPrefixRequest: _TypeAlias = WatchPrefixRequest  # noqa: Y015
 
 @_typing.final
 class WatchPrefixResponse(_message.Message):
-    """Apply the fields in their order. While no key changes, a response without events comes at least every 5 s."""
+    """Apply `start_over`, `forget`, `events` and `caught_up` in this order. While no key changes, a response without
+    events comes at least every 5 s.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3013,13 +3027,14 @@ class WatchPrefixResponse(_message.Message):
     EVENTS_FIELD_NUMBER: _builtins.int
     CAUGHT_UP_FIELD_NUMBER: _builtins.int
     POINT_FIELD_NUMBER: _builtins.int
+    FORGET_FIELD_NUMBER: _builtins.int
     start_over: _builtins.bool
     """A snapshot begins: forget all keys of the prefix. It can come at any time, also during another snapshot, but only
     with `or_snapshot`. To keep serving the old keys meanwhile, fill a new table and switch to it at `caught_up`.
     """
     caught_up: _builtins.bool
     """The snapshot, if any, is complete, and every change that was acknowledged before the call or that snapshot began
-    has been sent. Set once in a call, and once more after each later `start_over`.
+    has been sent. Set once in a call, and once more after each later `start_over` or `forget`.
     """
     point: _builtins.bytes
     """Where to resume after this response, in all shards. Always set. Opaque, and valid at every node. A point from the
@@ -3032,6 +3047,12 @@ class WatchPrefixResponse(_message.Message):
         snapshot, but never before the SNAPSHOT event of their key.
         """
 
+    @_builtins.property
+    def forget(self) -> _containers.RepeatedCompositeFieldContainer[Global___Places]:
+        """Only with `partial_snapshots`: a snapshot of these places begins, so forget their keys. The place of a key is
+        Event.hash followed by the key; compare them as unsigned bytes.
+        """
+
     def __init__(
         self,
         *,
@@ -3039,10 +3060,11 @@ class WatchPrefixResponse(_message.Message):
         events: _abc.Iterable[Global___Event] | None = ...,
         caught_up: _builtins.bool = ...,
         point: _builtins.bytes = ...,
+        forget: _abc.Iterable[Global___Places] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "point", b"point", "start_over", b"start_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "forget", b"forget", "point", b"point", "start_over", b"start_over"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3090,6 +3112,7 @@ class Event(_message.Message):
     KEY_TEXT_FIELD_NUMBER: _builtins.int
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     PREVIOUS_TEXT_FIELD_NUMBER: _builtins.int
+    HASH_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     key: _builtins.bytes
     value: _builtins.bytes
@@ -3106,6 +3129,10 @@ class Event(_message.Message):
     """
     value_text: _builtins.str
     previous_text: _builtins.str
+    hash: _builtins.bytes
+    """With WatchPrefixRequest.partial_snapshots, in a hashed namespace: the 8 bytes of the key's place that come before
+    the key. Otherwise empty.
+    """
     def __init__(
         self,
         *,
@@ -3118,10 +3145,11 @@ class Event(_message.Message):
         key_text: _builtins.str | None = ...,
         value_text: _builtins.str | None = ...,
         previous_text: _builtins.str | None = ...,
+        hash: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_previous", b"_previous", "_previous_text", b"_previous_text", "_value", b"_value", "_value_text", b"_value_text", "key_text", b"key_text", "previous", b"previous", "previous_text", b"previous_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_previous", b"_previous", "_previous_text", b"_previous_text", "_value", b"_value", "_value_text", b"_value_text", "deadline_ms", b"deadline_ms", "key", b"key", "key_text", b"key_text", "kind", b"kind", "previous", b"previous", "previous_text", b"previous_text", "revision", b"revision", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_previous", b"_previous", "_previous_text", b"_previous_text", "_value", b"_value", "_value_text", b"_value_text", "deadline_ms", b"deadline_ms", "hash", b"hash", "key", b"key", "key_text", b"key_text", "kind", b"kind", "previous", b"previous", "previous_text", b"previous_text", "revision", b"revision", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015

@@ -270,6 +270,7 @@ class WatchStub:
 
     Call, apply each response and remember its point. The call only ends with an error:
     - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
+      A client that reads too slowly is ended so too, with the reason BUSY.
     - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
     - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
     - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.
@@ -289,6 +290,7 @@ class WatchAsyncStub(WatchStub):
 
     Call, apply each response and remember its point. The call only ends with an error:
     - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
+      A client that reads too slowly is ended so too, with the reason BUSY.
     - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
     - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
     - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.
@@ -317,6 +319,7 @@ class WatchServicer(metaclass=_abc_1.ABCMeta):
 
         Call, apply each response and remember its point. The call only ends with an error:
         - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
+          A client that reads too slowly is ended so too, with the reason BUSY.
         - OUT_OF_RANGE (COMPACTED): the changes after the point are no longer kept. Never with `or_snapshot`.
         - INVALID_ARGUMENT: for example, the point is damaged, or of another cluster, namespace or prefix.
         - NOT_FOUND, UNAUTHENTICATED, PERMISSION_DENIED: also later, if the namespace or the right is removed.

@@ -103,8 +103,8 @@ class GetStatusResponse(_message.Message):
     """
     map_version: _builtins.str
     placement_problem: _builtins.str
-    """Why the placement leader has not answered, for people. Empty: it has. Otherwise plans, consumers' figures and what
-    it stores about nodes are from its last answer, `placement_age_ms` ago; absent: it has given this node none.
+    """Why the placement leader has not answered, for people. Empty: it has. Otherwise plans and what it stores about nodes
+    are from its last answer, `placement_age_ms` ago; absent: it has given this node none.
     """
     placement_age_ms: _builtins.int
     @_builtins.property
@@ -266,7 +266,7 @@ class ShardStatus(_message.Message):
         STATE_UNSPECIFIED: ShardStatus._State.ValueType  # 0
         STATE_HEALTHY: ShardStatus._State.ValueType  # 1
         STATE_DEGRADED: ShardStatus._State.ValueType  # 2
-        """It serves, but a replica does not answer, has stopped, is far behind, or is on a full disk."""
+        """It serves, but a replica does not answer, has stopped, is far behind, is on a full disk, or is missing."""
         STATE_UNAVAILABLE: ShardStatus._State.ValueType  # 3
         """The answering node knows of no leader with a majority."""
 
@@ -274,7 +274,7 @@ class ShardStatus(_message.Message):
     STATE_UNSPECIFIED: ShardStatus.State.ValueType  # 0
     STATE_HEALTHY: ShardStatus.State.ValueType  # 1
     STATE_DEGRADED: ShardStatus.State.ValueType  # 2
-    """It serves, but a replica does not answer, has stopped, is far behind, or is on a full disk."""
+    """It serves, but a replica does not answer, has stopped, is far behind, is on a full disk, or is missing."""
     STATE_UNAVAILABLE: ShardStatus.State.ValueType  # 3
     """The answering node knows of no leader with a majority."""
 
@@ -290,10 +290,12 @@ class ShardStatus(_message.Message):
     leader: _builtins.int
     """0: none is known."""
     keys: _builtins.int
-    """Absent: no replica has answered, or the caller may neither monitor nor read all keys of the namespace."""
+    """Absent: no replica that is known to be current has answered, or the caller may neither monitor nor read all keys
+    of the namespace.
+    """
     bytes: _builtins.int
     changes_per_s: _builtins.int
-    """How fast its revision has grown since the gathering before. Absent in the first one."""
+    """How fast its revision has grown since the gathering before. Absent unless both have known its size."""
     @_builtins.property
     def lag(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """For each replica in the order of the map: the committed log entries that it has not applied. Nodes answer at
@@ -349,7 +351,7 @@ class NamespaceStatus(_message.Message):
     """That of the gravest finding about it that the caller may see, also if that is left out. Unspecified: none."""
     @_builtins.property
     def namespace(self) -> _placement_pb2.Namespace:
-        """As in ListNamespaces, with its size and consumers."""
+        """As in ListNamespaces, with its size and consumers. These have figures only if all shards have reported theirs."""
 
     @_builtins.property
     def rates(self) -> Global___Rates:

@@ -195,7 +195,7 @@ class Node(_message.Message):
     version: _builtins.str
     """Version of Holdfast on the node. Empty: not known."""
     clock_offset_ms: _builtins.int
-    """The node's wall clock minus the median of all nodes, ms."""
+    """The node's wall clock minus the median of all nodes, ms. Not known unless it and another node are up."""
     incarnation: _builtins.int
     """Stored by the placement group. Absent (0, empty) from a node that has not received it yet.
     Random, created with the data directory: a node that lost its disk returns with another one.
@@ -215,11 +215,11 @@ class Node(_message.Message):
     busy_percent: _builtins.int
     """Load of its event loop, 0..100."""
     heard_ms_ago: _builtins.int
-    """Time since its last report reached the leader of the placement group, ms. 0: never. Then leaders and
-    busy_percent are unknown.
+    """Time since its last report reached the leader of the placement group, ms. If it is 0 (never) or above 2000,
+    leaders, busy_percent and the memory are not known.
     """
     uncounted_shards: _builtins.int
-    """How many of its shards `bytes` lacks, because no leader has reported their size yet."""
+    """How many of its shards `bytes` lacks, because they have no leader that reports their size."""
     peer_port: _builtins.int
     """The port at which other nodes connect to it. 0: the port of `address` + 10000."""
     tls: _builtins.str
@@ -340,7 +340,8 @@ class ListReplicasRequest(_message.Message):
     """With DIGESTS_INCLUDED: use at most a tenth of the node's time instead of half, and answer five times later."""
     for_status: _builtins.bool
     """As nodes ask each other for Cluster.GetStatus. Replicas have only group, leader, role, term, commit and applied
-    index, quorum, revision, size and `stopped_because`. The answer also has its fields from `own_problems` on.
+    index, quorum, revision, size, `stopped_because` and `is_catching_up`. The answer also has its fields from
+    `own_problems` on.
     """
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -568,6 +569,7 @@ class ReplicaStatus(_message.Message):
     BYTES_FIELD_NUMBER: _builtins.int
     STOPPED_BECAUSE_FIELD_NUMBER: _builtins.int
     EVICTED_FIELD_NUMBER: _builtins.int
+    IS_CATCHING_UP_FIELD_NUMBER: _builtins.int
     role: Global___ReplicaStatus.Role.ValueType
     term: _builtins.int
     commit_index: _builtins.int
@@ -588,6 +590,8 @@ class ReplicaStatus(_message.Message):
     stopped_because: _builtins.str
     evicted: _builtins.int
     """Keys evicted to stay within the budget, since this node started."""
+    is_catching_up: _builtins.bool
+    """It still applies its log, after a start or an election. So it may have far fewer keys than its shard."""
     @_builtins.property
     def shard(self) -> _types_pb2.Shard: ...
     def __init__(
@@ -608,10 +612,11 @@ class ReplicaStatus(_message.Message):
         bytes: _builtins.int = ...,
         stopped_because: _builtins.str = ...,
         evicted: _builtins.int = ...,
+        is_catching_up: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "bytes", b"bytes", "commit_index", b"commit_index", "digest", b"digest", "durable_index", b"durable_index", "evicted", b"evicted", "has_quorum", b"has_quorum", "keys", b"keys", "last_index", b"last_index", "revision", b"revision", "role", b"role", "shard", b"shard", "snapshot_index", b"snapshot_index", "stopped_because", b"stopped_because", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "bytes", b"bytes", "commit_index", b"commit_index", "digest", b"digest", "durable_index", b"durable_index", "evicted", b"evicted", "has_quorum", b"has_quorum", "is_catching_up", b"is_catching_up", "keys", b"keys", "last_index", b"last_index", "revision", b"revision", "role", b"role", "shard", b"shard", "snapshot_index", b"snapshot_index", "stopped_because", b"stopped_because", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1903,6 +1908,7 @@ class Namespace(_message.Message):
     eviction: Global___Namespace.Eviction.ValueType
     """UNSPECIFIED: CLOCK."""
     strict_ttl: _builtins.bool
+    """No read returns a key that has expired by the clock of the replica that answers."""
     replicas: _builtins.int
     """Replicas of each shard. 0: 3."""
     unit_parts: _builtins.int
@@ -1921,7 +1927,9 @@ class Namespace(_message.Message):
     keys: _builtins.int
     bytes: _builtins.int
     uncounted_shards: _builtins.int
-    """How many shards `keys` and `bytes` lack, because no leader has reported their size yet."""
+    """How many shards `keys`, `bytes` and the figures of its consumers lack, because they have no leader that reports to
+    the placement group, or because the caller may not count them.
+    """
     eviction_policy: _builtins.str
     """Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo or random; they need feature level 4.
     Empty: CLOCK. Requests may also say "clock", or "default" for the best policy that the cluster has. It is kept

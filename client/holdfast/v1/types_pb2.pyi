@@ -558,7 +558,7 @@ class Consumer(_message.Message):
     """
     @_builtins.property
     def figures(self) -> Global___QueueFigures:
-        """Only in answers of ListNamespaces."""
+        """Only in answers of ListNamespaces. Absent: not known."""
 
     def __init__(
         self,
@@ -585,7 +585,7 @@ Global___Consumer: _TypeAlias = Consumer  # noqa: Y015
 @_typing.final
 class QueueFigures(_message.Message):
     """What waits for a consumer, as the leaders of the shards have last reported it: up to a few seconds old. Shards that
-    Namespace.uncounted_shards counts are missing.
+    Namespace.uncounted_shards counts are missing: unless that is 0, these are lower bounds, and 0 does not mean none.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

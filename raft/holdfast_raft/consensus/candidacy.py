@@ -16,6 +16,8 @@ from holdfast_raft.transport.messages import PreVote, PreVoteReply, Vote, VoteRe
 
 FIRST_LEADER_PATIENCE = 2.0
 """Seconds that the other members of a new, empty group wait for the first member to lead it."""
+SLOW_DISK_PASSES = 8
+"""A replica on a slow disk lets this many timeouts in a row pass, so that it leads only if no other can."""
 
 
 class Candidacy:
@@ -30,6 +32,7 @@ class Candidacy:
         self.is_to_lead = False
         self._group = group
         self._engine = group.engine
+        self._node = node
         self._me = node.me
         self._timing = node.timing
         self._clock = node.clock
@@ -83,8 +86,22 @@ class Candidacy:
 
     # ---- as a candidate ------------------------------------------------------------------------------
 
+    def time_out(self, now: float) -> None:
+        """No leader was heard in time.
+
+        While its term or vote is not durable, a replica's requests and answers have not left. If it began the
+        next term then, no election would ever end on disks that are slower than the timeout.
+        """
+        self.election.timeouts += 1
+        is_early = self.election.timeouts <= SLOW_DISK_PASSES
+        lets_others = self._node.disk.is_slow and is_early and bool(self._group.others())
+        if lets_others or not self._node.is_durable(self._engine.journal.hard_state_lsn):
+            self.election.start(now)
+        else:
+            self.ask_for_support(now)
+
     def ask_for_support(self, now: float) -> None:
-        """Sends pre-votes: no leader was heard in time."""
+        """Sends pre-votes."""
         self._has_asked = True
         next_term = self._engine.term + 1
         if self.election.ask(now, next_term):

@@ -15,6 +15,7 @@ from holdfast_raft.consensus.engine import Engine
 from holdfast_raft.consensus.leadership import Leadership
 from holdfast_raft.consensus.log import Journal, LogLimits
 from holdfast_raft.consensus.proposals import AppliedDone
+from holdfast_raft.errors import RaftError
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.snapshots.files import SnapshotStore
@@ -36,6 +37,24 @@ class Notices(Protocol):
     def announce_later(self, group: int, announce: Callable[[], None]) -> None: ...
     def cancel(self, group: int) -> None: ...
     def tell(self, peer: int, group: int, term: int, commit_index: int) -> None: ...
+
+
+class DiskState(Protocol):
+    """How the node's disk keeps up; see node/disk_supervisor.py."""
+
+    fault: str
+    refusal: str
+    is_lagging: bool
+    is_slow: bool
+
+
+class Room(Protocol):
+    """The disk space for snapshots; see node/disk_room.py."""
+
+    def refusal(self) -> RaftError | None: ...
+    def claim(self, group: int) -> bool: ...
+    def release(self, group: int, error: BaseException | None = None) -> None: ...
+    def update(self) -> None: ...
 
 
 class Sleep(Protocol):
@@ -68,6 +87,7 @@ class GroupView(Protocol):
     machine: StateMachine
     leadership: Leadership | None
     is_leader: bool
+    is_vital: bool
     stopped: str
     asleep: Sleep | None
 
@@ -130,6 +150,10 @@ class GroupContext(Protocol):
 
     @property
     def commits(self) -> Notices: ...
+    @property
+    def disk(self) -> DiskState: ...
+    @property
+    def room(self) -> Room: ...
     def send(self, peer: int, group: int, term: int, body: MessageBody, lsn: int, bulk: bool) -> bool:
         """Queues a message that leaves once `lsn` is durable (0: immediately). False: not connected."""
         ...
@@ -166,12 +190,12 @@ class GroupContext(Protocol):
     def call_at(self, when: float, act: Callable[[], None]) -> None: ...
     def call_later(self, delay: float, act: Callable[[], None]) -> None: ...
     def when_durable(self, lsn: int, act: Callable[[], None]) -> None: ...
-    def disk_is_full(self) -> bool: ...
-    def disk_shortage(self) -> str:
-        """What the disk lacks, for the error of a refused write."""
+    def is_durable(self, lsn: int) -> bool: ...
+    def wal_is_short(self) -> bool:
+        """See `Wal.is_short`."""
         ...
 
-    def entries_fit(self, size_bytes: int) -> bool: ...
+    def entries_fit(self, size_bytes: int, *, is_vital: bool = False) -> bool: ...
     def next_request(self) -> int:
         """A number that this process has not used before."""
         ...

@@ -46,6 +46,7 @@ class Election:
         self._asking_term = 0  # the term for which pre-votes are collected; 0: none
         self._supporters: set[int] = set()
         self.due_at = float("inf")
+        self.timeouts = 0  # since a leader was heard
 
     def start(self, now: float, *, patience: float | None = None) -> None:
         """Starts the timer with `patience` seconds, or with a random timeout."""
@@ -54,7 +55,7 @@ class Election:
     def heard_leader(self, now: float) -> None:
         """A message of the current leader arrived."""
         self._heard_at = now
-        self._asking_term = 0
+        self._asking_term = self.timeouts = 0
         self.due_at = now + self._timeout()
 
     def lost_leader(self, now: float) -> None:

@@ -45,7 +45,6 @@ from holdfast_raft.consensus.reads.staleness import Contact
 from holdfast_raft.consensus.replication import Replication
 from holdfast_raft.errors import (
     Busy,
-    DiskFull,
     LeadershipLost,
     NotLeader,
     RaftError,
@@ -80,6 +79,8 @@ class Group:
     Attributes:
         leadership: what this replica knows of its followers; None while it does not lead.
         is_leader: it leads and has applied every entry of earlier terms.
+        is_vital: set by the owner for a group whose entries end other groups: they may use the last of the WAL.
+        refusal_of_growth: see `DiskRoom.refusal`. `propose` cannot tell such entries from others.
         stopped: why the replica has stopped; empty while it runs.
         asleep: what stands for its heartbeats while it sleeps (node/sleep.py); None: it is awake.
         leader_changes: leaders seen since this process started.
@@ -105,7 +106,7 @@ class Group:
         self.journal = journal
         self.engine = Engine(node.me, created.members, journal, applied_index)
         self.leadership: Leadership | None = None
-        self.is_leader = False
+        self.is_leader = self.is_vital = False
         self.stopped = ""
         self.asleep: Sleep | None = None
         self.leader_changes = 0
@@ -150,6 +151,7 @@ class Group:
         self.has_quorum = self._freshness.has_quorum
         self.note_age = self._freshness.note_age
         self.transfer = self._transfer.start
+        self.refusal_of_growth = node.room.refusal
         self._candidacy.start()
 
     # ---- for the owner -------------------------------------------------------------------------------
@@ -225,9 +227,14 @@ class Group:
             refusal = NotLeader(self.leader)
         elif size_bytes > ENTRY_BYTES_MAX:
             refusal = TooLarge(f"the entry has {size_bytes} bytes; the limit is {ENTRY_BYTES_MAX}")
-        elif self._node.disk_is_full():
-            refusal = DiskFull(self._node.disk_shortage())
+        elif self._node.wal_is_short() and not self._node.entries_fit(
+            size_bytes + 64, is_vital=self.is_vital
+        ):
+            refusal = self.refusal_of_growth()
             self._is_machine_waiting = True  # no event tells it that there is room again, so it needs ticks
+        elif self._node.disk.refusal:
+            refusal = Busy(f"node {self._node.me} refuses writes: {self._node.disk.refusal}", 50)
+            self._is_machine_waiting = True
         elif not self.is_leader:
             refusal = Busy("the new leader still applies earlier entries", 20)
         elif self._transfer.under_way:
@@ -386,7 +393,7 @@ class Group:
             self.engine.step_down(self.term)
             self.update_role()
         elif now >= self._election.due_at:
-            self._candidacy.ask_for_support(now)
+            self._candidacy.time_out(now)
             self.update_role()
 
     # ---- the turn ------------------------------------------------------------------------------------

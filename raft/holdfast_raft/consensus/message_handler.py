@@ -112,7 +112,7 @@ class MessageHandler:
 
     def _take_next_entries(self, sender: int, term: int, append: Append) -> bool:
         group, engine, node = self._group, self._engine, self._node
-        if node.disk_is_full() or not engine.take_next(sender, term, append):
+        if node.wal_is_short() or node.disk.refusal or not engine.take_next(sender, term, append):
             return False
         self._election.heard_leader(self._now())
         journal = group.journal
@@ -182,7 +182,7 @@ class MessageHandler:
             if body.granted:
                 self._engine.take_vote(sender, term)
         elif isinstance(body, TimeoutNow):
-            if sender == group.leader:
+            if sender == group.leader and not self._node.disk.is_lagging:
                 self._candidacy.campaign(transfer=True)
         elif isinstance(body, MatchNotice):
             self._take_match_notice(body.index)
@@ -192,7 +192,8 @@ class MessageHandler:
 
     def _take_append(self, sender: int, term: int, append: Append) -> None:
         group = self._group
-        if append.entries and not self._node.entries_fit(sum(len(e[1]) + 64 for e in append.entries)):
+        size = sum(len(entry[1]) + 64 for entry in append.entries)
+        if size and not self._node.entries_fit(size, is_vital=group.is_vital):
             self._follow(sender, term)
             return  # no reply: the leader retries slowly, and the rest of the disk stays free for votes
         reply = self._engine.take_append(sender, term, append)

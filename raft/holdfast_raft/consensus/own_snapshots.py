@@ -1,9 +1,9 @@
 """Takes snapshots of a replica's own state, and shortens its log after each.
 
 A snapshot is due when enough bytes were applied since the last one, when the WAL needs room, or when a
-follower or a copy needs one. It is written in small steps, one a turn. Once its file is durable, the log
-starts behind it: the WAL may free the entries it covers. Some of them stay in memory for followers that lag a
-little.
+follower or a copy needs one. It starts when the disk has room for it, and is written in small steps, one a
+turn. Once its file is durable, the log starts behind it: the WAL may free the entries it covers. Some of them
+stay in memory for followers that lag a little.
 
 Invariants:
 - An older snapshot is removed only after the BASE record that replaces it is durable.
@@ -96,6 +96,8 @@ class OwnSnapshots:
         if term is None or index < self.position.index + (not self.is_unreadable):
             self._in_steps(self._trim_memory())  # the limits may have fallen since the last one
             return
+        if not self._node.room.claim(group.id):
+            return
         self._applied_bytes = 0
         writer = self._node.store.begin(group.id, index, term)
         taking = self._taking = SnapshotCapture(
@@ -131,7 +133,7 @@ class OwnSnapshots:
         self._taking = None
         self.has_failed = error is not None
         if error is not None:
-            logger.error("group %d: snapshot at %d could not be written: %s", group.id, taking.index, error)
+            self._node.room.release(group.id, error)
             return
         self.position = LogPosition(taking.index, taking.term)
         self.is_unreadable = False
@@ -168,6 +170,7 @@ class OwnSnapshots:
         if self._taking is not None:
             taking, self._taking = self._taking, None
             taking.cancel()
+            self._node.room.release(self._group.id)
 
     def installed(self, position: LogPosition) -> None:
         """A leader's snapshot at `position` is durable and installed."""
@@ -181,8 +184,14 @@ class OwnSnapshots:
     def remove_older(self, lsn: int) -> None:
         """Removes older snapshots once the BASE record `lsn` is durable."""
         group, store, index = self._group, self._node.store, self.position.index
+
+        def removed(error: BaseException | None) -> None:
+            _log_failure(error)
+            if self._taking is None:
+                self._node.room.release(group.id)
+
         self._node.when_durable(
-            lsn, lambda: self._node.files(lambda: store.remove_older(group.id, index), _log_failure)
+            lsn, lambda: self._node.files(lambda: store.remove_older(group.id, index), removed)
         )
 
 

@@ -257,7 +257,8 @@ class Replication:
         receiving = self._receiving
         if chunk.number == 0 and (receiving is None or not receiving.finishing):
             self._abort_receiving()
-            receiving = self._start_receiving(leader, chunk) if self._room.may_begin() else None
+            may_begin = not self._node.disk.fault
+            receiving = self._start_receiving(leader, chunk) if may_begin and self._room.may_begin() else None
         if receiving is None or not receiving.belongs(leader, chunk):
             if receiving is None or not receiving.finishing:
                 self._abort_receiving()
@@ -281,6 +282,7 @@ class Replication:
         group, node = self._group, self._node
         builder = group.machine.builder() if node.fits_twice(group.id) else None
         self._receiving = SnapshotReceiver(leader, chunk, node.store, group.id, builder, node.files)
+        node.room.update()
         return self._receiving
 
     def _received(

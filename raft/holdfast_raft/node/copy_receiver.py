@@ -192,7 +192,7 @@ class Copy:
         """Requests a snapshot: this copy's entries keep the oldest WAL segment."""
         busy = self.journal is None or self._taking is not None or self._receiving is not None
         over = self.ended or self.failed or self._needs_snapshot
-        if not busy and not over and self.index > self._snapshot_index:
+        if not busy and not over and self.index > self._snapshot_index and self._node.room.claim(self.group):
             self._take_snapshot()
 
     def turn(self) -> None:
@@ -361,7 +361,7 @@ class Copy:
         elif not body.entries and not body.has_leader:
             self._ask_next_node(f"node {sender} does not know the leader")
         elif body.entries and not self._node.entries_fit(size + 64 * len(body.entries)):
-            self.problem = "the disk is full"
+            self.problem = self._node.disk.refusal or "the disk is full"
             self._node.call_later(REPLY_WITHIN, self._ask)
         else:
             for term, command in body.entries:
@@ -406,8 +406,8 @@ class Copy:
         if self._taking is not taking:
             return  # cancelled during its last sync: the file may exist, but the log does not start there
         self._taking = None
+        self._node.room.release(self.group, error)
         if error is not None:
-            logger.error("group %d: snapshot at %d could not be written: %s", self.group, taking.index, error)
             return
         assert self.journal is not None
         lsn = self.journal.start_after(taking.index, taking.term)
@@ -418,6 +418,7 @@ class Copy:
         if self._taking is not None:
             taking, self._taking = self._taking, None
             taking.cancel()
+            self._node.room.release(self.group)
 
 
 def _log_failure(error: BaseException | None) -> None:

@@ -30,6 +30,8 @@ from holdfast_raft.errors import DeadlinePassed
 from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
+from holdfast_raft.node.disk_room import DiskRoom
+from holdfast_raft.node.disk_supervisor import DiskSupervisor
 from holdfast_raft.node.heartbeats import HeartbeatExchange
 from holdfast_raft.node.log_retention import LogRetention
 from holdfast_raft.node.outbox import Outbox
@@ -59,6 +61,7 @@ logger = logging.getLogger(__name__)
 
 LATE_AFTER = 0.1  # a turn is late if it comes this many seconds after its timer
 STALL_AFTER = 0.01  # a tick reports a stall if it comes this many seconds too late
+PAUSED_AFTER = 0.5  # if a tick comes more seconds too late, the process has not run meanwhile
 RETENTION_EVERY = 1.0
 RETENTION_PAUSE = 0.01  # seconds between two slices while entries are copied to newer segments
 DATA_BYTES_MAX = 4 * 1024 * 1024  # of one `Driver.send_data`
@@ -100,7 +103,8 @@ class Driver:
         self.groups, with_closed = self._replicas.groups, self._replicas.all
         self.read_snapshot = self._replicas.read_snapshot
         self._copies = Copies(self, wal, self._replicas)
-        self.files = runner.on_file_thread
+        self.disk = DiskSupervisor(wal, runner, self.groups, transport.is_connected)
+        self.files = self.disk.on_file_thread
         # Set by the owner; called within a turn.
         self.on_sync: Callable[[float], None] = lambda _seconds: None
         self.on_stall: Callable[[float], None] = lambda _seconds: None
@@ -109,13 +113,12 @@ class Driver:
         self.fits_twice: Callable[[int], bool] = lambda _group: True
         self.drop_state: Callable[[int], None] = lambda _group: None
         self._wal = wal
-        self._transport = transport
-        self.is_connected = transport.is_connected
+        self._transport, self.is_connected = transport, transport.is_connected
         self._runner = runner
         self._fatal = fatal
         self._inbox: deque[tuple[int, PeerMessage]] = deque()
         self._events: deque[Callable[[], None]] = deque()
-        self._outbox = Outbox(wal, transport)
+        self._outbox = Outbox(wal, transport, self.disk)
         self.post: Post = self._outbox.post
         self.commits = CommitNotices(clock, self.post)
         self.when_durable = self._outbox.when_durable
@@ -128,8 +131,12 @@ class Driver:
         self._turn_soon = self._in_turn = self._closed = False
         self._cancel_timer: Callable[[], None] | None = None
         self._timer_at = float("inf")
-        self._wal_sync = WalSync(wal, runner, clock, self._synced, self._fail)
-        self._retention = LogRetention(wal, with_closed, self._copies.table, clock, runner.on_wal_thread)
+        self._wal_sync = WalSync(
+            wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
+        )
+        copies = self._copies.table
+        self.room = DiskRoom(self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log))
+        self._retention = LogRetention(wal, self.room, with_closed, copies, clock, self.disk.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
         now = clock.monotonic()
         self._next_tick = now
@@ -293,14 +300,20 @@ class Driver:
     def next_request(self) -> int:
         return next(self._requests)
 
-    def entries_fit(self, size_bytes: int) -> bool:
-        return self._wal.entries_fit(size_bytes)
+    def entries_fit(self, size_bytes: int, *, is_vital: bool = False) -> bool:
+        return not self.disk.refusal and self._wal.entries_fit(size_bytes, is_vital=is_vital)
+
+    def wal_is_short(self) -> bool:
+        return self._wal.is_short
+
+    def is_durable(self, lsn: int) -> bool:
+        return lsn <= self._wal.durable_lsn
 
     def disk_is_full(self) -> bool:
-        return self._wal.disk_full
+        return self.room.is_full
 
     def disk_shortage(self) -> str:
-        return f"node {self.me} refuses writes: {self._wal.shortage}" if self._wal.disk_full else ""
+        return f"node {self.me} refuses writes: {self.room.shortage}" if self.room.is_full else ""
 
     def call_at(self, when: float, act: Callable[[], None]) -> None:
         """Runs `act` in the first turn at or after `when` (monotonic seconds)."""
@@ -327,10 +340,12 @@ class Driver:
         """Sleeping groups whose state is proven to be less than that many seconds old."""
         return self._heartbeats.naps(within)
 
-    def peer_walls_ms(self) -> dict[int, int]:
-        """The current wall clock of each connected peer in ms, derived from its heartbeats and replies."""
-        walls = self._heartbeats.walls_ms()
-        return {peer: wall_ms for peer, wall_ms in walls.items() if self._transport.is_connected(peer)}
+    def wall_offsets_ms(self) -> dict[int, float]:
+        """The wall clocks of this node and its connected peers, each minus this node's `Clock.elapsed`."""
+        walls = self._heartbeats.walls
+        own_ms, is_connected = walls.own_offset_ms(), self._transport.is_connected
+        offsets = {peer: ms for peer, ms in walls.peer_offsets_ms(own_ms).items() if is_connected(peer)}
+        return {self.me: own_ms, **offsets}
 
     # ---- Receiver: what the transport reports --------------------------------------------------------
 
@@ -341,6 +356,7 @@ class Driver:
 
     def connected(self, peer: int) -> None:
         self._inbox = deque(item for item in self._inbox if item[0] != peer)
+        self._heartbeats.walls.connected(peer)
         for group in list(self.groups.values()):  # callbacks may create or end replicas
             group.peer_connected(peer)
         self.wake_soon()
@@ -352,9 +368,10 @@ class Driver:
         self.wake_soon()
 
     def _peer_gone(self, peer: int, closed_by_peer: bool) -> None:
-        if self._transport.is_connected(peer):
-            closed_by_peer = False
         self._heartbeats.disconnected(peer)
+        if self._transport.is_connected(peer):  # again
+            closed_by_peer = False
+            self._heartbeats.walls.connected(peer)
         self._copies.disconnected(peer)
         for group in list(self.groups.values()):
             group.peer_disconnected(peer, closed_by_peer=closed_by_peer)
@@ -402,9 +419,9 @@ class Driver:
             self.post(peer, confirm, 0)
         self.commits.send(now)
         self._transport.flush()
-        if self.committed.unwritten:
-            self.committed.write()
         self._wal_sync.start(now)  # last, because its thread competes for the interpreter
+        if self.committed.unwritten and self._wal_sync.is_idle:
+            self.committed.save(self.files, syncs=False)
 
     def _drain(self) -> None:
         while self._inbox:
@@ -454,6 +471,7 @@ class Driver:
                 group.advance()
 
     def _tick(self, now: float) -> None:
+        self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)
@@ -464,6 +482,7 @@ class Driver:
         if now >= self._next_retention:
             self._next_retention = now + RETENTION_EVERY
             self._retain_log()
+            self.room.measure()
             for group in self.groups.values():
                 group.note_age()
             self.committed.save(self.files)
@@ -517,6 +536,8 @@ class Driver:
         self._fatal(error)
 
     def _retain_log(self) -> None:
+        if self.disk.fault:  # its jobs would pile up
+            return
         self._replicas.tidy()
         self._copies.sweep()
         if self._retention.run():

@@ -1,45 +1,31 @@
 """Heartbeats: one message between two nodes covers all groups that the sender leads.
 
 A heartbeat carries, for each group, the term, the commit index, and how long ago a majority confirmed the
-leader. The reply lists the groups that accept it, and the term of those that do not. Both sides also learn
-the other's wall clock. Each follower gets its own send time echoed, from which it proves the age of its state
-(consensus/reads/staleness.py). Idle groups share the handling of their heartbeats (sleep.py).
+leader. The reply lists the groups that accept it, and the term of those that do not. Each follower gets its
+own send time echoed, from which it proves the age of its state (consensus/reads/staleness.py). Idle groups
+share the handling of their heartbeats (sleep.py).
+
+A reply also tells its sender's wall clock (wall_clocks.py). For that, a peer that follows none of this node's
+groups gets an empty heartbeat once a second.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
 
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.node.sleep import Nap, SleepingFollowers, SleepingLeaders
+from holdfast_raft.node.wall_clocks import WallClocks
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.transport.messages import Heartbeat, HeartbeatReplies, Heartbeats, PeerMessage
 
-WALL_AGING = 0.05
-"""A known wall clock of a peer becomes less certain by this many seconds a second."""
 SLEEP_EVERY = 4
 """Groups fall asleep only in one of this many ticks, so that a busy group seldom sleeps between entries."""
 
 _Columns = tuple[list[int], list[int], list[int], list[int]]
 Post = Callable[[int, PeerMessage, int], bool]
 """(node, message, LSN it depends on)."""
-
-
-class _Wall(NamedTuple):
-    """A peer's wall clock.
-
-    Attributes:
-        ahead_ms: the peer's wall clock minus this node's monotonic clock. This node's own wall clock is no
-            reference, because it may jump at any moment.
-        heard_at: monotonic seconds.
-        waited: how many seconds the peer's message may have been on its way.
-    """
-
-    ahead_ms: float
-    heard_at: float
-    waited: float
 
 
 class HeartbeatExchange:
@@ -52,7 +38,7 @@ class HeartbeatExchange:
         self._post = post
         self._since_ns = int(clock.monotonic() * 1e9) or 1
         self._last_reply_ns: dict[int, int] = {}  # peer -> its own send time of its last reply
-        self._walls: dict[int, _Wall] = {}
+        self.walls = WallClocks(clock)
         self._leaders: dict[tuple[int, ...], SleepingLeaders] = {}  # by their followers
         self._followers: defaultdict[int, SleepingFollowers] = defaultdict(SleepingFollowers)  # by leader
         self._ticks = 0
@@ -100,6 +86,8 @@ class HeartbeatExchange:
             for peer in followers if sleepers.groups else ():
                 for column, part in zip(columns[peer], sleepers.columns(now), strict=True):
                     column.extend(part)
+        for peer in self.walls.to_ask(now):
+            columns.setdefault(peer, ([], [], [], []))
         now_ns = int(now * 1e9)
         for peer, beats in columns.items():
             echo_ns = self._last_reply_ns.get(peer, 0)
@@ -122,7 +110,6 @@ class HeartbeatExchange:
         now = self._clock.monotonic()
         mine = self._since_ns <= message.echo_ns <= int(now * 1e9)
         echoed_at = message.echo_ns / 1e9 if mine else None
-        self._take_wall_clock(peer, message.wall_ms, now, echoed_at)
         sleepers = self._followers[peer]
         sleepers.take(message, echoed_at, now)
         may_sleep = mine and self._ticks % SLEEP_EVERY == 0
@@ -156,7 +143,7 @@ class HeartbeatExchange:
         """Takes the reply to this node's heartbeats."""
         self._last_reply_ns[peer] = message.sent_at_ns
         sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
-        self._take_wall_clock(peer, message.wall_ms, now, sent_at)
+        self.walls.take(peer, message.wall_ms, sent_at)
         accepted = set(message.accepted)
         for followers, sleepers in self._leaders.items():
             if peer in followers:
@@ -171,23 +158,7 @@ class HeartbeatExchange:
             if group is not None:
                 group.take_term(peer, term)
 
-    def walls_ms(self) -> dict[int, int]:
-        """Each peer's current wall clock, derived from its most certain message."""
-        now_ms = self._clock.monotonic() * 1000
-        return {peer: int(wall.ahead_ms + now_ms) for peer, wall in self._walls.items()}
-
     def disconnected(self, peer: int) -> None:
         """Forgets its clocks: the next process may have others."""
         self._last_reply_ns.pop(peer, None)
-        self._walls.pop(peer, None)
-
-    def _take_wall_clock(self, peer: int, wall_ms: int, now: float, sent_after: float | None) -> None:
-        """Takes a peer's wall clock. sent_after: a local time before which it was not sent; None: not known.
-
-        A message that waited in a socket while this process was stopped makes the peer's clock look late. So
-        the message with the shortest possible wait counts, until it is too old to be the more certain one.
-        """
-        waited = float("inf") if sent_after is None else now - sent_after
-        known = self._walls.get(peer)
-        if known is None or waited <= known.waited + WALL_AGING * (now - known.heard_at):
-            self._walls[peer] = _Wall(wall_ms - now * 1000, now, waited)
+        self.walls.disconnected(peer)

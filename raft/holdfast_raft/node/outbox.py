@@ -3,6 +3,7 @@
 Invariants (docs/design/replication.md#commit-and-durability):
 - They leave in the order in which they were queued, and none before the sync that covers its LSN.
 - Messages that wait for a peer are dropped when its connection ends.
+- While the disk has a fault, at most HELD_MAX messages wait. Further ones are lost, which Raft tolerates.
 """
 
 from __future__ import annotations
@@ -10,25 +11,29 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from holdfast_raft.consensus.context import DiskState
 from holdfast_raft.transport.base import Transport
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.wal.wal import Wal
+
+HELD_MAX = 1024
 
 
 class Outbox:
     """See the module docstring."""
 
-    def __init__(self, wal: Wal, transport: Transport) -> None:
+    def __init__(self, wal: Wal, transport: Transport, disk: DiskState) -> None:
+        self._disk = disk
         self._wal = wal
         self._transport = transport
         self._held: deque[tuple[int, int, PeerMessage, bool]] = deque()  # LSN, peer, message, bulk
         self._waits: deque[tuple[int, Callable[[], None]]] = deque()
 
     def post(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool:
-        """Sends once `lsn` is durable. False: not connected."""
+        """Sends once `lsn` is durable. False: not connected, or too many wait."""
         if not lsn or lsn <= self._wal.durable_lsn:
             return self._transport.send(peer, message, bulk=bulk)
-        if not self._transport.is_connected(peer):
+        if not self._transport.is_connected(peer) or (self._disk.fault and len(self._held) >= HELD_MAX):
             return False
         self._held.append((lsn, peer, message, bulk))
         return True

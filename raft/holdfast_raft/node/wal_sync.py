@@ -2,16 +2,19 @@
 
 A sync that lacks disk space is tried again once there is room. Any other failure ends the process and is
 never tried again. The kernel may have marked pages as clean that never reached the disk, so a second sync
-could succeed without writing them (Rebello et al., ATC 2020).
+could succeed without writing them (Rebello et al., ATC 2020). A sync that does not end is the
+matter of disk_supervisor.py.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from holdfast_raft.platform.clock import Clock
-from holdfast_raft.platform.runner import Runner
+from holdfast_raft.platform.runner import Job, RunJob
+from holdfast_raft.wal.committed_index import CommittedIndexes
 from holdfast_raft.wal.wal import SyncJob, Wal
 
 logger = logging.getLogger(__name__)
@@ -31,7 +34,8 @@ class WalSync:
     def __init__(
         self,
         wal: Wal,
-        runner: Runner,
+        committed: CommittedIndexes,
+        on_wal_thread: RunJob,
         clock: Clock,
         synced: Callable[[int, float], None],
         fatal: Callable[[BaseException], None],
@@ -40,14 +44,20 @@ class WalSync:
         self.mark_at = float("inf")
         self.closed = False
         self._wal = wal
-        self._runner = runner
+        self._committed = committed
+        self._on_wal_thread = on_wal_thread
         self._clock = clock
         self._synced = synced
         self._fatal = fatal
         self._is_running = False
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no sync is running, and no mark is due."""
+        return not self._is_running and self.mark_at == float("inf")
+
     def start(self, now: float) -> None:
-        """Syncs the records that were appended, unless a sync is running."""
+        """Syncs the records that were appended, unless a sync is running. Writes `committed` on the way."""
         if self._is_running or self.closed:
             return
         if now >= self.mark_at and self._wal.needs_mark:
@@ -57,7 +67,9 @@ class WalSync:
             return
         self._is_running = True
         self.mark_at = float("inf")
-        self._runner.on_wal_thread(job.run, lambda error: self._ended(job, now, error))
+        note = self._committed.write_job() if self._committed.unwritten else None
+        run = job.run if note is None else partial(_in_order, note, job.run)
+        self._on_wal_thread(run, lambda error: self._ended(job, now, error))
 
     def _ended(self, job: SyncJob, started: float, error: BaseException | None) -> None:
         self._is_running = False
@@ -72,3 +84,8 @@ class WalSync:
         now = self._clock.monotonic()
         self.mark_at = now + MARK_AFTER if self._wal.needs_mark else float("inf")
         self._synced(durable, now - started)
+
+
+def _in_order(first: Job, second: Job) -> None:
+    first()
+    second()

@@ -46,10 +46,14 @@ class _Worker:
                 return
             self._loop.call_soon_threadsafe(done, error)
 
-    def close(self) -> None:
-        """Ends the thread after its remaining jobs."""
+    def close(self, patience_s: float | None) -> bool:
+        """Ends the thread after its remaining jobs. False: one of them does not end."""
         self._jobs.put(None)
-        self._thread.join()
+        left = None
+        while self._thread.is_alive() and left != self._jobs.qsize():
+            left = self._jobs.qsize()
+            self._thread.join(patience_s)
+        return not self._thread.is_alive()
 
 
 class AsyncioRunner:
@@ -72,7 +76,6 @@ class AsyncioRunner:
     def on_file_thread(self, job: Job, done: Done) -> None:
         self._files.submit(job, done)
 
-    def close(self) -> None:
-        """Waits for the remaining jobs. Close the driver first."""
-        self._wal.close()
-        self._files.close()
+    def close(self, patience_s: float | None = None) -> bool:
+        """Waits for the remaining jobs. Close the driver first. False: none has ended for `patience_s`."""
+        return self._wal.close(patience_s) and self._files.close(patience_s)

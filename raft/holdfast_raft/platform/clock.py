@@ -8,14 +8,22 @@ peers and used for the time stamps of a group.
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import Protocol
+
+# The raw clock of macOS is mach_continuous_time, which runs while the machine is suspended.
+_ELAPSED_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC_RAW)
 
 
 class Clock(Protocol):
-    """A monotonic clock and a wall clock."""
+    """Two monotonic clocks and a wall clock."""
 
     def monotonic(self) -> float:
         """Seconds. Never decreases. Not comparable between nodes."""
+        ...
+
+    def elapsed(self) -> float:
+        """As `monotonic`, but with the time in which the machine was suspended."""
         ...
 
     def wall_ms(self) -> int:
@@ -27,6 +35,7 @@ class SystemClock:
     """The clocks of the operating system."""
 
     monotonic = staticmethod(time.monotonic)
+    elapsed = staticmethod(partial(time.clock_gettime, _ELAPSED_CLOCK))
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000

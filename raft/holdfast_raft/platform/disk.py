@@ -67,6 +67,10 @@ class Disk(Protocol):
 
     def free_bytes(self) -> int: ...
 
+    def used_bytes(self) -> int:
+        """The space that the WAL, the snapshots and their reserve take. It looks at each file."""
+        ...
+
 
 def describe_path(disk: Disk, path: str) -> str:
     """The full path, for messages. Disks of tests may have no `root`."""

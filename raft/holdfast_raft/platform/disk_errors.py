@@ -51,6 +51,14 @@ def explain(error: OSError, where: str = "") -> str:
     return f"{cause.what}{f' ({place})' if place else ''}: {cause.advice}"
 
 
+def explain_full(where: str, lacking: int) -> str:
+    """Explains that the disk cannot take more and still have room for snapshots."""
+    return (
+        f"the disk is full: {max(0.1, lacking / MIB):.1f} MiB more are needed in {where}; delete keys or a"
+        " namespace, or free space on it. Writes resume automatically"
+    )
+
+
 def explain_shortage(error: OSError, where: str, needed: int, free: int) -> str:
     """Explains why a file of `needed` bytes could not be written at `where`, and what to do."""
     cause = _CAUSES.get(error.errno or 0) or _Cause(os.strerror(error.errno or 0), "free space on it")

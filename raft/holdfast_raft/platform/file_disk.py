@@ -2,6 +2,7 @@
 
 Invariants:
 - A call returns only after the operating system has confirmed all of it. A partial write raises OSError.
+- Names change only in the directory that was opened, not in another one that has taken its path.
 - Preallocated files are overwritten in place, also on btrfs. By default btrfs writes changed blocks to a new
   place, which can fail on a full disk although the file has its size.
 
@@ -24,6 +25,8 @@ from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval
 
 GONE = "gone"
 """Folder for files that are being removed."""
+_OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have their directories in this one
+_HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one at once
 _JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
 _VECTOR_PIECES_MAX = 512  # IOV_MAX is 1024 on Linux
 # From linux/fs.h: the file attributes that lsattr shows. C ("no copy on write") can be set only on an empty
@@ -94,25 +97,41 @@ class RealFile:
             self._descriptor = -1
 
 
+class SameDirectory:
+    """Gives the paths for changes in a directory, for as long as its own path leads to it."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._opened = root.stat()
+
+    def path_of(self, name: str) -> Path:
+        """Raises OSError if the directory is gone or replaced."""
+        with contextlib.suppress(FileNotFoundError):  # callers take that for a file which is already removed
+            if os.path.samestat(self._root.stat(), self._opened):
+                return self._root / name
+        raise OSError(errno.ESTALE, "the data directory is gone or was replaced", str(self._root))
+
+
 class FileDisk:
     """A directory of the operating system. Creates it, and its parents, if necessary."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         _make_durably(root)
+        self._to_change = SameDirectory(root).path_of
         self._removal = FileRemoval(root / GONE)
 
     def __repr__(self) -> str:
         return f"<FileDisk {self.root}>"
 
     def make_dir(self, path: str) -> None:
-        _make_durably(self.root / path)
+        _make_durably(self._to_change(path))
 
     def names(self, folder: str) -> list[str]:
         return sorted(path.name for path in (self.root / folder).iterdir())
 
     def create(self, path: str, size: int) -> RealFile:
-        full = self.root / path
+        full = self._to_change(path)
         descriptor = os.open(full, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
             if size:
@@ -129,11 +148,12 @@ class FileDisk:
         return RealFile(os.open(full, os.O_RDWR | os.O_CLOEXEC), full)
 
     def rename(self, old: str, new: str) -> None:
-        (self.root / old).replace(self.root / new)
+        self._to_change(old).replace(self.root / new)
 
     def unlink(self, path: str) -> None:
-        full = self.root / path
-        if full.stat().st_size > LARGE_BYTES:
+        full = self._to_change(path)
+        size = full.stat().st_size
+        if size > LARGE_BYTES and self.free_bytes() > size + _HURRY_BELOW_BYTES:
             try:
                 self._removal.take(full)
             except OSError as error:
@@ -149,6 +169,9 @@ class FileDisk:
     def free_bytes(self) -> int:
         facts = os.statvfs(self.root)
         return facts.f_bavail * facts.f_frsize
+
+    def used_bytes(self) -> int:
+        return sum(_size_of(self.root / folder) for folder in _OWN_FOLDERS)
 
 
 class ReadOnlyDisk(FileDisk):
@@ -172,6 +195,16 @@ class ReadOnlyDisk(FileDisk):
 
     def unlink(self, path: str) -> None:
         raise OSError(errno.EROFS, "opened for inspection only", path)
+
+
+def _size_of(folder: str | Path) -> int:
+    """Files may be removed meanwhile."""
+    total = 0
+    with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
+        for entry in entries:
+            with contextlib.suppress(FileNotFoundError):
+                total += _size_of(entry.path) if entry.is_dir() else entry.stat().st_size
+    return total
 
 
 def _naming(path: Path, error: OSError) -> OSError:

@@ -174,6 +174,9 @@ class SimDisk:
         self.need_power("")
         return self.space - self.used()
 
+    def used_bytes(self) -> int:
+        return self.used()
+
     # ---- for SimOpenFile -----------------------------------------------------------------------------
 
     def begin(self, what: str, path: str) -> None:

@@ -53,6 +53,8 @@ class World:
         self.after: Callable[[int], None] | None = None
         """Called after every event with its owner. An exception in it ends the run."""
         self.wall_offset_ms: dict[int, int] = {}
+        self.hangs_until: dict[tuple[int, str], float] = {}
+        """By node and thread: no job ends before this time."""
         self.own_monotonics = False
         """Whether each process's monotonic clock starts at another value, as on real machines."""
         self._events: list[tuple[float, int, _Event]] = []
@@ -156,6 +158,8 @@ class SimClock:
     def monotonic(self) -> float:
         return self._world.now + self._offset
 
+    elapsed = monotonic
+
     def wall_ms(self) -> int:
         return 1_790_000_000_000 + int(self._world.now * 1000) + self._world.wall_offset_ms.get(self._node, 0)
 
@@ -205,6 +209,11 @@ class SimRunner:
         self._free_at[thread] = end
 
         def run() -> None:
+            until = self._world.hangs_until.get((self._node, thread), 0.0)
+            if self._world.now < until:
+                self._free_at[thread] = max(self._free_at[thread], until)
+                self._world.at(until, run, self._node)
+                return
             error: BaseException | None = None
             try:
                 job()

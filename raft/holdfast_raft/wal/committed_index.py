@@ -15,10 +15,11 @@ Invariants:
 - The file is a hint. Slots that are missing, damaged or from another WAL are ignored, and a failed write does
   not stop the node.
 
-Durability: a slot is in the page cache at the end of its turn, so it survives kill -9. The file is
-synced about once a second while it changes, so a power loss can lose the last second. During a sync (some ms)
-new values wait in memory, because a write would block the loop. A lost value means only that the node serves
-an older state until it hears from a leader, and it reports that state's age.
+Durability: a slot is written with the next sync of the WAL, usually within 10 ms, or if none is due, on
+the file thread. From then on it survives kill -9. The loop never writes, because a disk that hangs would
+block it. The file is synced about once a second while it changes, so a power loss can lose the last second.
+During that sync (some ms) new values wait in memory, because a write would hold up the WAL. A lost value
+means only that the node serves an older state until it hears from a leader, and it reports that state's age.
 """
 
 from __future__ import annotations
@@ -27,11 +28,12 @@ import logging
 import struct
 import sys
 from collections.abc import Container
+from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
 from holdfast_raft.platform.disk import Disk, File
-from holdfast_raft.platform.runner import RunJob
+from holdfast_raft.platform.runner import Job, RunJob
 
 logger = logging.getLogger(__name__)
 
@@ -71,7 +73,7 @@ class CommittedIndexes:
         self._end = _SLOT_BYTES
         self._notes: dict[int, tuple[int, int, int]] = {}
         self._unsynced = False
-        self._syncing = False
+        self._is_busy = self._has_failed = False
         self.unwritten: set[int] = set()  # groups
         self._image = bytearray(data)  # of the file
         for offset in range(_SLOT_BYTES, len(data) - _USED_BYTES + 1, _SLOT_BYTES):
@@ -118,28 +120,30 @@ class CommittedIndexes:
         return CommittedEntry(*self._notes[group]) if group in self._notes else None
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
-        """Keeps an entry that is applied and durable here for the next `write`."""
+        """Keeps an entry that is applied and durable here for the next write."""
         self._notes[group] = index, term, complete_at_ms
         self.unwritten.add(group)
 
     def write(self) -> None:
-        """Writes the recorded entries of all groups in one call. Call it at the end of each turn."""
-        if self._syncing:
-            return
+        """Writes the recorded entries. Blocks."""
+        if (job := self.write_job()) is not None:
+            job()
+
+    def write_job(self) -> Job | None:
+        """A job for any thread that writes the recorded entries of all groups in one call. It never fails."""
+        if self._is_busy:
+            return None
         groups, self.unwritten = self.unwritten, set()
-        if self._file is None or not groups:
-            return
+        if self._file is None or self._has_failed or not groups:
+            return None
         image, first, last = self._image, sys.maxsize, 0
         for group in groups:
             offset = self._slots.get(group) or self._new_slot(group)
             fields = _SLOT.pack(group, *self._notes[group])
             image[offset : offset + _USED_BYTES] = fields + _CRC.pack(crc32(fields, self._seed))
             first, last = min(first, offset), max(last, offset)
-        try:
-            self._file.write_at(first, (bytes(image[first : last + _USED_BYTES]),))
-        except OSError as problem:  # on a full disk the older values remain, and are still true
-            logger.debug("the committed indexes were not noted: %s", problem)
         self._unsynced = True
+        return partial(_write, self._file, image, first, last + _USED_BYTES)
 
     def _new_slot(self, group: int) -> int:
         if not self._free:
@@ -158,24 +162,38 @@ class CommittedIndexes:
             if offset is not None:
                 self._free.append(offset)
 
-    def save(self, on_file_thread: RunJob) -> None:
-        """Syncs the file if it has changed. Call it once a second."""
-        self.write()
-        if self._file is not None and self._unsynced and not self._syncing:
-            self._unsynced = False
-            self._syncing = True
-            on_file_thread(self._file.sync, self._synced)
+    def save(self, on_file_thread: RunJob, *, syncs: bool = True) -> None:
+        """Writes and syncs the file if it has changed. Call it once a second."""
+        file, write = self._file, self.write_job()
+        if file is None or self._is_busy or not (write or (syncs and self._unsynced)):
+            return
 
-    def _synced(self, error: BaseException | None) -> None:
+        def job() -> None:
+            if write is not None:
+                write()
+            if syncs:
+                file.sync()
+
+        self._unsynced, self._is_busy = not syncs, True
+        on_file_thread(job, self._saved)
+
+    def _saved(self, error: BaseException | None) -> None:
         """After a failed sync the file is unreliable, so it is not used any more."""
-        self._syncing = False
+        self._is_busy = False
         if error is not None:
             logger.warning("the committed indexes are not stored for the next start any more: %s", error)
-            self.close()
-        self.write()
+            self._has_failed = True
 
     def close(self) -> None:
         """Closes the file. No job may be running."""
         if self._file is not None:
             self._file.close()
             self._file = None
+
+
+def _write(file: File, image: bytearray, start: int, end: int) -> None:
+    """Takes the bytes only now, so that a job which has waited does not undo one of the other thread."""
+    try:
+        file.write_at(start, (bytes(image[start:end]),))
+    except OSError as problem:  # on a full disk the older values remain, and are still true
+        logger.debug("the committed indexes were not noted: %s", problem)

@@ -5,13 +5,14 @@ These functions only compute. `Wal` writes the new segment.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from holdfast_raft.wal.records import OVERHEAD_BYTES, Created, GroupState
 from holdfast_raft.wal.replay import GroupReplay, Replay, SegmentFile, Stored
 
-SEGMENTS_MIN = 2
-"""The WAL uses at least this many segments, even if a snapshot needs the space."""
+SEGMENTS_IN_DISK = 16
+SEGMENT_BYTES_MIN = 8 << 20
+"""Four of the largest entries."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,11 @@ class WalOptions:
     segment_bytes: int = 64 << 20
     segments_max: int = 4
     total_bytes_max: int = 1 << 30
+
+    def within(self, space_bytes: int) -> WalOptions:
+        """With shorter segments, if these would leave too little of so much space to the snapshots."""
+        fitting = max(SEGMENT_BYTES_MIN, 1 << (space_bytes // SEGMENTS_IN_DISK | 1).bit_length() - 1)
+        return replace(self, segment_bytes=min(self.segment_bytes, fitting))
 
 
 @dataclass(slots=True)

@@ -48,9 +48,8 @@ class SegmentFiles:
     Attributes:
         shortage: why there is no spare, as a sentence. '': there is one.
         next_bytes: size of the next segment.
-        free_bytes: free space of the disk when the last spare was created or failed.
-        snapshot_room: estimated size of the next snapshot, which would free old segments.
-        kept_free: space that a new spare must leave free for it. 0: none.
+        newest: number of the newest segment that has a file.
+        wants_spare: False: a spare that was used is not replaced. The loop thread sets it.
     """
 
     def __init__(self, disk: Disk, folder: str, segment_bytes: int, current: int, file: File) -> None:
@@ -64,9 +63,8 @@ class SegmentFiles:
         self._freed: list[int] = []  # segments to delete, oldest first
         self.shortage = ""
         self.next_bytes = segment_bytes
-        self.free_bytes = disk.free_bytes()
-        self.snapshot_room = self.kept_free = 0
-        self._least_snapshot = 0
+        self.newest = current
+        self.wants_spare = True
 
     @classmethod
     def begin(
@@ -103,13 +101,8 @@ class SegmentFiles:
         if not is_blank(read_segment_bytes(self._disk, self._folder, number), 0):
             return False
         self._spare = self._disk.open(self.path(number))
-        self.next_bytes = self._spare.size()
+        self.next_bytes, self.newest = self._spare.size(), number
         return True
-
-    @property
-    def is_tight(self) -> bool:
-        """Whether the disk has little more space than the next snapshot needs."""
-        return self.free_bytes < 4 * self._segment_bytes + self.snapshot_room
 
     def write(self, chunks: list[Chunk]) -> None:
         """Writes and syncs the chunks one by one. The header of a later segment declares the earlier ones
@@ -136,9 +129,8 @@ class SegmentFiles:
         """Converts an error caused by lack of space to NoRoom. Returns other errors unchanged."""
         if error.errno not in NO_ROOM:
             return error
-        self.free_bytes = self._disk.free_bytes()
         where = describe_path(self._disk, self._folder)
-        return NoRoom(error.errno, explain_shortage(error, where, needed, self.free_bytes))
+        return NoRoom(error.errno, explain_shortage(error, where, needed, self._disk.free_bytes()))
 
     def _advance(self, segment: int) -> None:
         if self._spare is None:
@@ -161,24 +153,23 @@ class SegmentFiles:
 
     def keep_spare(self) -> None:
         """Creates the spare if there is none. A full disk is not an error: `shortage` reports it."""
-        if self._spare is not None:
+        if self._spare is not None or not self.wants_spare:
             return
         try:
-            self._spare = self._preallocate(self._current + 1, leave_room=True)
+            self._spare = self._preallocate(self._current + 1)
         except NoRoom as error:
             self.shortage = error.strerror or str(error)
         else:
             self.shortage = ""
 
-    def _preallocate(self, segment: int, *, leave_room: bool = False) -> File:
+    def _preallocate(self, segment: int) -> File:
         """Creates a segment file of full size, or shorter if the disk lacks space. Raises NoRoom."""
-        free = self.free_bytes = self._disk.free_bytes()
-        kept_free = self._reserved_bytes(free) if leave_room else 0
+        free = self._disk.free_bytes()
         sizes = [self._segment_bytes // part for part in SHORT_SPARES]
         refusal = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         # Do not try a size that does not fit: for a moment it would use all free space. If the disk reports
         # no space at all, try the shortest size.
-        fitting = [size for size in sizes if size + kept_free <= free]
+        fitting = [size for size in sizes if size <= free]
         for size in fitting or (sizes[-1:] if free < sizes[-1] else []):
             try:
                 file = self._create(segment, size)
@@ -192,29 +183,9 @@ class SegmentFiles:
             except BaseException:
                 file.close()
                 raise
-            self.next_bytes = size
+            self.next_bytes, self.newest = size, segment
             return file
-        raise self._as_no_room(refusal, sizes[-1] + kept_free) from refusal
-
-    def _reserved_bytes(self, free: int) -> int:
-        """The space that a spare must leave free, so that a snapshot still fits when the segment is full.
-
-        0 if the snapshot would not fit anyway. Then the space is better used for writes.
-        """
-        keeps = self.kept_free and self._least_snapshot <= free
-        return self.kept_free + 2 * self._segment_bytes if keeps else 0
-
-    def leave_room(self, groups: list[tuple[int, int]], *, may_refuse: bool) -> None:
-        """Estimates the size of the next snapshot. Runs on the loop thread.
-
-        groups: for each group, the bytes of its last snapshot (0: none) and of its log. The next snapshot has
-        at most the size of the last one plus the log. Without a last one it may hold the result of all
-        changes in the log, and also their history for watchers.
-        """
-        last, added = max(groups, key=lambda group: max(group) + group[1], default=(0, 0))
-        self._least_snapshot = last or added
-        self.snapshot_room = max(last, added) + added
-        self.kept_free = self.snapshot_room if may_refuse else 0
+        raise self._as_no_room(refusal, sizes[-1]) from refusal
 
     def _create(self, segment: int, size: int) -> File:
         file = self._disk.create(self.path(segment), size)

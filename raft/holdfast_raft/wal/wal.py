@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import secrets
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32
 
 from holdfast_raft.platform.disk import Disk
@@ -60,7 +60,6 @@ from holdfast_raft.wal.records import (
     mark_bytes,
 )
 from holdfast_raft.wal.recovery import (
-    SEGMENTS_MIN,
     RecoveredGroup,
     WalOptions,
     bytes_to_copy,
@@ -77,6 +76,7 @@ __all__ = ["Created", "RecoveredGroup", "SyncJob", "Wal", "WalDamaged", "WalOpti
 FOLDER = "wal"
 _COMPACT_BELOW = 16  # an oldest segment with less than 1/16 of live entries is emptied by copying them
 _COMPACT_SLICE_BYTES = 64 * 1024  # copied in one call, to keep the loop responsive
+_KEPT, _KEPT_FROM_VITAL = 8, 32  # parts of the last segment that entries leave free
 _WAL_ID_BYTES = 16
 _SMALL_BODY_BYTES = 16  # limit for all records that change a group's state, except creation records
 
@@ -100,7 +100,8 @@ class Wal:
         self._mark_position: tuple[Chunk, int, int] | None = None  # chunk, piece and offset
         self._job: SyncJob | None = None
         self._lacks_room, self._try_again = "", False  # why the job is postponed; whether to retry it
-        self._snapshots: Mapping[int, int] = {}
+        self._may_grow = True
+        self.on_segment: Callable[[], None] = lambda: None  # a segment was begun; it must append nothing
         self._segment = Segment(0, 0)  # the segment being written
         self._offset = 0
         self._room_to = 0  # records up to this offset need no further check; 0: no batch is open
@@ -253,6 +254,13 @@ class Wal:
     def durable_lsn(self) -> int:
         return self._durable
 
+    @property
+    def buffered_bytes(self) -> int:
+        """About how many bytes wait for the next sync."""
+        if not self._batch:
+            return 0
+        return (len(self._batch) - 1) * self._options.segment_bytes + self._offset - self._batch[0].offset
+
     # ---- syncing -------------------------------------------------------------------------------------
 
     def begin_sync(self) -> SyncJob | None:
@@ -295,7 +303,7 @@ class Wal:
 
     @property
     def disk_full(self) -> bool:
-        """The disk has no room for a spare segment. Append no more entries; votes still fit."""
+        """The disk had no room for a spare segment, or for a write."""
         return bool(self._lacks_room or self.files.shortage)
 
     @property
@@ -303,16 +311,48 @@ class Wal:
         """What the disk lacks, where, and how to fix it. '': nothing."""
         return self._lacks_room or self.files.shortage
 
-    def keep_free(self, snapshots: Mapping[int, int]) -> None:
-        """Reserves disk space for the next snapshots, which free old segments. snapshots: bytes by group."""
-        self._snapshots = snapshots
-        groups = [(snapshots.get(group, 0), log.bytes) for group, log in self._logs.items()]
-        self.files.leave_room(groups, may_refuse=len(self._segments) > SEGMENTS_MIN)
+    @property
+    def is_short(self) -> bool:
+        """Whether it can count on no further segment. Append only entries that add nothing to a state."""
+        return not self._may_grow or bool(self._lacks_room or self.files.shortage)
 
-    def entries_fit(self, size: int) -> bool:
-        """Whether entries may be appended. On a full disk, 1/8 of a segment is reserved for votes."""
-        room = self._segment_end - self._options.segment_bytes // 8 - self._offset
-        return not self.disk_full or (size <= room and not self._lacks_room)
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a write has found no room, so that nothing becomes durable."""
+        return bool(self._lacks_room)
+
+    def limit(self, *, may_grow: bool, may_have_spare: bool = False) -> None:
+        """Sets whether it may take more space. The only segment always gets a spare, or it is never freed."""
+        self._may_grow = may_grow
+        self.files.wants_spare = may_grow or may_have_spare or len(self._segments) == 1
+
+    def entries_fit(self, size: int, *, is_vital: bool = False) -> bool:
+        """Whether entries may be appended. The end of a short WAL is kept for vital ones and for votes."""
+        if not self.is_short:
+            return True
+        kept, spare = _KEPT_FROM_VITAL if is_vital else _KEPT, self.spare_bytes
+        room = (
+            spare - spare // kept if spare else self._segment_end - self._segment_end // kept - self._offset
+        )
+        return size <= room and not self._lacks_room
+
+    @property
+    def options(self) -> WalOptions:
+        return self._options
+
+    @property
+    def size_bytes(self) -> int:
+        """Size of the segments in use, also of those that are not written yet."""
+        return sum(segment.size for segment in self._segments.values())
+
+    @property
+    def spare_bytes(self) -> int:
+        """Size of the spare; 0: there is none, or the buffered records already use it."""
+        return self.files.next_bytes if self.files.newest > self._segment.id else 0
+
+    def log_bytes(self, group: int) -> int:
+        """About the size of the group's entries."""
+        return self._logs[group].bytes
 
     def retry_space_job(self) -> Callable[[], None]:
         """A job for the sync thread that checks for free space. `disk_full` has the result."""
@@ -327,8 +367,8 @@ class Wal:
     @property
     def over_budget(self) -> bool:
         """Whether the groups in the oldest segment should take snapshots now, as the WAL is too large."""
-        total = sum(segment.size for segment in self._segments.values())
-        return len(self._segments) > self._options.segments_max or total > self._options.total_bytes_max
+        options = self._options
+        return len(self._segments) > options.segments_max or self.size_bytes > options.total_bytes_max
 
     def pins(self) -> dict[int, int]:
         """The groups with live entries in the oldest segment, and about how many bytes. Largest first."""
@@ -427,7 +467,7 @@ class Wal:
         if size < 4 * (HEADER_BYTES + states):  # they would fill a short spare; its file will grow
             size = self._options.segment_bytes
         self._begin_segment(previous + 1, size, previous, self._lsn)
-        self.keep_free(self._snapshots)
+        self.on_segment()
 
     def _begin_segment(self, segment: int, size: int, previous: int, previous_end: int) -> None:
         """Writes the header and the state of every group."""

@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 from holdfast.keys import KeyRange
 from holdfast.units import ORDERED, Units
 from holdfast.v1 import cache_pb2 as pb
-from holdfast_node.rpc.prefix_point import CRC_BYTES, Subject, encode, sealed
+from holdfast_node.rpc.prefix.point import CRC_BYTES, Subject, encode, sealed
 
 from tests.fuzz.served import in_loop, node
 

@@ -103,18 +103,13 @@ def test_an_empty_record_is_void(workload):
     assert overall(check_record(Script().record(workload, settings=settings))) is Verdict.VOID
 
 
-def test_expiry_waits_during_faults():
-    """A fault may have taken the leader, so nothing must expire until the recovery is due."""
+@pytest.mark.parametrize(("nemesis", "is_late"), [("kill-all", True), ("clock-drift", False)])
+def test_only_a_wrong_clock_excuses_a_late_key(nemesis, is_late):
+    """A cluster without a leader must not answer at all."""
+    made = Script().put("a", at=(0, 1), revision=1, ttl_ms=50).get("a", at=(300, 301), revision=1)
+    for phase, at in (("begin", 10), ("proof", 11), ("healed", 20)):
+        made.note("fault", {"id": 1, "name": nemesis, "phase": phase}, at=at)
 
-    def script(*, faulty: bool) -> Script:
-        made = Script().put("a", at=(0, 1), revision=1, ttl_ms=50).get("a", at=(900, 901), revision=1)
-        if faulty:
-            for phase, at in (("begin", 10), ("proof", 11), ("healed", 20)):
-                made.note("fault", {"id": 1, "name": "kill-one", "phase": phase}, at=at)
-        return made
+    verdicts = {result.checker: result.verdict for result in check_record(made.record("ttl"))}
 
-    def ttl_verdict(made: Script) -> Verdict:
-        return {j.checker: j.verdict for j in check_record(made.record("ttl"))}["ttl"]
-
-    assert ttl_verdict(script(faulty=True)) is Verdict.VALID
-    assert ttl_verdict(script(faulty=False)) is Verdict.INVALID
+    assert verdicts["ttl"] is (Verdict.INVALID if is_late else Verdict.VOID)

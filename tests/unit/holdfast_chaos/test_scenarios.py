@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_chaos.nemesis.registry import MAINTENANCE, NEEDS_A_SPARE, NEMESES
+from holdfast_chaos.plan.schedule import WRONG_CLOCKS
 from holdfast_chaos.runner import RunOptions, plan_of
 from holdfast_chaos.scenarios import SCENARIOS, scenario_runs
 
@@ -16,6 +17,14 @@ def test_all_has_every_nemesis():
     for nodes, left_out in ((3, NEEDS_A_SPARE), (5, set())):
         run = [options.nemeses for _, options in scenario_runs("all", TEN_MINUTES._replace(nodes=nodes))]
         assert {name for names in run for name in names} == set(NEMESES) - MAINTENANCE - left_out
+
+
+def test_time_has_every_nemesis_that_leaves_clocks_right():
+    """Also those that need a spare node, and an hour has room for each."""
+    runs = scenario_runs("time", RunOptions(seconds=3600.0))
+    planned = {fault.name for _, options in runs for fault in plan_of(options)}
+
+    assert planned == set(NEMESES) - MAINTENANCE - WRONG_CLOCKS
 
 
 @pytest.mark.parametrize("scenario", sorted(SCENARIOS))

@@ -39,13 +39,17 @@ class Clock:
 
     def __init__(self) -> None:
         self.now = 100.0
+        self.suspended = 0.0
         self.wall_offset_ms = 0
 
     def monotonic(self) -> float:
         return self.now
 
+    def elapsed(self) -> float:
+        return self.now + self.suspended
+
     def wall_ms(self) -> int:
-        return WALL_MS + int((self.now - 100.0) * 1000) + self.wall_offset_ms
+        return WALL_MS + int(self.elapsed() * 1000) - 100_000 + self.wall_offset_ms
 
 
 class Driver:
@@ -71,9 +75,9 @@ class Driver:
     def call_later(self, delay: float, act: Callable[[], None]) -> None:
         self.call_at(self.clock.now + delay, act)
 
-    def peer_walls_ms(self) -> dict[int, int]:
-        right_ms = WALL_MS + int((self.clock.now - 100.0) * 1000)
-        return {peer: right_ms + offset for peer, offset in self.offsets.items()}
+    def wall_offsets_ms(self) -> dict[int, float]:
+        errors = {1: self.clock.wall_offset_ms, **self.offsets}
+        return {node: WALL_MS - 100_000 + error for node, error in errors.items()}
 
     def run_timers(self) -> None:
         while self.timers and self.timers[0][0] <= self.clock.now:
@@ -100,6 +104,7 @@ class Group:
         self.known_age_ms: int | None = 5
         self.window = 1000
         self.refusing: RaftError | None = None
+        self.refusing_growth: RaftError | None = None
         self.proposed: list[tuple[bytes, Any, float, Callable[[Any], None]]] = []
         self.barriers: list[tuple[float, Callable[[Any], None]]] = []
         self.waits: list[tuple[int, float, Callable[[Any], None]]] = []
@@ -112,6 +117,9 @@ class Group:
 
     def can_propose(self) -> bool:
         return self.is_leader and len(self.proposed) < self.window
+
+    def refusal_of_growth(self) -> RaftError | None:
+        return self.refusing_growth
 
     def propose(
         self,

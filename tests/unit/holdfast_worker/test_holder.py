@@ -145,3 +145,16 @@ def test_a_status_with_an_impossible_time_is_ignored():
     assert (
         entry_of("default/a", 1, msgspec.json.encode(JOB), msgspec.json.encode(status), None).status is None
     )
+
+
+def test_a_job_does_not_start_under_a_lease_that_ended_before_its_answer_came(hold, monkeypatch):
+    """Another worker may hold it by then."""
+    monkeypatch.setattr(holder, "clock_ms", lambda client: client._backend.clock_ms() - holder.LEASE_MS)
+    monkeypatch.setattr(holder, "TICK_S", 60)
+
+    async def work(run):
+        await run.save({"has_run": True})
+
+    entry, state = hold(work)
+
+    assert (entry.phase, entry.holder, bool(state)) == ("waiting", "", False)

@@ -11,9 +11,10 @@ import math
 import time
 from typing import Any, Final
 
+from holdfast.changes._results import Backlog, backlog_of
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2, types_pb2
-from holdfast.v1.mirrors_pb2 import MirrorsRenewRequest
+from holdfast.v1.mirrors_pb2 import MirrorsRenewRequest, MirrorsStatusResponse
 from holdfast.v1.placement_pb2 import Namespace
 
 from holdfast_worker.destinations import Cluster
@@ -47,6 +48,7 @@ class _Job:
         self._settings, self._mirror = run.settings(Settings), Side(run.client)
         self._name = f"{run.job.namespace} --from {self._settings.source}"
         self._has_seen_consumer, self._copied_again_at = False, math.inf
+        self._is_copying = True
 
     async def work(self) -> None:
         if await self._is_following():
@@ -132,17 +134,26 @@ class _Job:
             status = await self._mirror.status()
         except HoldfastError as failure:  # the other shards go on
             problem = problem or f"this cluster does not answer for the whole namespace: {failure}"
-        figures, lag = consumer.figures, lag_s(status) if status else None
-        is_copying = bool(figures.copying_shards) or (status is not None and lag is None)
-        overflow = self._overflow(bool(figures.copying_shards) and lag is not None)
-        self._run.report(
-            doing="copying" if is_copying else "following",
-            done=_copied(theirs, figures) if is_copying else None,
-            total=theirs.keys if is_copying else None,
-            lag_s=lag,
-            details={"lag_keys": figures.keys + figures.uncopied_keys, "problem": problem or overflow},
-        )
+        self._report(theirs, backlog_of(consumer, theirs), status, problem)
         return pace
+
+    def _report(
+        self, source: Namespace, backlog: Backlog, status: MirrorsStatusResponse | None, problem: str
+    ) -> None:
+        """While neither side tells whether the copy has ended, it stays as it was."""
+        lag, left = lag_s(status) if status else None, backlog.uncopied_keys
+        if status is not None or backlog.copying_shards is not None:
+            self._is_copying = bool(backlog.copying_shards) or (status is not None and lag is None)
+        overflow = self._overflow(bool(backlog.copying_shards) and lag is not None)
+        done = max(0, source.keys - left) if self._is_copying and left is not None else None
+        lag_keys = None if backlog.keys is None or left is None else backlog.keys + left
+        self._run.report(
+            doing="copying" if self._is_copying else "following",
+            done=done,
+            total=None if done is None else source.keys,
+            lag_s=lag,
+            details={"lag_keys": lag_keys, "problem": problem or overflow},
+        )
 
     def _overflow(self, is_copied_again: bool) -> str:
         """Why a mirror that was complete is being copied. Empty: it is not."""
@@ -247,10 +258,6 @@ async def fence_old_primary(source: Side, mirror: Side, settings: Settings) -> s
     if not role or (consumer_in(found, settings) and role != Role.ROLE_SUPERSEDED):
         await source.set_successor(settings.successor)
     return ""
-
-
-def _copied(source: placement_pb2.Namespace, figures: types_pb2.QueueFigures) -> int:
-    return max(0, source.keys - figures.uncopied_keys)
 
 
 def differences(source: Namespace, mirror: Namespace) -> dict[str, Any]:

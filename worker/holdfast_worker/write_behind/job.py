@@ -269,11 +269,11 @@ class WriteBehind:
         while True:
             with _outages_pass():
                 for backlog in (c.backlog for c in await self._changes.list() if c.id == self._consumer.id):
-                    self._report(lag_s=backlog.oldest_ms / 1000, set_aside=backlog.refused)
+                    lag_s = None if backlog.oldest_ms is None else backlog.oldest_ms / 1000
+                    self._report(lag_s=lag_s, set_aside=backlog.refused)
                     if self._state.is_copying:
-                        self._report(
-                            done=self._state.copied, total=self._state.copied + backlog.uncopied_keys
-                        )
+                        done, left = self._state.copied, backlog.uncopied_keys
+                        self._report(done=done, total=None if left is None else done + left)
             await asyncio.sleep(REPORT_S if self._state.is_copying else 2 * REPORT_S)
 
     def _report(self, **figures: object) -> None:

@@ -99,7 +99,8 @@ async def resolve(tracker: Tracker, job: Job, trust: str, confirm: Callable[[str
     if trust == "database":
         if settings.mapping.devices:
             raise RequestError("documents cannot be loaded from their rows: use --trust cache or both")
-        queued = count_text(old.backlog.keys + old.backlog.refused if old else 0, "write")
+        count = old.backlog.unconfirmed if old else 0
+        queued = "an unknown number of writes" if count is None else count_text(count, "write")
         keys = f"all keys at {bytes_text(prefix)!r} of {job.namespace}"
         confirm(f"{keys}, and {queued} that the database does not have")
         await client.changes.drop(job.consumer, discard=True)

@@ -56,6 +56,7 @@ AUTHORED_VERSION = 3
 COLUMNS_VERSION = 4
 # The version of a BATCH with victims.
 VICTIMS_VERSION = 5
+_AHEAD_MS_MAX = 2**53  # more than any clock shows, and little enough to be added to a stamp
 _CONTAINER = struct.Struct("<BBQ")
 
 
@@ -230,6 +231,7 @@ def seal_message(seal: Seal) -> stored.Seal:
         decides=seal.decides,
         targets=[stored.Target(**target._asdict()) for target in seal.targets],
         others=[stored.OtherSource(group=o.group, index=o.index, term=o.term) for o in seal.others],
+        ahead_ms=seal.ahead_ms,
     )
 
 
@@ -240,6 +242,7 @@ def seal_of(message: stored.Seal) -> Seal:
         message.decides,
         tuple(Target(t.group, t.start, t.end, tuple(t.replicas)) for t in message.targets),
         tuple(OtherSource(other.group, other.index, other.term) for other in message.others),
+        min(message.ahead_ms, _AHEAD_MS_MAX),
     )
     problem = seal.problem()
     if problem:

@@ -244,6 +244,8 @@ class Image:
         digest = hashlib.sha256(repr(facts).encode())
         if self.level:  # at level 0 the digest is compared with that of release 0.1.0
             digest.update(b"level %d" % self.level)
+        if self.sealed is not None and self.sealed.ahead_ms:
+            digest.update(b"ahead %d" % self.sealed.ahead_ms)
         if any(self.policy.limit):
             digest.update(b"slice %d %d of %d %d" % (*self.policy.slice, *self.policy.limit))
         if self.policy.epoch:
@@ -439,9 +441,9 @@ class Builder:
             )
         self.seal_state.max_aborted_plan = head.floor
         if head.HasField("sealed"):
-            plan, decides, targets, others = seal_of(head.sealed.seal)
+            plan, decides, targets, others, ahead_ms = seal_of(head.sealed.seal)
             self.seal_state.sealed = Sealed(
-                plan, decides, head.sealed.index, head.sealed.term, targets, others
+                plan, decides, head.sealed.index, head.sealed.term, targets, others, ahead_ms
             )
         self._has_head = True
 

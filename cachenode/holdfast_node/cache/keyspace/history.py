@@ -8,6 +8,11 @@ so its own line may have started in an ancestor. A merge ends the lines of its s
 The ended lines are kept as closed lines. Each leads into a later line, at the revision at which that line
 started.
 
+The parts of a split count the same revisions, each in its own line. If they are merged again, the group that
+was split is in several closed lines. The revisions of one key always increase, through all lines. So a watch
+at a point of that group gets the later events of all these lines, ordered by revision and still with points
+of that group, and then continues in the own line.
+
 A target inherits the events of all keys of its source. Those of other keys are filtered out in pieces, one
 with each entry: clients would otherwise wait tens of milliseconds for the first write to the new shard.
 
@@ -15,7 +20,8 @@ Invariants:
 - The events of a line are ordered by revision. Whole revisions are dropped, oldest first. So a watch that
   resumes at `oldest_revision` or later misses nothing and never sees half a revision.
 - Readers only ever see events of the shard's own keys.
-- Closed lines are trimmed first, in their order. `next` of a closed line always names a later one.
+- Closed lines are trimmed first. `next` of a closed line always names a later one.
+- A group that is known is in all lines that continue its revisions (but see `_forget`).
 - Trimming depends only on the log. Nothing is trimmed until all inherited events have been filtered.
 
 The watches themselves are in shard/watch_hub.py.
@@ -25,7 +31,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from heapq import heapify, heappop, heapreplace
 from itertools import pairwise
+from operator import attrgetter
 from typing import NamedTuple
 
 from holdfast.keys import KeyRange
@@ -33,6 +41,7 @@ from holdfast.types import EventKind
 from holdfast.units import EVERYWHERE
 
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES
+from holdfast_node.feature_levels import REJOINED_LEVEL
 from holdfast_node.limits import EVENT_OVERHEAD_BYTES, HISTORY_TRIM_MAX, LINEAGE_GROUPS_MAX, SIFTED_AN_ENTRY
 
 # Plain integers save the look-up of an enum member on every write.
@@ -149,10 +158,10 @@ def author_of(change: Change) -> tuple[str, int]:
 
 
 class RemainingEvents(NamedTuple):
-    """The rest of a closed line, for a watch that resumes in it.
+    """The rest of a closed line, or of several, for a watch that resumes there.
 
     Attributes:
-        group: the newest of the groups that counted these revisions.
+        group: the group that the points of these events name.
         events: the later events of the line.
         revision: the last revision of the line.
         then: the point (group, revision) at which the watch continues. Its events are newer than all these.
@@ -286,14 +295,33 @@ class History:
         """The events of all lines at this moment, by line; 0 is the own one. Does not visit the events."""
         return [_pieces(self), *map(_pieces, self.closed)]
 
-    def trim(self, events_max: int, bytes_max: int) -> None:
+    def trim(self, events_max: int, bytes_max: int, level: int) -> None:
         """Drops whole revisions until the bounds hold or HISTORY_TRIM_MAX events are dropped."""
         left = HISTORY_TRIM_MAX
-        for line in self.closed:
-            dropped = self._trim(line, left, events_max - len(self.events), bytes_max)
-            left -= dropped
+        if self.closed_events and level >= REJOINED_LEVEL:
+            left = self._trim_side_by_side(left, events_max - len(self.events), bytes_max)
+        elif self.closed_events:
+            for line in self.closed:
+                left -= self._trim(line, left, events_max - len(self.events), bytes_max)
         if not self.closed_events:
             self._trim(self, left, events_max, bytes_max)
+
+    def _trim_side_by_side(self, left: int, events_max: int, bytes_max: int) -> int:
+        """Drops the lowest revisions of all closed lines. Returns the part of `left` that is left over.
+
+        Line by line, one part of a split would lose its latest events while the other keeps much older ones.
+        """
+        firsts = [(line.events[0][2], at) for at, line in enumerate(self.closed) if line.events]
+        heapify(firsts)
+        while firsts and left > 0 and (self.byte_count > bytes_max or self.closed_events > events_max):
+            at = firsts[0][1]
+            line = self.closed[at]
+            left -= self._trim(line, 1, events_max, bytes_max)
+            if line.events:
+                heapreplace(firsts, (line.events[0][2], at))
+            else:
+                heappop(firsts)
+        return left
 
     def _trim(self, line: ClosedLine | History, left: int, events_max: int, bytes_max: int) -> int:
         """Trims one line. Returns how many events were dropped."""
@@ -327,24 +355,34 @@ class History:
     def resume(self, group: int, revision: int, own_group: int) -> int | RemainingEvents:
         """Where a watch continues that has seen everything up to `revision` of this group or an ancestor.
 
-        Returns a revision of the own line, or the rest of a closed one. Raises CompactedError if the group is
+        Returns a revision of the own line, or the rest of closed ones. Raises CompactedError if the group is
         not known here, or if later events are gone.
         """
         if group == own_group or group in self.groups:
             return revision
-        line = next((line for line in self.closed if group in line.groups), None)
-        if line is None or revision < line.oldest_revision:
+        firsts = [line for line in self.closed if group in line.groups]
+        lines = self._following(firsts, revision)
+        if len(firsts) == 1:
+            (line,) = firsts
+            goes_on = self.closed[line.next - 1].groups[-1] if line.next else own_group
+            return RemainingEvents(line.groups[-1], _after(line, revision), line.revision, (goes_on, line.at))
+        events = [event for line in lines for event in _after(line, revision)]
+        events.sort(key=attrgetter("revision"))
+        own_start = lines[-1].at
+        return RemainingEvents(group, events, own_start, (own_group, own_start))
+
+    def _following(self, firsts: list[ClosedLine], revision: int) -> list[ClosedLine]:
+        """These lines and the closed ones into which they lead, in order.
+
+        Raises CompactedError if there is none, or if they or the own line lack events after `revision`.
+        """
+        needed_after: dict[ClosedLine | History, int] = dict.fromkeys(firsts, revision)
+        for line in self.closed:
+            if line in needed_after:
+                needed_after[self.closed[line.next - 1] if line.next else self] = max(line.at, revision)
+        if not firsts or any(after < line.oldest_revision for line, after in needed_after.items()):
             raise CompactedError(self.oldest_revision)
-        following, at = line.next, line.at
-        while following:
-            leads_to = self.closed[following - 1]
-            if at < leads_to.oldest_revision:
-                raise CompactedError(self.oldest_revision)
-            following, at = leads_to.next, leads_to.at
-        if at < self.oldest_revision:
-            raise CompactedError(self.oldest_revision)
-        goes_on = self.closed[line.next - 1].groups[-1] if line.next else own_group
-        return RemainingEvents(line.groups[-1], _after(line, revision), line.revision, (goes_on, line.at))
+        return [line for line in self.closed if line in needed_after]
 
     def free(self, count: int) -> int:
         """Drops up to `count` events of a state that is no longer used.
@@ -362,7 +400,7 @@ class History:
 
     # ---- hand-over ------------------------------------------------------------------------------------
 
-    def cut(self, start: bytes, end: bytes, source: int) -> History:
+    def cut(self, start: bytes, end: bytes, source: int, level: int) -> History:
         """The events of [start, end), for a target that continues the revisions of group `source`.
 
         Events of other keys are filtered out later.
@@ -383,13 +421,13 @@ class History:
             else:
                 taken.inherited = Inherited(line.events.copy(), keys)
             part.add_closed(taken)
-        part._forget()
+        part._forget(level)
         left = sum(len(line.inherited.rest) for line in part._lines() if line.inherited is not None)
         part.sift_entries = -(-left // SIFTED_AN_ENTRY)
         return part
 
     @staticmethod
-    def joined(parts: Sequence[tuple[History, int, int]], revision: int) -> History:
+    def joined(parts: Sequence[tuple[History, int, int]], revision: int, level: int) -> History:
         """A new line that starts at `revision`, for the target of a merge.
 
         parts: (history, group, last revision) of each source.
@@ -408,22 +446,24 @@ class History:
         for history, group, last in parts:
             groups, oldest, held = (*history.groups, group), history.oldest_revision, history._own_bytes()
             whole.add_closed(ClosedLine(groups, oldest, last, 0, revision, history.events, held))
-        whole._forget()
+        whole._forget(level)
         return whole
 
     def _own_bytes(self) -> int:
         """The size of the own line's events."""
         return self.byte_count - sum(line.byte_count for line in self.closed)
 
-    def _forget(self) -> None:
-        """Keeps the newest LINEAGE_GROUPS_MAX groups, each in one line. Group ids only increase along a key's
-        life.
+    def _forget(self, level: int) -> None:
+        """Keeps the newest LINEAGE_GROUPS_MAX groups. Group ids only increase along a key's life.
 
-        A group that was split, and whose parts are merged again, has counted two lines. A point of it does
-        not say which one, so the group is forgotten.
+        So a group that one source of a merge has forgotten is forgotten in the target too. Before
+        REJOINED_LEVEL that does not hold, because a group that is in two lines is also forgotten.
         """
         known = sorted([*self.groups, *(group for line in self.closed for group in line.groups)])
-        twice = {group for group, following in pairwise(known) if group == following}
+        if level >= REJOINED_LEVEL:
+            known, twice = sorted(set(known)), set[int]()
+        else:
+            twice = {group for group, following in pairwise(known) if group == following}
         keep = [group for group in known if group not in twice][-LINEAGE_GROUPS_MAX:]
         if keep == known:
             return

@@ -111,7 +111,10 @@ const CONSUMER_COLUMNS = [
 function Consumers({ query, rows }) {
   if (rows.length === 0) return null;
   const table = () => html`<${Table} label="Consumers" columns=${CONSUMER_COLUMNS} rows=${rows} rowKey=${pathOf} />`;
-  return html`<${Card} title="Consumers" description="The changes that wait for each, up to a few seconds ago." flush>
+  const unknown = rows.some((row) => !row.figures)
+    ? " A queue is not known while a shard or the placement group has no leader, or to users who may read only some keys."
+    : "";
+  return html`<${Card} title="Consumers" description="The changes that wait for each, up to a few seconds ago.${unknown}" flush>
     <${Loaded} query=${query}>${table}<//>
   <//>`;
 }

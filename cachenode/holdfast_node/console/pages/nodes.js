@@ -28,7 +28,10 @@ const CHARTED_NODES_MAX = 8;
 const CELL_MAX = 20;
 const FROM_PLACEMENT = "Cordons, drains and weights";
 
-const dataOf = (node) => atLeast(node.uncountedShards, format.bytes(node.bytes));
+const dataOf = ({ uncountedShards, bytes }) =>
+  uncountedShards && !bytes ? UNKNOWN : atLeast(uncountedShards, format.bytes(bytes));
+/** A node that does not answer may lead the shards of which no other replica tells. */
+const leadersOf = (node) => (node.problem && node.uncountedShards ? null : (node.leaders ?? 0));
 const optional = (value, max) => (value ? html`<${Text} value=${value} max=${max} />` : UNKNOWN);
 
 function columnsOf(status) {
@@ -55,13 +58,7 @@ function columnsOf(status) {
 
     status.nodes.some((node) => node.zone) && textColumn("Zone", "zone"),
     textColumn("Version", "version"),
-    gauge(
-      "Leaders",
-      (node) => node.leaders ?? 0,
-      () => leaders,
-      format.count,
-      Infinity,
-    ),
+    gauge("Leaders", leadersOf, () => leaders, format.count, Infinity),
     gauge(
       "Load",
       (node) => loadOf(node, status),
@@ -106,7 +103,7 @@ function Summary({ status }) {
 const pointOf = (status) =>
   Object.fromEntries(
     (status.nodes ?? []).flatMap((node) => [
-      [`leaders ${node.id}`, node.leaders ?? 0],
+      [`leaders ${node.id}`, leadersOf(node)],
       [`load ${node.id}`, loadOf(node, status)],
     ]),
   );
@@ -179,7 +176,7 @@ function NodeDetails({ status, node, points }) {
     <${OwnFindings} status=${status} concerns=${(finding) => finding.node === node.id} />
     <${PlacementProblem} status=${status} what=${FROM_PLACEMENT} />
     <${Stats}>
-      <${Stat} label="Leaders" value=${format.count(node.leaders)} hint="Of ${format.plural(node.replicas, "replica")}" />
+      <${Stat} label="Leaders" value=${format.count(leadersOf(node))} hint="Of ${format.plural(node.replicas, "replica")}" />
       <${Stat} label="Data" value=${dataOf(node)} hint="In its replicas" />
       <${Stat} label="Memory" value=${format.bytes(memoryOf(node, status))}
         hint=${node.memoryLimitBytes && `Of ${format.bytes(node.memoryLimitBytes)}`} />

@@ -138,7 +138,7 @@ function Operations({ answer }) {
   if (!document.querySelector("dialog[open], tbody :focus-visible")) shown.current = answer;
   const { operations, thresholdMs, silentNodes } = shown.current;
   const none = thresholdMs
-    ? html`<${Nothing} icon="slow" title="No slow operations">None has taken ${format.duration(thresholdMs)} or longer.<//>`
+    ? html`<${Nothing} icon="slow" title="No slow operations${silentNodes ? " on the other nodes" : ""}">None has taken ${format.duration(thresholdMs)} or longer.<//>`
     : html`<${Nothing} icon="slow" title="This node keeps no slow operations">Its setting <code>slow_ms</code> is 0.<//>`;
   const keyOf = (row) => [row.node, row.beganMs, row.group, row.durationUs].join();
   const list = () => html`

@@ -212,8 +212,8 @@ def balance_leaders(cluster: ProjectedCluster) -> None:
 
 
 def _leads(cluster: ProjectedCluster) -> tuple[dict[int, int], dict[int, float]]:
-    """How many shards each participant leads, and how many it should lead."""
-    participants = cluster.participants()
+    """How many shards each participant leads, and how many it should lead. Its disk may rule a node out."""
+    participants = [node for node in cluster.participants() if not cluster.loads.node(node.id).disk_full]
     leads = {node.id: 0 for node in participants}
     replicas = dict.fromkeys(leads, 0)
     for shard in cluster.shards.values():
@@ -238,7 +238,7 @@ def _transfer_path(
             edges[shard.leader] += [
                 (shard.row.group, n)
                 for n in shard.replicas
-                if n != shard.leader and not _overloads(cluster, served, shard, n)
+                if n != shard.leader and n in edges and not _overloads(cluster, served, shard, n)
             ]
     for start in sorted(over, key=lambda n: (-over[n], n)):
         if over[start] <= 0:

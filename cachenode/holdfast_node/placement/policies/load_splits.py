@@ -127,7 +127,7 @@ def _why_not_leader(cluster: ProjectedCluster, node: int) -> str:
 
 
 def _takes_work(cluster: ProjectedCluster, node: int) -> bool:
-    return any(node == each.id for each in cluster.participants())
+    return not cluster.loads.node(node).disk_full and any(node == each.id for each in cluster.participants())
 
 
 def _is_in_trial(cluster: ProjectedCluster, node: int) -> bool:

@@ -231,8 +231,12 @@ class ProjectedCluster:
         return [node for node in able if self.may_take(node.id, shard.size) and self.fits(node.id, shard)]
 
     def fits(self, node: int, shard: ProjectedShard) -> bool:
-        """Whether the node has memory for a replica of the shard, if its caches make room."""
+        """Whether the node has memory and disk for a replica of the shard, if its caches make room."""
         memory = self.loads.node(node).memory
+        if memory.disk is not None and not memory.disk.has_room(
+            sum(self.incoming.get(node, ())) + 2 * shard.size
+        ):
+            return False
         wanted = memory.kept_bytes + self._coming_memory[node] + shard.memory_bytes
         return not memory.limit_bytes or wanted <= KEPT_SHARE * memory.keys_bytes_max
 

@@ -13,6 +13,8 @@ from holdfast_node.placement.node_messages import MemoryReport
 
 Key = bytes
 
+DOWN_AFTER = 2.0
+"""Seconds without a report after which a node counts as down: four missed reports. See Node.heard_ms_ago."""
 HOT_OPS_PER_S = 500
 """A shard with fewer operations/s is not the reason why its node is busy."""
 ROUNDS = 10
@@ -28,6 +30,7 @@ class NodeLoad(NamedTuple):
             placement leader has not waited long enough yet.
         busy_percent: load of its event loop.
         bytes: of its replicas.
+        disk_full: its disk is full, or slow or unusable. It gets no replicas and no leaderships.
         spare_cpu_percent: how much more of a core it could get; None: it does not report that.
         memory: its limit is 0 if it does not report that.
     """
@@ -43,6 +46,11 @@ class NodeLoad(NamedTuple):
     @property
     def is_up(self) -> bool:
         return self.down_ms == 0
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether its figures say nothing about the present. A new leader knows that before `is_up`."""
+        return self.heard_ms_ago > 1000 * DOWN_AFTER
 
 
 class ShardLoad(NamedTuple):
@@ -82,6 +90,11 @@ class Loads(NamedTuple):
     def node(self, node: int) -> NodeLoad:
         """The load of a node; its state is unknown if it never reported."""
         return self.nodes.get(node, _UNREPORTED)
+
+    def current_shards(self) -> dict[int, ShardLoad]:
+        """Those of `shards` whose leader still reports. The planner also goes by the last of a dead one."""
+        heard = {number for number, node in self.nodes.items() if not node.is_outdated}
+        return {group: load for group, load in self.shards.items() if load.leader in heard}
 
     def lacks_majority(self, replicas: Sequence[int]) -> bool:
         """Whether too many of these nodes are down. The last report of a dead leader cannot show that."""

@@ -16,8 +16,9 @@ from typing import NamedTuple
 
 from holdfast_node.access.table import RESTORE
 from holdfast_node.placement.content import Content
-from holdfast_node.placement.controller import DOWN_AFTER, PlacementController
+from holdfast_node.placement.controller import PlacementController
 from holdfast_node.placement.node_messages import SliceOrder, SliceReport
+from holdfast_node.placement.policies.reported_loads import DOWN_AFTER
 from holdfast_node.quotas.slices.division import Claim, Grant, grants
 
 # All times are in seconds.

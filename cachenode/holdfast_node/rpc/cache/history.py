@@ -52,7 +52,7 @@ class HistoryCalls:
             for replica in (replica for entry in shard.shards for replica in entry.replicas):
                 if context.is_connected(replica.node):
                     return await self._forwarder.forward(
-                        replica.address, request, TIMEOUT_S, caller=call.caller.vouched()
+                        replica.address, request, TIMEOUT_S, caller=call.caller.forwarded()
                     )
         raise shard
 

@@ -32,6 +32,7 @@ from holdfast_node.requests import executor, messages
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Batch, Reply
+from holdfast_node.requests.field_count import parse
 from holdfast_node.requests.queued import keys_of, upkeep_of
 from holdfast_node.rpc import convert
 from holdfast_node.v1 import frame_pb2 as private
@@ -40,6 +41,8 @@ COLUMNS_PIECES_MAX: Final = 4
 """Columns that are larger than this many pieces of a low limit are divided."""
 REFUSAL_COST: Final = 32
 """Of one answer with errors, as a queue counts costs."""
+PARSED_BYTES_MAX: Final = limits.KIB
+"""A larger operation is not kept parsed while its frame waits."""
 _COLUMNS: Final = ("get_many", "put_many")
 _DAMAGED: Final = pb.Operation()
 
@@ -138,10 +141,15 @@ class QueuedFrame(Work):
             if not self._front:
                 self._front.append(self._operations[-self._left])
             try:
-                self._next = pb.Operation.FromString(self._front[0])
+                self._next = parse(pb.Operation, self._front[0])
             except WireError:
                 self._next = _DAMAGED
         return self._next
+
+    def _unpeek(self) -> None:
+        """Before the frame waits. Parsed, an operation can take 35 times the memory that it counts for."""
+        if self._next is not None and len(self._front[0]) > PARSED_BYTES_MAX:
+            self._next = None
 
     def _pop(self) -> bytes:
         """Call `_peek` first."""
@@ -154,11 +162,14 @@ class QueuedFrame(Work):
         self._left += len(data)
 
     def upkeep(self) -> Upkeep | None:
-        return upkeep_of(self._peek())
+        upkeep = upkeep_of(self._peek())
+        self._unpeek()
+        return upkeep
 
     def take(self, keys_max: float, bytes_max: float) -> Sequence[Op]:
         if self.queue.rates.buckets:
             self._divide_columns(keys_max, bytes_max)
+        bytes_max = min(bytes_max, limits.UNCOUNTED_FIELDS_BYTES)  # they are all parsed at the same time
         data: list[bytes] = []
         parsed: list[pb.Operation] = []
         while self._left:
@@ -168,6 +179,7 @@ class QueuedFrame(Work):
                 break
             parsed.append(operation)
             data.append(self._pop())
+        self._unpeek()
         units = self._context.routing.hashed_by(self._frame.namespace)
         is_damaged = any(operation is _DAMAGED for operation in parsed)
         ops = decode_each(data, units) if is_damaged else decode_operations(parsed, data, units)

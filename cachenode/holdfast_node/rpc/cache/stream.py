@@ -40,6 +40,7 @@ from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply, take_apart
+from holdfast_node.requests.field_count import parse
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache.queued_frame import Frame, QueuedFrame
@@ -90,6 +91,8 @@ class CacheStream:
         writer.add_done_callback(lambda _: self._fewer.set())
         try:
             while (data := await self._stream.read()) is not EOF:
+                if self._context.gate.is_in_doubt() and not self._caller.is_local:
+                    await self._context.gate.settled()
                 self.take(data)
                 del data  # or an idle stream would keep its last frame
                 if self._waiting or self._rest_until:
@@ -200,7 +203,7 @@ class CacheStream:
         refusal = admission.refusal(context, tenant, len(data), len(operations), raw.timeout_ms)
         if refusal is None and context.gate.is_active:
             try:
-                frame.caller = self._caller.of_frame(raw.forwarded_for)
+                frame.caller = self._caller.of_frame(raw.forwarded_for, raw.forwarded_with)
             except HoldfastError as problem:
                 refusal = problem
         if context.tracer is not None and (raw.traces or context.tracer.has_ratio) and refusal is None:
@@ -394,7 +397,7 @@ class CacheStream:
             frame.spans = {}
             for data in raw.traces[:TRACES_MAX]:
                 with contextlib.suppress(WireError):
-                    found = pb.OperationTrace.FromString(data)
+                    found = parse(pb.OperationTrace, data)
                     if span := tracer.start(found.traceparent, frame.began):
                         frame.spans.setdefault(found.sequence, []).append(span)
 

@@ -17,7 +17,7 @@ from holdfast_node.access.gate import ANONYMOUS
 from holdfast_node.access.identity import covers
 from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
 from holdfast_node.feature_levels import ACCESS_LEVEL, DEVICE_CREDENTIALS_LEVEL, REVOCATION_LEVEL
-from holdfast_node.node.access_sync import AccessSync
+from holdfast_node.node.access_sync import SPREAD_S, AccessSync
 from holdfast_node.placement.commands import ChangeAccess
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -25,7 +25,6 @@ from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
-SPREAD_S = 1.0
 _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
     "EnableAccess": Change.enable,
     "DisableAccess": Change.disable,

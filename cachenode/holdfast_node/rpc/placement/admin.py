@@ -10,6 +10,7 @@ import secrets
 from typing import Any
 
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
+from holdfast._shared.text import count_text
 from holdfast.errors import NoQuorumError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
@@ -264,9 +265,10 @@ class PlacementAdmin:
 
         async def stored(leading: Leading, _: Any) -> pb.ListNamespacesResponse:
             state, answer = leading.state, pb.ListNamespacesResponse(incarnation=leading.state.incarnation)
+            current = leading.loads.current_shards()
             for name in filter(grants.sees, sorted(state.namespaces)):
                 may_count = grants.may_monitor or b"" in grants.to_keys(name).read
-                loads = leading.loads.shards if may_count else {}
+                loads = current if may_count else {}
                 answer.namespaces.append(
                     placement_convert.namespace_message(state.namespaces[name], state.row(name), loads)
                 )
@@ -323,7 +325,9 @@ class PlacementAdmin:
         answer = await self._leader.propose(leading, command, request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
         shards = leading.state.row(request.name)
-        message = placement_convert.namespace_message(answer.namespace, shards, leading.loads.shards)
+        message = placement_convert.namespace_message(
+            answer.namespace, shards, leading.loads.current_shards()
+        )
         notes = placement_convert.excess_notes(answer.namespace, message)
         notes += placement_convert.budget_notes(message, request.budget_bytes)
         return pb.SetNamespaceResponse(
@@ -341,7 +345,9 @@ class PlacementAdmin:
         shards = leading.state.row(request.name)  # before they are deleted
         answer = await self._leader.propose(leading, commands.DeleteNamespace(request.name), request.dry_run)
         assert answer.namespace is not None, "the answer to a change of a namespace contains it"
-        message = placement_convert.namespace_message(answer.namespace, shards, leading.loads.shards)
+        message = placement_convert.namespace_message(
+            answer.namespace, shards, leading.loads.current_shards()
+        )
         return pb.DeleteNamespaceResponse(namespace=message, explanation=answer.explanation)
 
     # ---- planning --------------------------------------------------------------------------------------
@@ -361,33 +367,37 @@ class PlacementAdmin:
 
     async def _explain(self, leading: Leading, _: Any) -> Any:
         found = propose(leading.state, leading.loads, leading.now_ms, leading.controller.memory)
+        idle = list(found.idle)
+        if silent := sorted(leading.state.shards.keys() - leading.loads.current_shards().keys()):
+            what = f"size and load of {count_text(len(silent), 'shard')}, such as {silent[0]}, are not known"
+            idle.append(f"split_by_size: {what}, because no leader reports them")
         return pb.ExplainPlanningResponse(
             proposals=(
                 placement_convert.wish_message(leading.state, proposal, leading.now_ms)
                 for proposal in found.proposals
             ),
-            idle=found.idle,
+            idle=idle,
         )
 
 
 def node_message(leading: Leading, number: int) -> pb.Node:
-    """A node as stored by the placement group, with the figures of its last report."""
+    """A node as stored by the placement group, with the figures of its report if that is recent."""
     state, load = leading.state, leading.loads.node(number)
-    loads = leading.loads.shards
+    loads = leading.loads.current_shards()
     held = [group for group in state.groups_on(number) if group in state.shards]
-    return pb.Node(
+    node = pb.Node(
         **placement_convert.node_fields(state.nodes[number]),
         state=pb.Node.STATE_UP if load.is_up else pb.Node.STATE_DOWN,
         replicas=len(state.groups_on(number)),
-        leaders=sum(loads[group].leader == number for group in held if group in loads) if load.is_up else 0,
-        bytes=load.bytes,
-        busy_percent=load.busy_percent,
-        memory_limit_bytes=load.memory.limit_bytes,
-        memory_used_bytes=load.memory.used_bytes,
-        memory_full=load.memory.is_full,
+        leaders=sum(loads[group].leader == number for group in held if group in loads),
+        bytes=sum(loads[group].bytes for group in held if group in loads),
         heard_ms_ago=max(load.heard_ms_ago, 1) if number in leading.controller.last_reports else 0,
         uncounted_shards=sum(group not in loads for group in held),
     )
+    if not load.is_outdated:
+        node.busy_percent, node.memory_full = load.busy_percent, load.memory.is_full
+        node.memory_used_bytes, node.memory_limit_bytes = load.memory.used_bytes, load.memory.limit_bytes
+    return node
 
 
 def new_home() -> int:

@@ -110,7 +110,7 @@ class LeaderCalls:
         is_write = not name.startswith(_READS)
         # A node that joins again with the same incarnation gets the same answer.
         may_repeat = not is_write or name == "JoinCluster"
-        headers = self._forwarder.forwarding(call.caller.vouched())
+        headers = self._forwarder.forwarding(call.caller.forwarded())
         own = self._context.address_of(self._core.node)
 
         async def send(address: str, _: float) -> Any:

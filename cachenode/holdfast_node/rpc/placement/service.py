@@ -22,6 +22,7 @@ from holdfast_raft.status import GroupStatus, Role
 from holdfast_node import limits
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
+from holdfast_node.node.replica import is_catching_up
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -52,7 +53,7 @@ class Cluster(Protocol):
     def nodes(self) -> Sequence[NodeView]: ...
     def problems(self) -> Sequence[str]: ...
     def own_problems(self) -> Mapping[str, str]: ...
-    def disk_free_bytes(self) -> int: ...
+    def disk_free_bytes(self) -> int | None: ...
     def backup_ms(self) -> int: ...
     def mirror_ages(self) -> Mapping[str, float]: ...
     def fenced_sources(self) -> set[str]: ...
@@ -185,7 +186,7 @@ class PlacementService:
         """The replicas on this node. Only digests take time; see digests.py."""
         groups = set(request.groups)
         shards = [
-            (_replica_message(shard.figures()), shard)
+            (_replica_message(shard.figures(), self._core.driver.groups[shard.entry.group]), shard)
             for shard in self._context.routing.local_shards()
             if not groups or shard.entry.group in groups
         ]
@@ -226,7 +227,7 @@ class PlacementService:
                 raise
         timeout_s = min((request.timeout_ms or TRANSFER_MS_DEFAULT) / 1000, call.timeout_s or math.inf)
         return await self._forwarder.forward(
-            leader, request, timeout_s, caller=call.caller.vouched(), is_write=True
+            leader, request, timeout_s, caller=call.caller.forwarded(), is_write=True
         )
 
     def _leader_in(self, shards: Sequence[MapEntry]) -> str:
@@ -269,9 +270,9 @@ def _node_message(view: NodeView) -> pb.Node:
     )
 
 
-def _replica_message(figures: ShardFigures) -> pb.ReplicaStatus:
+def _replica_message(figures: ShardFigures, group: Group) -> pb.ReplicaStatus:
     message = _status_message(figures.entry, figures.status)
-    message.revision = figures.revision
+    message.revision, message.is_catching_up = figures.revision, is_catching_up(group)
     message.keys, message.bytes = figures.stats["keys"], figures.stats["bytes"]
     message.evicted = figures.stats["evicted_total"]
     return message
@@ -298,4 +299,5 @@ def _brief(message: pb.ReplicaStatus, group: Group) -> pb.ReplicaStatus:
     message.role = _ROLES[Role.STOPPED if group.stopped else group.engine.role]
     message.term, message.has_quorum, message.stopped_because = group.term, group.has_quorum(), group.stopped
     message.commit_index, message.applied_index = group.commit_index, group.applied_index
+    message.is_catching_up = is_catching_up(group)
     return message

@@ -160,7 +160,7 @@ def _obstacles(nodes: Sequence[pb.UpgradeNode], level: int, full_disks: Sequence
         elif node.program_level < level:
             yield f"{name} runs a program that does not know level {level}: upgrade and restart it"
         elif node.id in full_disks:
-            yield f"{name} has a full disk: free some space"
+            yield f"{name} has a full disk, or one that hangs: see `holdfast cluster health`"
 
 
 def _not_yet(obstacles: Sequence[str]) -> HoldfastError:

@@ -93,7 +93,7 @@ class UsageCalls:
     async def _ask(self, node: int, request: Any, call: Call, timeout_s: float) -> Any:
         if not (address := self._context.address_of(node)):
             raise messages.invalid("node", f"{node} has no known address")
-        return await self._forwarder.forward(address, request, timeout_s, caller=call.caller.vouched())
+        return await self._forwarder.forward(address, request, timeout_s, caller=call.caller.forwarded())
 
     def _traffic_of(self, name: str) -> NamespaceTraffic:
         if (traffic := self._context.traffic.namespaces.by_name.get(name)) is None:

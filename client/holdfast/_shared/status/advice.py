@@ -12,13 +12,24 @@ CRITICAL, WARNING, NOTICE = "critical", "warning", "notice"
 # Each table lists causes before their effects. Words in braces are fields of the problem.
 _CRITICAL: Final = {
     "conflict": "Keep all data directories. `holdfast cluster check` compares the replicas.",
+    "disk-fault": (
+        "Check the disk, its mount and the kernel's log, and stop no other node meanwhile. If the disk is"
+        " lost for good, stop node {node}: then its replicas are replaced."
+    ),
     "no-majority": (
         "Start these nodes, or repair the network. If they are lost for good, `holdfast recover plan` shows"
         " what a recovery would lose."
     ),
     "no-quorum": "`holdfast shard show {group}` names its other nodes. Check them, and the network to them.",
     "no-leader": "An election takes a few seconds. If it takes longer, see `holdfast shard show {group}`.",
-    "disk-full": "Free space, but delete nothing in the data directory. The node continues by itself.",
+    "disk-full": (
+        "Delete keys or a namespace, or free space, but delete no file in the data directory. The node continues"
+        " by itself."
+    ),
+    "no-redundancy": (
+        "Stop no node. `holdfast plan explain` shows what the planner waits for, such as more nodes. If so"
+        " few are intended, lower the `--replicas` of the namespace."
+    ),
     "source-fenced": (
         "Repair the mirror's workers, or the link to them. If the mirror is lost, and was not promoted,"
         " `holdfast mirror promote {namespace} --force` lifts the fence."
@@ -32,6 +43,7 @@ _WARNINGS: Final = {
     "node-silent": "It may be starting, overloaded or suspended. Check its machine and its log.",
     "node-cut-off": "Check the network to its peer port.",
     "replica-stopped": "Read the log of node {node}, and remove the cause. Then restart the node.",
+    "disk-low": "Delete keys or a namespace, free space on its disk or enlarge it, or add a node.",
     "memory-full": "Delete keys, give the node more memory, or add a node. See `holdfast node show {node}`.",
     "memory-high": "Look for other processes on its machine, give the node more memory, or add a node.",
     "insecure": "Require TLS, and turn rights on. `holdfast auth status` shows whether they are.",

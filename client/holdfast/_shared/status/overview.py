@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 PLANS_MAX: Final = 1000
 """The highest limit that ListPlans accepts, in all releases."""
+REPORT_VALID_MS: Final = 2000
+"""Of Node.heard_ms_ago, as placement.proto says."""
 _ROLES: Final = dict(enumerate(("unspecified", "follower", "candidate", "leader", "stopped")))
 
 
@@ -35,6 +37,13 @@ class NodeReplica(NamedTuple):
     def role(self) -> str:
         """Follower, candidate, leader or stopped."""
         return _ROLES.get(self.status.role) or str(self.status.role)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether its content is that of its group. Without a leader, a replica may lack any part of it."""
+        status = self.status
+        is_led = self.role == "leader" or status.has_quorum
+        return is_led and not (status.is_catching_up or status.stopped_because)
 
 
 @dataclass(frozen=True)
@@ -78,6 +87,11 @@ class Overview:
     def best(self) -> dict[int, NodeReplica]:
         """As `best_replica`, by group. A group of which no replica has answered is absent."""
         return {group: max(own, key=_rank) for group, own in self._by_group.items()}
+
+    def current(self, shard: Shard) -> ReplicaStatus | None:
+        """The replica whose size and revision are those of the group. None: they are not known."""
+        own = [entry for entry in self.replicas_of(shard) if entry.is_current]
+        return max(own, key=_rank).status if own else None
 
     def replicas_of(self, shard: Shard) -> list[NodeReplica]:
         """The replicas of one group."""
@@ -133,6 +147,22 @@ def node_state(node: Node) -> str:
 def is_placed(node: Node) -> bool:
     """Whether the placement group knows the node. If not, the fields from `incarnation` on are not known."""
     return bool(node.incarnation) or node.expected
+
+
+def has_settings(node: Node) -> bool:
+    """Whether weight, labels, cordon and drain are known. An initial node has them before it is placed."""
+    return is_placed(node) or bool(node.weight)
+
+
+def has_report(node: Node) -> bool:
+    """Whether its leaders, load and memory are known."""
+    return 0 < node.heard_ms_ago <= REPORT_VALID_MS
+
+
+def clock_offset_ms(node: Node, nodes: Iterable[Node]) -> int | None:
+    """None: the node is down, or all others are, so that its clock is compared with none."""
+    others = [node_state(other) for other in nodes if other.id != node.id and not other.expected]
+    return node.clock_offset_ms if node_state(node) == "up" and (not others or "up" in others) else None
 
 
 def scheduling_state(node: Node) -> str:

@@ -127,7 +127,7 @@ def spread_problems(shard: Shard, nodes: list[Node]) -> Iterable[Problem]:
     """Replicas that could be spread over more zones or hosts."""
     by_id = {node.id: node for node in nodes}
     used = [by_id[replica.node] for replica in shard.replicas if replica.node in by_id]
-    usable = [node for node in nodes if _takes_replicas(node)]
+    usable = [node for node in nodes if takes_replicas(node)]
     domains: tuple[tuple[str, Callable[[Node], str]], ...] = (("zones", _zone), ("hosts", _host))
     for kind, domain_of in domains:
         possible = min(len(shard.replicas), len({domain_of(node) for node in usable} - {""}))
@@ -164,7 +164,7 @@ def skew_problems(
 
     Only what a move could improve: a difference of one shard is not reported.
     """
-    weights = {node.id: _weight(node) for node in nodes if _takes_replicas(node)}
+    weights = {node.id: _weight(node) for node in nodes if takes_replicas(node)}
     if len(weights) < 2:
         return
     leaders = Counter(dict.fromkeys(weights, 0))
@@ -188,7 +188,8 @@ def skew_problems(
             yield Problem("balance", text, node)
 
 
-def _takes_replicas(node: Node) -> bool:
+def takes_replicas(node: Node) -> bool:
+    """Whether the planner would give it one now."""
     return node_state(node) == "up" and scheduling_state(node) == "serving" and _weight(node) > 0
 
 

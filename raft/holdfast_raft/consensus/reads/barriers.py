@@ -4,7 +4,8 @@
   confirmed the leadership. The barrier's index is the commit index at the start of that round.
 - A new leader holds barriers until it has applied the first entry of its own term. Before that it may not
   know everything that earlier leaders have committed.
-- A follower asks the leader for an index, which the leader finds by a barrier of its own.
+- A follower asks the leader for an index, which the leader finds by a barrier of its own. One whose disk lags
+  sends the caller to the leader instead.
 
 A read is linearizable on a replica that has applied the barrier's index. Every `done` is called exactly once.
 """
@@ -50,6 +51,8 @@ class Barriers:
         elif group.leader == self._node.me:  # it was elected and does not serve yet
             self.requests.hold(Waiting(deadline, done))
             self._node.mark(group)
+        elif self._node.disk.is_lagging:  # the entries up to the index may be long in coming
+            answer(done, NotLeader(group.leader))
         else:
             self._ask_leader(deadline, done)
 

@@ -106,7 +106,12 @@ def test_the_final_reads_cover_every_object(workload):
     assert {request.level for request in final} == {"LINEARIZABLE"}
 
 
-@pytest.mark.parametrize("workload", sorted(GENERATORS))
+def test_the_quiet_part_gets_no_request_of_the_generator():
+    """Steady writes would hide a replica whose idea of the time lags."""
+    assert {request.key[:5] for request in asked("ttl")} == {"ttl/1", "ttl/2"}
+
+
+@pytest.mark.parametrize("workload", sorted(set(GENERATORS) - {"ttl"}))
 def test_a_request_stays_in_its_shard(workload):
     """All its keys are in the part for which it was generated."""
     cuts = ("", *splits(workload), "~")

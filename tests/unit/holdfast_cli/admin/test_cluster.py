@@ -57,7 +57,8 @@ def test_status_never_shows_a_wrong_figure_for_a_node_that_does_not_answer():
         text = Console().run("cluster", "status", "--endpoints", address)
         fields = Console().json("cluster", "status", "--endpoints", address)
 
-    assert "1 of 2 nodes up, 2 shards, at least 7 keys, 700 B (1 shard not known)" in text.stderr
+    assert "1 of 2 nodes up, 2 shards (1 without a known leader)," in text.stderr
+    assert "at least 7 keys, 700 B (1 shard not known)" in text.stderr
     assert "node 2 (127.0.0.1:1) refuses connections" in text.stderr
     assert fields["unanswered"] == [2]
     assert [(row["keys"], row["leader"], row["unanswered"]) for row in fields["shards"]] == [

@@ -47,7 +47,7 @@ def test_the_figures_are_sums_over_the_nodes():
     assert recent["refusals_by_cause"] == {"limits.operations_per_s": 2}
     assert found["unanswered"] == [{"node": 3, "problem": "it is down"}]
     rows = [" ".join(line.split()) for line in text.stdout.splitlines()]
-    assert {"budget 512 B 2.0 KiB 25 %", "max-rate 50 100 50 %", "hit ratio 40.0 % 62.5 %"} <= set(rows)
+    assert {"budget 512 B 2.0 KiB 25 %", "max-rate >= 50 100 >= 50 %", "hit ratio 40.0 % 62.5 %"} <= set(rows)
 
 
 def test_an_earlier_release_has_unknown_figures():

@@ -11,6 +11,7 @@ from holdfast_node.cache.keyspace.history import CompactedError, Event, Remainin
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import REJOINED_LEVEL
 
 from tests.entries import SESSION, STAMP, apply, copy_of, keys_of, operation, put
 
@@ -338,11 +339,52 @@ def test_sixteen_groups_are_remembered() -> None:
     assert copy_of(state).digest() == state.digest()
 
 
-def test_a_group_that_was_split_and_merged_again_is_forgotten() -> None:
-    """Its revisions lead into two lines, and a point does not say into which.
+def rejoined(level: int) -> State:
+    """Group 7. Group 4 wrote a and x, and was split into 5 (b at revision 3, c at 4) and 6 (y at 3)."""
+    source = filled(b"a", b"x")
+    source.apply(commands.encode_level(STAMP, level))
+    left, right = sealed(source).cut(b"", b"m", 4), source.cut(b"m", b"", 4)
+    for part, key in ((left, b"b"), (left, b"c"), (right, b"y")):
+        put(part, key)
+    return State.joined([sealed(left), sealed(right)], [5, 6], Policy())
 
-    Points of its targets are still known.
-    """
+
+def test_a_point_from_before_a_split_and_its_merge_gets_the_events_of_both_parts() -> None:
+    """By revision, and under its own group, so that the watch can resume after any of them."""
+    whole = rejoined(REJOINED_LEVEL)
+
+    for twin in (whole, copy_of(whole)):
+        rest = twin.resume(4, 1, 7)
+        assert (rest.group, rest.revision, rest.then) == (4, 4, (7, 4))
+        assert revisions(rest.events) == [(b"x", 2), (b"b", 3), (b"y", 3), (b"c", 4)]
+        assert revisions(twin.resume(4, 3, 7).events) == [(b"c", 4)]
+
+
+@pytest.mark.parametrize(("kept", "oldest_point"), [(4, 1), (3, 2), (2, 3), (1, 3), (0, 4)])
+def test_the_parts_of_a_split_lose_their_oldest_events_first(kept: int, oldest_point: int) -> None:
+    """So a point lasts as long as if the shard had not been split. One that lacks an event is compacted."""
+    whole = rejoined(REJOINED_LEVEL)
+
+    whole.apply(commands.encode_policy(STAMP, Policy(history_events=kept)))
+
+    assert isinstance(whole.resume(4, oldest_point, 7), RemainingEvents)
+    with pytest.raises(CompactedError):
+        whole.resume(4, oldest_point - 1, 7)
+    assert copy_of(whole).stats() == whole.stats()
+
+
+def test_before_level_5_a_group_that_was_split_and_merged_again_is_forgotten() -> None:
+    """As in the replicas of older releases, which also trim line by line."""
+    whole = rejoined(REJOINED_LEVEL - 1)
+
+    with pytest.raises(CompactedError):
+        whole.resume(4, 2, 7)
+    whole.apply(commands.encode_policy(STAMP, Policy(history_events=2)))
+    assert revisions(whole.resume(6, 0, 7).events) == [(b"x", 2), (b"y", 3)]
+
+
+def test_points_of_the_parts_of_a_split_are_known_after_their_merge() -> None:
+    """Each leads to the events of its own part."""
     source = sealed(filled(b"a", b"x"))
     left, right = source.cut(b"", b"m", 4), source.cut(b"m", b"", 4)
     put(left, b"b")
@@ -350,8 +392,6 @@ def test_a_group_that_was_split_and_merged_again_is_forgotten() -> None:
 
     whole = State.joined([sealed(left), sealed(right)], [5, 6], Policy())
 
-    with pytest.raises(CompactedError):
-        whole.resume(4, 0, 7)
     rest = whole.resume(6, 0, 7)
     assert isinstance(rest, RemainingEvents)
     assert revisions(rest.events) == [(b"x", 2), (b"y", 3)]

@@ -13,7 +13,9 @@ from tests.unit.holdfast_node.monitoring.test_spare_cpu import write
 
 MACHINE = {"proc/meminfo": "MemTotal: 100 kB\nMemFree: 1 kB\nMemAvailable: 90 kB"}
 V1, V2 = "sys/fs/cgroup/memory", "sys/fs/cgroup"
-UNIT = {"proc/self/cgroup": "0::/slice/unit", f"{V2}/slice/unit/memory.stat": "anon 50\nfile 40"}
+STAT = f"{V2}/slice/unit/memory.stat"
+UNIT = {"proc/self/cgroup": "0::/slice/unit", STAT: "anon 50\nfile 40"}
+LIMITED = UNIT | {f"{V2}/slice/unit/memory.max": 100}
 
 
 @pytest.mark.parametrize(
@@ -32,10 +34,24 @@ UNIT = {"proc/self/cgroup": "0::/slice/unit", f"{V2}/slice/unit/memory.stat": "a
             },
             (60, 100),
         ),
+        (  # the limit is that of a task of ECS, whose group the container does not see
+            {
+                "proc/self/cgroup": "4:memory:/ecs/task/container",
+                f"{V1}/memory.limit_in_bytes": 9223372036854771712,
+                f"{V1}/memory.stat": "hierarchical_memory_limit 100\ntotal_rss 60\ntotal_shmem 5",
+            },
+            (65, 100),
+        ),
+        (LIMITED | {STAT: "anon 50\nfile 40\nshmem 8\nsock 4\nkernel 30\nslab_reclaimable 28"}, (64, 100)),
+        (LIMITED | {STAT: "anon 50\nkernel_stack 1\npagetables 2\nslab 32\nslab_reclaimable 28"}, (57, 100)),
+        (  # a group whose files cannot be used hides no limit above it
+            LIMITED | {STAT: "?", f"{V2}/slice/memory.max": 200, f"{V2}/slice/memory.stat": "anon 190"},
+            (190, 200),
+        ),
     ],
 )
 def test_the_limit_that_is_most_used_is_reported(tmp_path, files, expected):
-    """Cached files do not count, because the kernel drops them first."""
+    """Cached files and inodes do not count: the kernel drops them first. Shared memory and sockets do."""
     write(tmp_path, MACHINE | files)
 
     assert nearest_limit(tmp_path) == expected

@@ -17,7 +17,7 @@ class Facts:
         return [(2, SHARD), (3, {"keys": 7, "staleness_seconds": None})]
 
     def node_figures(self) -> Mapping[str, float]:
-        zeros = ["wal_disk_full", "feature_level", "insecure"]
+        zeros = ["wal_disk_full", "disk_fault", "feature_level", "insecure"]
         zeros += ["backup_timestamp_seconds", "backup_partial_timestamp_seconds"]
         zeros += ["replicas_stopped", "shards_short_of_replicas", "memory_limit_bytes", "memory_used_bytes"]
         zeros += ["tls_expiry_timestamp_seconds", "tls_reload_failed"]

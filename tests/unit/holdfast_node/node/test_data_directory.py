@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -267,3 +268,21 @@ def test_a_peer_that_cannot_be_stored_is_admitted_later(
         assert not list(tmp_path.glob("*.new"))
         assert directory.admit(2, 22)
     caplog.clear()
+
+
+def test_hints_wait_for_the_file_thread_while_the_disk_lags(tmp_path: Path) -> None:
+    """One job at a time, and the latest content wins, also when the disk has recovered meanwhile."""
+    jobs: list[Any] = []
+    disk: Any = SimpleNamespace(is_lagging=True, on_file_thread=lambda *job: jobs.append(job))
+    with opened(tmp_path, init=True) as directory:
+        directory.disk = disk
+        directory.save_metadata(b"first")
+        disk.is_lagging = False
+        directory.save_metadata(b"second")
+        assert (directory.saved_metadata(), len(jobs)) == (None, 1)
+
+        for job, done in jobs:
+            job()
+            done(None)
+
+        assert directory.saved_metadata() == b"second"

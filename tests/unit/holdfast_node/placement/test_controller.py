@@ -18,7 +18,6 @@ from holdfast_node.placement.commands import (
     StartPlan,
 )
 from holdfast_node.placement.controller import (
-    DOWN_AFTER,
     MERGE_SEALED_MAX,
     REPEAT_ORDER,
     PlacementController,
@@ -38,6 +37,7 @@ from holdfast_node.placement.node_messages import (
     UnsealOrder,
 )
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
+from holdfast_node.placement.policies.reported_loads import DOWN_AFTER
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_raft.errors import Busy
 

@@ -12,6 +12,7 @@ from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
 from holdfast_node.monitoring.memory import Use
 from holdfast_node.placement.commands import SetNamespace
+from holdfast_node.process.disk_keeper import DiskKeeper
 from holdfast_node.process.memory_keeper import MemoryKeeper
 
 from tests.unit.holdfast_node.cores import LEFT, SOURCE, Core, Cores, copy_of, moved_to
@@ -27,11 +28,13 @@ class KeptCore(Core):
 
     limit_bytes = 1 << 40
     limits: Mapping[int, int] = {}
+    disk_limits: Mapping[int, int] = {}
 
     def start(self) -> None:
         super().start()
         driver = self.core.driver
-        keeper = MemoryKeeper(self.core, self, self.measure, lambda _: True, lambda _: None)
+        disk = DiskKeeper(self.core, self, self.wal.options)
+        keeper = MemoryKeeper(self.core, self, self.measure, lambda _: True, lambda _: None, disk)
 
         def check() -> None:
             keeper.check()
@@ -47,6 +50,12 @@ class KeptCore(Core):
 
     def save_memory_limits(self, limits: Mapping[int, int]) -> None:
         self.limits = dict(limits)
+
+    def saved_disk_limits(self) -> dict[int, int]:
+        return dict(self.disk_limits)
+
+    def save_disk_limits(self, limits: Mapping[int, int]) -> None:
+        self.disk_limits = dict(limits)
 
 
 class KeptCores(Cores):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from contextlib import suppress
 
 import pytest
@@ -13,11 +15,15 @@ from holdfast.shardmap import Replica, Shard
 from holdfast.token import TokenEntry
 from holdfast.types import EventKind, Item, Outcome
 from holdfast.units import Units
+from holdfast.v1 import backup_pb2, types_pb2
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
+from holdfast_node.access import changes
+from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.results import OpResult, Page, TxnOutcome
+from holdfast_node.placement import namespaces
 from holdfast_node.requests import messages
 from holdfast_node.rpc import convert
 from holdfast_node.shard.watcher import WatchBatch
@@ -99,6 +105,91 @@ def test_a_flood_of_empty_rows_is_refused_before_it_is_parsed(is_nested: bool) -
     with pytest.raises(HoldfastError, match="may have 100000 fields"):
         convert.parsed(pb.GetRequest if is_nested else pb.PutManyRequest, flood)
     assert convert.parsed(pb.PutManyRequest, valid.SerializeToString()) == valid
+
+
+FLOODS = """
+import sys
+from contextlib import suppress
+from holdfast._shared.protocol.wire import varint
+from holdfast.errors import HoldfastError
+from holdfast.v1 import backup_pb2, placement_pb2
+from holdfast_node.requests import messages
+from holdfast_node.rpc import convert
+
+def field(number, data):
+    return varint(number << 3 | 2) + varint(len(data)) + data
+
+def empties(number, mib):
+    return field(number, b"") * (mib * 520_000)
+
+def peak_mib():
+    return int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0]) >> 10
+
+def decoded(frame):
+    convert.operations_of(frame, convert.frame_of(frame))
+
+def parsed(kind):
+    return lambda data: convert.parsed(kind, data)
+
+floods = {
+    "operations": (convert.frame_of, empties(3, 16)),
+    "traces": (convert.frame_of, empties(12, 16)),
+    "one transaction": (decoded, field(3, field(15, empties(2, 4)))),
+    "four transactions": (decoded, field(3, field(15, empties(2, 1))) * 4),
+    "refused transaction": (messages.sequences_of, [field(15, empties(2, 16))]),
+    "packed numbers": (messages.sequences_of, [field(17, field(3, bytes(16_000_000)))]),
+    "token": (lambda data: messages.token_of(data, "c"), empties(2, 4)),
+    "records": (parsed(backup_pb2.WriteRecordsRequest), field(4, empties(1, 16))),
+    "catalog": (parsed(backup_pb2.EndRestoreRequest), field(2, empties(3, 4))),
+}
+for name, (take, data) in floods.items():
+    with open("/proc/self/clear_refs", "w") as peak:
+        peak.write("5")
+    before = peak_mib()
+    with suppress(HoldfastError):
+        take(data)
+    print(peak_mib() - before, name)
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads the peak of memory from /proc")
+def test_no_flood_of_empty_fields_takes_much_memory() -> None:
+    """In frames, their operations and tokens, and the methods of Backup. The kernel measures it."""
+    lines = subprocess.check_output([sys.executable, "-c", FLOODS], text=True, timeout=120).splitlines()
+
+    assert lines
+    assert [line for line in lines if int(line.split()[0]) > 120] == []
+
+
+def test_a_flood_is_answered_under_its_sequence_and_its_neighbours_are_served() -> None:
+    """Also a neighbour with many fields, although the frame has more than a request may."""
+    steps = [{"key": b"%03d" % number, "put": {"value": b"v" * 30}} for number in range(100)]
+    valid = pb.Operation(sequence=1, not_after_ms=1, txn={"then": steps})
+    flood = pb.Operation(sequence=300, txn={}).SerializeToString()[:-1]
+    flood += wire.varint(2 * limits.MIB) + b"\x12\0" * limits.MIB
+    data = pb.StreamRequest(operations=[valid] * 400).SerializeToString()
+    assert len(data) > limits.UNCOUNTED_FIELDS_BYTES
+    mixed = data + b"\x1a" + wire.varint(len(flood)) + flood
+
+    alone, (*others, refused) = (
+        convert.operations_of(each, convert.frame_of(each)) for each in (data, mixed)
+    )
+
+    assert alone == others == [decode_operation(valid.SerializeToString())] * 400
+    assert "an operation may have up to" in refused.message
+    assert messages.sequences_of([flood]) == [300]
+
+
+def test_the_largest_catalog_of_a_restore_is_parsed() -> None:
+    """A full access table, and as many namespaces as a cluster may have, each with all consumers."""
+    consumer = {field.name: 1 for field in types_pb2.Consumer.DESCRIPTOR.fields if field.cpp_type <= 4}
+    namespace = {"name": "n", "consumers": [consumer | {"name": "c", "prefix": b"p"}] * limits.CONSUMERS_MAX}
+    access = {f"user/{number}": b"x" * 100 for number in range(changes.ROWS_MAX)}
+    request = backup_pb2.EndRestoreRequest(
+        catalog={"access": access, "namespaces": [namespace] * namespaces.NAMESPACES_MAX}
+    )
+
+    assert convert.parsed(backup_pb2.EndRestoreRequest, request.SerializeToString()) == request
 
 
 def test_frame_limits_are_refused_by_name() -> None:

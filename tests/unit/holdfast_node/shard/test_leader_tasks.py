@@ -9,7 +9,6 @@ from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import decode_entry, encode_batch, encode_touch
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.cache.seal import Seal, Target
-from holdfast_node.shard.group_clock import SLEW_MAX
 from holdfast_raft.errors import Busy
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, put
@@ -46,15 +45,25 @@ def test_nothing_is_stamped_before_a_majority_of_clocks_is_known() -> None:
     assert decode_entry(replica.group.proposed[0][0]).stamp_ms == replica.clock.wall_ms()
 
 
-def test_a_leader_without_other_clocks_uses_its_own() -> None:
-    """After a bounded wait it serves, because a majority follows it."""
+def test_a_leader_without_other_clocks_stamps_nothing() -> None:
+    """However long that lasts: its own clock may be wrong, and the last stamp is old."""
     replica = Replica1()
     replica.driver.offsets = {}
     replica.write(put(b"a"))
-    for _ in range(30):
+    for _ in range(40):
         replica.turn(0.02)
 
-    assert abs(decode_entry(replica.group.proposed[0][0]).stamp_ms - replica.clock.wall_ms()) < 200
+    assert replica.group.proposed == []
+
+
+def test_the_first_stamp_after_a_suspension_of_the_machine_is_right() -> None:
+    replica = Replica1()
+    replica.put(b"a")
+    replica.clock.suspended = 600.0
+    replica.write(put(b"b", stamp_ms=replica.clock.wall_ms()))
+    replica.turn()
+
+    assert decode_entry(replica.group.proposed[0][0]).stamp_ms == replica.clock.wall_ms()
 
 
 def test_each_leadership_asks_for_the_clocks_again() -> None:
@@ -155,7 +164,7 @@ def test_a_jump_of_the_leaders_wall_clock_changes_no_stamp() -> None:
     for _ in range(30):
         replica.turn(0.1)
 
-    assert abs(replica.shard.stamp_ms() - (WALL_MS + 3000)) <= 3000 * SLEW_MAX
+    assert abs(replica.shard.stamp_ms() - (WALL_MS + 3000)) <= 1
 
 
 def test_a_leaders_clock_is_not_held_back_by_its_own_entries() -> None:
@@ -180,28 +189,22 @@ def test_a_follower_proposes_nothing() -> None:
     assert follower.group.proposed == []
 
 
-def test_a_follower_takes_its_clock_from_the_entries() -> None:
-    """It returns the last stamp plus the time since, at the slowest rate that the leader's clock may have."""
+def test_a_follower_shows_the_voters_time_and_not_that_of_a_late_entry() -> None:
     follower = Replica1(leading=False)
-    follower.group.follow(encode_batch(WALL_MS + 5, []))
+    follower.clock.wall_offset_ms = 3_600_000
+    follower.group.follow(encode_batch(WALL_MS - 900, []))
     follower.clock.now += 2.0
 
-    assert follower.shard.stamp_ms() == WALL_MS + 1985
+    assert follower.shard.stamp_ms() == WALL_MS + 2000
 
 
-def test_a_replica_with_an_old_clock_returns_its_wall_clock() -> None:
-    """Clients should not count from a clock that the next leader will step forward.
-
-    Small differences remain.
-    """
+def test_a_replica_that_knows_no_other_clock_returns_its_wall_clock() -> None:
+    """Clients should not count from a clock that the next leader will step forward."""
     follower = Replica1(leading=False)
-    assert follower.shard.stamp_ms() == WALL_MS
-    follower.group.follow(encode_batch(WALL_MS - 3_600_000, []))
-    assert follower.shard.stamp_ms() == WALL_MS
-
+    follower.driver.offsets = {}
     follower.group.follow(encode_batch(WALL_MS - 900, []))
 
-    assert follower.shard.stamp_ms() == WALL_MS - 900
+    assert follower.shard.stamp_ms() == WALL_MS
 
 
 def test_a_lowered_budget_leads_to_evict_entries() -> None:

@@ -428,30 +428,6 @@ def test_a_scan_continues_in_the_next_shard() -> None:
     assert cut.results[0].page.next == b"m"  # type: ignore[union-attr]
 
 
-@pytest.mark.parametrize(
-    ("level", "hidden"), [(Level.ANY, True), (Level.BOUNDED, True), (Level.SESSION, False)]
-)
-def test_strict_ttl_hides_by_the_local_clock_only_at_bounded_and_any(level: Level, hidden: bool) -> None:
-    """Without a leader no key expires. With strict_ttl these levels hide keys that are due."""
-    replica = Replica1(strict_ttl=True)
-    replica.put(b"a", ttl_ms=1000)
-    replica.group.is_leader, replica.group.leader = False, None
-    replica.clock.now += 2.0
-
-    answer = answer_of(read(replica, level, get(b"a"), bound_ms=1000))
-
-    assert (answer.results[0].value is None) is hidden  # type: ignore[union-attr]
-
-
-def test_without_strict_ttl_only_the_log_expires() -> None:
-    """A due key is served until its expiry is applied."""
-    replica = Replica1()
-    replica.put(b"a", ttl_ms=1000)
-    replica.clock.now += 2.0
-
-    assert answer_of(read(replica, Level.ANY, get(b"a"))).results[0].value == b"v"  # type: ignore[union-attr]
-
-
 def test_reads_are_sampled_only_near_the_budget() -> None:
     """Only then does eviction need them."""
     far, near = Replica1(), Replica1(policy=Policy(budget_bytes=300))

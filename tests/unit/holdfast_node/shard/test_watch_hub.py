@@ -354,19 +354,6 @@ def test_a_slow_live_watcher_is_cancelled_with_its_point(monkeypatch: pytest.Mon
     assert stage.source.watched == [True, False, True]
 
 
-def test_slow_watchers_are_cancelled_sooner_while_memory_is_short() -> None:
-    """Thousands of full queues would exhaust the node."""
-    budget = WatchBudget()
-    stage = Stage(budget)
-    receiver = stage.watch()
-    stage.hub.turn()
-    budget.fit(500 / limits.ROOM_FOR_STREAMS_BYTES, 1)
-    for i in range(20):
-        stage.write(b"k%02d" % i)
-
-    assert receiver.cancelled is not None
-
-
 def test_the_nodes_watchers_are_bounded() -> None:
     """One more is refused BUSY until another ends. All hubs share the count."""
     budget = WatchBudget(2)
@@ -704,6 +691,21 @@ def test_a_line_that_ended_is_replayed_before_the_own_one(
     points = [(piece.group, piece.revision) for piece in receiver.batches if piece.events]
     assert points[-2:] == [(GROUP, 11), (GROUP, 12)]
     assert points[:-2] == ([(GROUP - 2, 3), (GROUP - 2, 4)] if pieces == 1 else [(GROUP - 2, 4)])
+
+
+def test_a_revision_of_merged_shards_that_no_client_would_accept_ends_the_watch() -> None:
+    """Four parts of a split have each written the largest value under the same revision."""
+    stage = Stage()
+    stage.source.revision = stage.source.oldest_revision = 10
+    record = pack_record(0, 1, 0, bytes(limits.VALUE_BYTES_MAX))
+    events = [Event(int(EventKind.PUT), key, 1, record, None) for key in (b"a", b"b", b"c", b"d")]
+    stage.source.ended = RemainingEvents(GROUP - 5, events, 10, (GROUP, 10))
+    receiver = Receiver()
+    receiver.watcher = stage.hub.subscribe(ALL, receiver, point=(GROUP - 5, 0))
+    stage.settle(receiver)
+
+    assert receiver.cancelled is not None
+    assert (receiver.cancelled.reason, receiver.events) == (Reason.COMPACTED, [])
 
 
 def test_every_point_of_a_replay_across_a_merge_can_be_resumed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,6 +9,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.monitoring.histogram import SECONDS
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.status import checks
 from holdfast_node.status.picture import Picture, Report
 
@@ -113,6 +114,47 @@ def test_problems_of_a_namespace(settings, refused_by, kinds):
     problems = checks.namespace_problems(pb.Namespace(name="shop", **settings), [SHARD], found)
 
     assert [problem.kind for problem in problems] == kinds
+
+
+@pytest.mark.parametrize(
+    ("members", "holders", "wanted", "was_recovered", "kinds"),
+    [
+        ((1,), (1,), 3, False, []),
+        ((1,), (1,), 3, True, ["no-redundancy"]),
+        ((1,), (1,), 1, True, []),
+        ((1, 2), (1, 2), 3, False, ["few-replicas"]),
+        ((1, 2, 3), (1,), 3, False, ["no-redundancy"]),
+        ((1, 2, 4), (1, 2, 3), 3, False, ["no-redundancy"]),
+        ((1, 2, 3, 4, 5), (1, 2, 3), 5, True, ["few-replicas"]),
+    ],
+)
+def test_missing_replicas_are_a_problem_unless_the_cluster_was_made_small(
+    members, holders, wanted, was_recovered, kinds
+):
+    """A replica on a node that is no longer a member is missing too."""
+    nodes = [pb.Node(id=node, state="STATE_UP") for node in members]
+    shard = SHARD._replace(replicas=tuple(Replica(node, "") for node in holders))
+    due = checks.due_replicas([Namespace("shop", replicas=wanted)], nodes, was_recovered=was_recovered)
+    found = Picture(Overview("test", 1, [shard], nodes, [], None, {}), {}, 0, None, due)
+
+    assert [problem.kind for problem in checks.replica_problems("shop", wanted, [shard], found)] == kinds
+
+
+@pytest.mark.parametrize(
+    ("state", "keys"),
+    [
+        ({"role": "ROLE_LEADER"}, 7),
+        ({"role": "ROLE_LEADER", "has_quorum": True, "is_catching_up": True}, None),
+        ({"role": "ROLE_FOLLOWER", "has_quorum": True}, 7),
+        ({"role": "ROLE_CANDIDATE"}, None),
+    ],
+)
+def test_only_a_current_replica_gives_the_size_of_its_shard(state, keys):
+    """After a start it has the keys of its snapshot, and without a leader it may have missed any."""
+    replica = NodeReplica(1, pb.ReplicaStatus(shard={"group": 2}, keys=7, **state))
+    row = Picture(Overview("test", 1, [SHARD], [], [replica], None, {}), {}, 0, None).shards[2]
+
+    assert (row.keys if row.HasField("keys") else None) == keys
 
 
 def test_a_node_that_is_full_of_cached_keys_has_no_problem():

@@ -12,7 +12,7 @@ from holdfast_raft.node.driver import Driver
 from holdfast_raft.simulation import SimDisk
 from holdfast_raft.snapshots.files import SnapshotStore
 from holdfast_raft.transport.base import Receiver
-from holdfast_raft.transport.messages import Heartbeats, PeerMessage
+from holdfast_raft.transport.messages import HeartbeatReplies, PeerMessage
 from holdfast_raft.wal.wal import Wal
 
 from tests.sim.tape import Tape
@@ -25,6 +25,8 @@ class Clock:
 
     def monotonic(self) -> float:
         return self.now
+
+    elapsed = monotonic
 
     def wall_ms(self) -> int:
         return 1_700_000_000_000
@@ -183,10 +185,10 @@ def test_the_clock_of_a_disconnected_peer_is_not_reported() -> None:
     """Its last message may be hours old."""
     node = Node()
     for peer in (2, 3):
-        node.driver.received(peer, Heartbeats(1, 0, 1_700_000_000_500, ()))
+        node.driver.received(peer, HeartbeatReplies(1000 * 10**9, 1, 1_700_000_000_500, (), ()))
     node.loop.step()
 
-    assert node.driver.peer_walls_ms() == {2: 1_700_000_000_500}
+    assert node.driver.wall_offsets_ms() == {1: 1_699_999_000_000, 2: 1_699_999_000_500}
 
 
 def test_a_late_tick_is_reported_once_with_its_delay() -> None:

@@ -6,6 +6,7 @@ import pytest
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.node.driver import DATA_BYTES_MAX
 from holdfast_raft.node.replicas import GroupIdUsedError
+from holdfast_raft.node.wal_sync import MARK_AFTER
 from holdfast_raft.state_machine import CorruptImage
 from holdfast_raft.transport.messages import RaftMessage, ReplicaCreated, ReplicaRetired, Vote, VoteReply
 from holdfast_raft.wal.committed_index import CommittedIndexes
@@ -172,6 +173,7 @@ def test_a_snapshot_can_be_read_in_steps_before_the_group_is_opened() -> None:
     for n in range(12):
         cluster.write(b"v%d" % n)
     cluster.settle()
+    cluster.world.run_for(2 * MARK_AFTER)  # until the last entry is noted as committed
     node = cluster.nodes[1]
     for each in cluster.nodes.values():
         each.kill()

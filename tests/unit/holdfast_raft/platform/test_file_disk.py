@@ -157,3 +157,19 @@ def test_a_large_file_is_removed_without_room_for_its_temporary_name(disk, monke
     disk.unlink("large")
 
     assert disk.names("") == []
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_nothing_changes_at_the_path_of_a_root_that_was_moved_away(disk, is_replaced):
+    """A snapshot would be missing from the directory whose WAL relies on it."""
+    disk.root.rename(disk.root.with_name("aside"))
+    if is_replaced:
+        disk.root.mkdir()
+        (disk.root / "a").touch()
+    calls = (disk.make_dir, "b"), (disk.create, "b", 0), (disk.rename, "a", "b"), (disk.unlink, "a")
+
+    for call, *arguments in calls:
+        with pytest.raises(OSError, match="gone or was replaced"):
+            call(*arguments)
+
+    assert [path.name for path in disk.root.glob("*")] == ["a"] * is_replaced

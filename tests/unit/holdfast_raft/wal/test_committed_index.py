@@ -75,8 +75,10 @@ def test_changes_during_a_sync_are_written_after_it(disk):
     assert CommittedIndexes.open(disk, WAL).get(2) == CommittedEntry(10, 3, 1700)
 
     (job, done) = jobs.pop()
+    assert notes.write_job() is None
     job()
     done(None)
+    notes.write()
 
     assert CommittedIndexes.open(disk, WAL).get(2) == CommittedEntry(11, 3, 1800)
 

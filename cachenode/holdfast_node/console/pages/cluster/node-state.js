@@ -8,8 +8,8 @@ export const isDrained = (node) => node.draining && !node.replicas;
 /** A node that was added but has not started yet is not down. */
 export const membersOf = (status) => status.nodes.filter((node) => !node.expected);
 
-const hasFullDisk = (node, status) =>
-  status.findings?.some((finding) => finding.kind === "disk-full" && finding.node === node.id);
+const hasFinding = (kind, node, status) =>
+  status.findings?.some((finding) => finding.kind === kind && finding.node === node.id);
 
 /** The gravest first. "Up" is there only if there is nothing else to say. */
 export function badgesOf(node, status) {
@@ -17,7 +17,8 @@ export function badgesOf(node, status) {
   if (node.expected) return [badge("neutral", "Not started")];
   const badges = [
     !isUp(node) && badge("bad", node.problem ? "Down" : "Cut off"),
-    hasFullDisk(node, status) && badge("bad", "Disk full"),
+    hasFinding("disk-fault", node, status) && badge("bad", "Disk fault"),
+    hasFinding("disk-full", node, status) && badge("bad", "Disk full"),
     node.memoryFull && badge("bad", "Memory full"),
     node.draining && badge("warn", isDrained(node) ? "Drained" : "Draining"),
     isCordoned(node, status) && badge("info", "Cordoned"),

@@ -135,11 +135,19 @@ function Rollouts({ namespace }) {
   <//>`;
 }
 
+/** By namespace. A fleet must not vanish from the page when its shards lose their leaders. */
+const lastKeys = new Map();
+
+function withLastKeys(namespace) {
+  if (!namespace.uncountedShards) lastKeys.set(namespace.name, namespace.keys);
+  return { ...namespace, keys: lastKeys.get(namespace.name) ?? namespace.keys };
+}
+
 /** The largest namespaces that may hold devices, of those that the user may read. */
 function candidatesOf(namespaces, identity) {
   const fits = ({ name, eviction, keys }) =>
     eviction === "EVICTION_NOEVICT" && keys && name !== JOBS_NAMESPACE && readablePrefixes(identity, name).includes("");
-  const all = identity ? namespaces.map((each) => each.namespace) : [];
+  const all = identity ? namespaces.map((each) => withLastKeys(each.namespace)) : [];
   return all
     .filter(fits)
     .sort((a, b) => b.keys - a.keys)

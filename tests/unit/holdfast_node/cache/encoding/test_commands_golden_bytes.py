@@ -248,6 +248,7 @@ GOLDEN_FIELDS: dict[str, tuple[int, int]] = {
     "Seal.decides": (2, 8),
     "Seal.targets": (3, 11),
     "Seal.others": (4, 11),
+    "Seal.ahead_ms": (5, 4),
     "Target.group": (1, 4),
     "Target.start": (2, 12),
     "Target.end": (3, 12),

@@ -134,6 +134,16 @@ def test_leaderships_are_transferred_until_they_are_balanced():
     assert world.state.next_plan == 1
 
 
+def test_a_node_whose_disk_is_full_or_hangs_gets_no_leaderships():
+    """It would decline them, and each attempt holds up the shard's writes."""
+    world = cluster(3, shards=30)
+    world.shards = {group: load._replace(leader=1) for group, load in world.shards.items()}
+    world.nodes[3] = NodeLoad(disk_full=True)
+    world.run()
+
+    assert set(leads(world)) == {1, 2}
+
+
 def test_leaders_that_cannot_be_balanced_better_stay():
     """With ten shards on three nodes, one node leads four."""
     world = cluster(3, shards=10)

@@ -28,6 +28,9 @@ CRC_BYTES: Final = 4
 
 Position = tuple[int, int]
 """A group, and the last of its revisions that was sent."""
+Parts = Sequence[tuple[KeyRange, Position | None]]
+"""None: the snapshot of these places is incomplete."""
+_NOWHERE: Final = (0, 0)  # no group has this id, so older releases answer COMPACTED
 
 
 class Subject(NamedTuple):
@@ -45,13 +48,23 @@ class Subject(NamedTuple):
         return self.units.places_of(KeyRange.of_prefix(self.prefix)) or EVERYWHERE
 
 
-def encode(subject: Subject, parts: Sequence[tuple[KeyRange, Position]]) -> bytes:
-    """The point of these parts, which are in order. No parts: a snapshot is incomplete."""
+def encode(subject: Subject, parts: Parts) -> bytes:
+    """The point of these parts, which are in order."""
+    return sealed(head(subject) + body(parts))
+
+
+def head(subject: Subject, *, is_partial: bool = False) -> bytes:
+    """What all points of a call begin with. is_partial: the client knows the places of its keys."""
     point = _without_parts(subject)
-    point.cuts.extend([places.start for places, _ in parts[1:]])
-    point.groups.extend([group for _, (group, _) in parts])
-    point.revisions.extend([revision for _, (_, revision) in parts])
-    return sealed(point.SerializeToString())
+    point.partial_snapshots = is_partial
+    return point.SerializeToString()
+
+
+def body(parts: Parts) -> bytes:
+    """What follows. It is the same for all prefixes with these parts."""
+    groups, revisions = zip(*(found or _NOWHERE for _, found in parts), strict=True)
+    cuts = [places.start for places, _ in parts[1:]]
+    return PrefixPoint(cuts=cuts, groups=groups, revisions=revisions).SerializeToString()
 
 
 def sealed(content: bytes) -> bytes:
@@ -59,7 +72,7 @@ def sealed(content: bytes) -> bytes:
     return content + zlib.crc32(content).to_bytes(CRC_BYTES)
 
 
-def decode(subject: Subject, data: bytes) -> list[tuple[KeyRange, Position]]:
+def decode(subject: Subject, data: bytes) -> Parts:
     """The parts of a point. Raises INVALID, or COMPACTED if only a snapshot can continue from it."""
     point, ours = _parsed(data), _without_parts(subject)
     if point.cluster_id != ours.cluster_id:
@@ -70,7 +83,7 @@ def decode(subject: Subject, data: bytes) -> list[tuple[KeyRange, Position]]:
         raise compacted(f"the point is of {other}")
     if point.units != ours.units:
         raise created_again(subject.namespace)
-    if not point.groups:
+    if not point.groups or (0 in point.groups and not point.partial_snapshots):
         raise compacted("the point is from the middle of a snapshot")
     if not len(point.cuts) + 1 == len(point.groups) == len(point.revisions) <= limits.WATCHES_PER_STREAM_MAX:
         raise _damaged()
@@ -80,7 +93,13 @@ def decode(subject: Subject, data: bytes) -> list[tuple[KeyRange, Position]]:
     ranges = [KeyRange(*bounds) for bounds in pairwise((places.start, *point.cuts, places.end))]
     if any(each.is_empty() for each in ranges):
         raise _damaged()
-    return list(zip(ranges, zip(point.groups, point.revisions, strict=True), strict=True))
+    positions = zip(point.groups, point.revisions, strict=True)
+    return [(each, found if found[0] else None) for each, found in zip(ranges, positions, strict=True)]
+
+
+def is_partial(data: bytes) -> bool:
+    """As `head` was told for this point, which `decode` has accepted."""
+    return _parsed(data).partial_snapshots
 
 
 def created_again(namespace: str) -> HoldfastError:

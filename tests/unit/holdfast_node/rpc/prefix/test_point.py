@@ -9,7 +9,7 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast.units import ORDERED, Units, even_cuts
 from holdfast_node import limits
-from holdfast_node.rpc.prefix_point import Subject, decode, encode, sealed
+from holdfast_node.rpc.prefix.point import Subject, decode, encode, sealed
 
 SUBJECT = Subject("test", 7, "default", b"p/", ORDERED)
 HASHED = SUBJECT._replace(units=Units(hashed=True))

@@ -1,0 +1,150 @@
+"""Keeps the states of this node, and of the nodes that follow its shards, small enough for their disks.
+
+It divides the disk (quotas/disk.py) in each round of memory_keeper.py, which sends the result to the other
+nodes and bounds the shards by it, as by memory. So deletes and snapshots always find room.
+
+A node is *out* if other files have suddenly taken what its keys need, or if its WAL has no more room
+(holdfast_raft/node/disk_room.py). A shard goes on without such nodes if the others are a majority. Otherwise
+it takes only writes that add nothing, so that their WALs last until the space is freed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
+
+from holdfast_raft.wal.wal import WalOptions
+
+from holdfast_node.cache.state import State
+from holdfast_node.node.learner import LearnerStateMachine
+from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.node_messages import DiskReport
+from holdfast_node.quotas import disk as division
+from holdfast_node.quotas.memory import Footprint, fair_bound
+from holdfast_node.shard.shard import Shard
+
+log = logging.getLogger(__name__)
+
+TOLERANCE: Final = 0.1
+"""The room for keys varies with other files. A smaller change is not stored, and puts no node out."""
+
+
+class CeilingStore(Protocol):
+    """Keeps the room for keys of each node: data_directory.DataDirectory."""
+
+    def saved_disk_limits(self) -> dict[int, int]: ...
+    def save_disk_limits(self, limits: Mapping[int, int]) -> None: ...
+
+
+class DiskKeeper:
+    """See the module docstring. reports: of this node and those that bound a shard here, at the last check."""
+
+    def __init__(self, core: NodeCore, store: CeilingStore, wal: WalOptions) -> None:
+        self.reports: dict[int, DiskReport] = {}
+        self._core = core
+        self._room = core.driver.room
+        self._store = store
+        self._wal = wal
+        self._stored = store.saved_disk_limits()
+        self._heard = {node: _of_silent(most) for node, most in self._stored.items()}
+        self._room.image_bytes = self._image_bytes
+
+    def _image_bytes(self, group: int) -> int | None:
+        replicas = self._core.local_replicas
+        state: object = replicas.shards[group].state if group in replicas.shards else None
+        if group in replicas.copies and isinstance(
+            machine := replicas.copies[group].machine, LearnerStateMachine
+        ):
+            state = machine.state
+        return state.disk_bytes + state.history_disk_bytes if isinstance(state, State) else None
+
+    def receive(self, node: int, report: DiskReport | None) -> None:
+        """Takes the latest report of a node. None: its program makes none."""
+        if report is None:
+            self._heard.pop(node, None)
+            return
+        self._heard[node] = report
+        stored = self._stored.get(node, 0)
+        if abs(report.keys_bytes_max - stored) > TOLERANCE * stored:
+            self._stored[node] = report.keys_bytes_max
+            with contextlib.suppress(OSError):  # the disk may be full, and the older figure will do
+                self._store.save_disk_limits(self._stored)
+
+    def check(self, shards: Sequence[Shard], silent: set[int], elapsed_s: float) -> DiskReport:
+        """Does one round, and returns this node's report. silent: the nodes that count as down."""
+        me = self._core.node
+        by_node: dict[int, list[Footprint]] = defaultdict(list)
+        for shard in shards:
+            footprints = disk_footprints(shard.state)
+            for node in shard.group.members:
+                by_node[node] += footprints
+        own = self._of_this_node(shards, by_node.pop(me, []), elapsed_s)
+        if own.is_full and not self._was_full(me):
+            log.warning("node.disk_limit: %s", own.shortage(me))
+        elif self._was_full(me) and not own.is_full:
+            log.info("node.disk_free: the node has disk space for more keys again")
+        self.receive(me, own)
+        peers = by_node.keys() & self._heard.keys()
+        self.reports = {me: own} | {n: self._of_peer(n, by_node[n], is_silent=n in silent) for n in peers}
+        return own
+
+    def _was_full(self, node: int) -> bool:
+        return node in self.reports and self.reports[node].is_full
+
+    def _of_this_node(
+        self, shards: Sequence[Shard], replicas: list[Footprint], elapsed_s: float
+    ) -> DiskReport:
+        me, limit, has_failed = self._core.node, self._room.limit_bytes, self._room.is_full
+        replicas += (Footprint(self._image_bytes(n) or 0, False) for n in self._core.local_replicas.copies)
+        keys_bytes, capacity = division.size(replicas), division.capacity(limit, self._wal)
+        before = self._heard[me].keys_bytes_max if me in self._heard else 0
+        ceiling = division.ceiling(before, capacity, elapsed_s, has_failed=has_failed)
+        histories = [shard.state.history_bytes for shard in shards]
+        return DiskReport(
+            limit_bytes=limit,
+            needed_bytes=division.needed_bytes(keys_bytes, limit, self._wal),
+            keys_bytes_max=ceiling,
+            is_full=division.is_full(ceiling, replicas, was_full=self._was_full(me)),
+            cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
+            history_bytes_max=fair_bound(ceiling // division.HISTORIES, histories),
+            is_out=has_failed or capacity <= min(keys_bytes, (1 - TOLERANCE) * ceiling),
+            kept_bytes=division.kept_size(replicas),
+        )
+
+    def _of_peer(self, node: int, shared: Sequence[Footprint], *, is_silent: bool) -> DiskReport:
+        """Its report, corrected by the replicas here: it will hold them all, even if it is behind now."""
+        report = self._heard[node]
+        most = report.keys_bytes_max
+        if is_silent:
+            report = _of_silent(most)
+        return report._replace(
+            is_full=report.is_full or division.is_full(most, shared, was_full=self._was_full(node)),
+            cache_bytes_max=min(report.cache_bytes_max, division.cache_bytes_max(most, shared)),
+        )
+
+    def why_no_growth(self, members: Sequence[int], silent: set[int]) -> str:
+        """Why a shard on these nodes takes only writes that add nothing. '': it takes all."""
+        out = [node for node in members if node in self.reports and self.reports[node].is_out]
+        if not out or 2 * len({*members} - {*out} - silent) > len(members):
+            return ""
+        node = self._core.node if self._core.node in out else out[0]
+        return self.reports[node].shortage(node)
+
+
+def disk_footprints(state: State) -> list[Footprint]:
+    """One for a shard. If it evicts, its queues have another: they are never evicted."""
+    evicts = state.policy.eviction.evicts
+    queued_bytes = state.queues_disk_bytes if evicts else 0
+    keys = Footprint(state.disk_bytes - queued_bytes, evicts)
+    return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
+
+
+def _of_silent(ceiling_bytes: int) -> DiskReport:
+    """What is known of a node that is down."""
+    history_bytes = ceiling_bytes // division.HISTORIES
+    return DiskReport(
+        keys_bytes_max=ceiling_bytes, cache_bytes_max=ceiling_bytes, history_bytes_max=history_bytes
+    )

@@ -1,0 +1,239 @@
+"""Bounds the memory of events that wait for watchers, over all calls of a node.
+
+A call keeps its own queue, and tells its outbox which events are in it. Events count once, however many calls
+hold them. A message leaves in pieces, so what the connections hold is bounded too. Large answers to reads
+have a limit of their own (unsent.py), and never wait behind watchers.
+
+Invariant: the node exceeds `bytes_max` only by the events of one pass of the event loop, and by one message
+for each feed of its own. To keep it so, slow calls first lose their queues, and then their streams.
+
+See docs/design/prefix-watch.md#memory-and-slow-clients.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from holdfast.errors import HoldfastError, Reason, error
+
+from holdfast_node import limits
+from holdfast_node.requests.call import Code, StatusError, Stream
+from holdfast_node.requests.events import Divisible, Events
+from holdfast_node.requests.turns import Turns
+from holdfast_node.requests.unsent import STALLED_S
+
+SMALL_BYTES: Final = 2 * limits.KIB
+"""A message up to this size needs no turn. The limit on calls bounds their sum."""
+PIECE_BYTES_MIN: Final = 16 * limits.KIB
+REFERENCE_BYTES: Final = 64
+"""What each holder of events counts for."""
+CHECK_S: Final = 0.5
+RETRY_AFTER_MS: Final = 1000
+
+
+class Outboxes:
+    """Those of a node. share: of the usual limits; below 1 while memory is short."""
+
+    def __init__(self) -> None:
+        self.bytes = 0
+        self.share = 1.0
+        self.busy: dict[Outbox, None] = {}  # those that hold something
+        self.turns = Turns(lambda: self._pieces_bytes // PIECE_BYTES_MIN, STALLED_S)
+        self._is_checking = False
+
+    @property
+    def bytes_max(self) -> float:
+        return limits.NODE_WATCH_BYTES_MAX * self.share
+
+    @property
+    def is_short(self) -> bool:
+        return self.bytes > self.bytes_max / 2
+
+    @property
+    def _pieces_bytes(self) -> int:
+        return int(limits.NODE_WATCH_PIECES_BYTES * self.share)
+
+    @property
+    def piece_bytes(self) -> int:
+        """How much a call may pass to its connection at a time."""
+        return max(PIECE_BYTES_MIN, min(limits.WATCH_BATCH_BYTES, self._pieces_bytes // (len(self.busy) + 1)))
+
+    def enter(self, outbox: Outbox) -> None:
+        """It has begun to hold something."""
+        self.busy[outbox] = None
+        self._check_soon()
+
+    def make_room(self) -> None:
+        """Ends the slowest calls if the limit is exceeded."""
+        if self.bytes <= self.bytes_max:
+            return
+        slowest = sorted(self.busy, key=lambda each: (each.is_stalled, each.held_bytes), reverse=True)
+        for end in (Outbox.give_up, Outbox.break_off):
+            for outbox in slowest:
+                if self.bytes <= self.bytes_max * 3 / 4:
+                    return
+                end(outbox)
+
+    def _check_soon(self) -> None:
+        if self.busy and not self._is_checking:
+            self._is_checking = True
+            asyncio.get_running_loop().call_later(CHECK_S, self._check)
+
+    def _check(self) -> None:
+        """It counts checks, not seconds, so a pause of this process blames no client."""
+        self._is_checking = False
+        for outbox in list(self.busy):
+            outbox.waited_checks += outbox.is_writing
+            if outbox.is_stalled and (self.is_short or outbox.held_bytes > outbox.stalled_bytes_max):
+                outbox.give_up()
+                if self.is_short:
+                    outbox.break_off()
+        self.make_room()
+        self._check_soon()
+
+
+class Outbox:
+    """What one call has yet to send. held_bytes: as if it shared nothing."""
+
+    __slots__ = (
+        "_all", "_drop", "_private_bytes", "_sending", "_stream", "held_bytes", "is_writing",
+        "stalled_bytes_max", "waited_checks",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        outboxes: Outboxes,
+        stream: Stream,
+        drop: Callable[[HoldfastError], None],
+        stalled_bytes_max: float = math.inf,
+    ) -> None:
+        """drop: must release the call's queue, and tell the client why after the message under way.
+
+        stalled_bytes_max: what it may hold while its client takes nothing, even if the node has room.
+        """
+        self._all = outboxes
+        self._stream = stream
+        self._drop: Callable[[HoldfastError], None] | None = drop
+        self.stalled_bytes_max = stalled_bytes_max
+        self._sending: Sequence[Events] = ()
+        self.held_bytes = self._private_bytes = self.waited_checks = 0
+        self.is_writing = False
+
+    @property
+    def is_stalled(self) -> bool:
+        return self.waited_checks * CHECK_S > STALLED_S
+
+    def hold(self, events: Events) -> None:
+        """Counts events that have joined the queue. Afterwards call `Outboxes.make_room`."""
+        if not events.holders:
+            self._recount(events)
+        events.holders += 1
+        self._count(events.size_bytes, REFERENCE_BYTES)
+
+    def release(self, events: Events) -> None:
+        """Reverses `hold`."""
+        events.holders -= 1
+        if not events.holders:
+            self._all.bytes -= events.counted_bytes
+            events.counted_bytes = 0
+        self._count(-events.size_bytes, -REFERENCE_BYTES)
+
+    def _recount(self, events: Events) -> None:
+        self._all.bytes += events.memory_bytes - events.counted_bytes
+        events.counted_bytes = events.memory_bytes
+
+    def _count(self, shared_bytes: int, private_bytes: int) -> None:
+        if not self.held_bytes:
+            self._all.enter(self)
+        self._all.bytes += private_bytes
+        self.held_bytes += shared_bytes + private_bytes
+        if not self.held_bytes:
+            del self._all.busy[self]
+
+    # ---- sending ----
+
+    async def send(self, rest: bytes, events: Sequence[Events] = ()) -> None:
+        """Sends one response, and releases its events. rest: the message without them."""
+        stream = self._stream
+        self._sending, self._private_bytes = events, len(rest)
+        self._count(0, len(rest))
+        try:
+            if isinstance(stream, Divisible) and (events or len(rest) > SMALL_BYTES):
+                await self._send_pieces(stream, await stream.framed(rest, events))
+            else:
+                self.is_writing = True
+                await stream.write(b"".join([rest, *map(Events.as_field, events)]) if events else rest)
+        finally:
+            self.is_writing, self.waited_checks = False, 0
+            self._release_message()
+
+    async def _send_pieces(self, stream: Divisible, parts: list[bytes]) -> None:
+        for events in self._sending:
+            self._recount(events)
+        self._all.make_room()
+        left = sum(map(len, parts))
+        if left <= SMALL_BYTES:
+            self.is_writing = True
+            await stream.write_piece(b"".join(parts), is_last=True)
+            return
+        turns, has_turn, pieces = self._all.turns, asyncio.Event(), self._pieces(parts)
+        try:
+            while left:
+                turns.take(self, has_turn.set)
+                await has_turn.wait()
+                left -= len(piece := next(pieces))
+                self.is_writing = True
+                await stream.write_piece(piece, is_last=not left)
+                self.is_writing, self.waited_checks = False, 0
+                del piece
+                has_turn.clear()
+                turns.leave(self)
+        finally:
+            turns.leave(self)
+
+    def _pieces(self, parts: list[bytes]) -> Iterator[bytes]:
+        views = [memoryview(part) for part in reversed(parts) if part]
+        while views:
+            taken, room = [], self._all.piece_bytes
+            while views and room:
+                view = views.pop()
+                if len(view) > room:
+                    views.append(view[room:])
+                taken.append(view[:room])
+                room -= len(taken[-1])
+            yield b"".join(taken)
+
+    def _release_message(self) -> None:
+        for events in self._sending:
+            self.release(events)
+        if self._private_bytes:
+            self._count(0, -self._private_bytes)
+        self._sending, self._private_bytes = (), 0
+
+    # ---- the end ----
+
+    def give_up(self) -> None:
+        """Drops the queue of a slow client."""
+        if self._drop is not None:
+            self._drop(self._too_slow())
+
+    def break_off(self) -> None:
+        """Drops the message under way too."""
+        if isinstance(self._stream, Divisible) and self.held_bytes:
+            why = self._too_slow()
+            self._release_message()
+            self._stream.break_off(StatusError(Code.UNAVAILABLE, str(why), reason=why.reason))
+
+    def _too_slow(self) -> HoldfastError:
+        message = (
+            f"the client takes its events too slowly: {self.held_bytes} bytes wait for it, and"
+            f" {self._all.bytes} for all watchers of the node; watch again from the last point"
+        )
+        return error(Reason.BUSY, message, retry_after_ms=RETRY_AFTER_MS)
+
+    def close(self) -> None:
+        """Drops the reference to the call, which would need the garbage collector."""
+        self._drop = None

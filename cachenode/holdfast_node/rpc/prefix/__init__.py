@@ -1,0 +1,1 @@
+"""Watch.WatchPrefix: calls (watch.py) read feeds (feed.py), which they share (feeds.py)."""

@@ -1,0 +1,513 @@
+"""Watches every shard of a prefix, and gives the changes to the calls that read them.
+
+The prefix is divided into parts, each inside one shard. A part is a watch on a Watch.Watch stream, to this
+node or to another one. When that watch ends, the part continues from its position, at another replica or at
+the groups that have its keys now. A feed has its own streams, so holding it back holds up no other one.
+
+Invariants:
+- The parts are in order and cover the feed's places. Each has at most one watch at a time.
+- `stands` changes in the same step in which the readers get the events up to it. So a point that is made of
+  it covers exactly what a reader was given.
+- The time in which a reader holds the feed back does not count against a replica.
+
+See docs/design/prefix-watch.md#feeds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+from holdfast._shared import retry
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard as MapEntry
+from holdfast.units import hash_of
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.requests.call import Stream
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.events import Events
+from holdfast_node.requests.unsent import STALLED_S
+from holdfast_node.requests.watch_link import WatchLink
+from holdfast_node.rpc.prefix import point
+from holdfast_node.rpc.prefix.point import Parts, Position, Subject
+from holdfast_node.shard.watch_index import WatchIndex
+
+PROBE_S: Final = 2.0
+CATCH_UP_PROBE_S: Final = 0.1
+PROBE_IDS_A_SECOND: Final = 1_000_000
+"""The id of a probe is its time."""
+SILENT_S: Final = 5.0
+"""A replica is left if it sends no event for this long, and cannot prove to be younger."""
+GIVE_UP_S: Final = 15.0
+"""The feed ends if a part gets nothing for this long. Another node may have better connections."""
+POLICY: Final = replace(retry.PERSISTENT, no_quorum_patience_ms=4000.0)
+RESPONSE_BYTES: Final = 128 * limits.KIB
+"""While this much waits for the readers, no replica is read. The last batch in it may exceed the size."""
+REST_S: Final = 5e-6
+"""For each reader that was given events. Meanwhile they send, and the next events collect."""
+
+ServeAt = Callable[[int, Stream], Awaitable[None]]
+"""Lets the node with this id serve a stream."""
+
+
+class Topic(NamedTuple):
+    """Which events a call wants, and in which form."""
+
+    subject: Subject
+    with_previous: bool
+    keys_only: bool
+    text: bool
+    with_hashes: bool
+
+    def of_prefix(self, prefix: bytes) -> Topic:
+        return self._replace(subject=self.subject._replace(prefix=prefix))
+
+
+class Stand(NamedTuple):
+    """How far the readers have the events of a part. quiet_since: no event had a later revision."""
+
+    places: KeyRange
+    position: Position | None
+    quiet_since: int
+
+
+class Reader(Protocol):
+    """A call, as its feeds see it: watch.py."""
+
+    prefix: bytes
+
+    def take(self, feed: Feed, events: Events) -> None:
+        """The next events of its prefix."""
+
+    def review(self) -> None:
+        """The feed has news for those in `Feed.waiting`."""
+
+    def forget(self, places: KeyRange) -> None:
+        """A new snapshot of these places follows."""
+
+    def lose(self, feed: Feed, failure: Exception) -> None:
+        """The feed has ended at its `stands`."""
+
+
+@dataclass(slots=True, eq=False)
+class _Part:
+    """The places of a prefix that one watch serves.
+
+    Attributes:
+        position: None: its snapshot is incomplete, or a watch from now has not started.
+        quiet_since: as in Stand. heard_at, proven_at: as in Feed.
+        hints: map entries from refusals. The node's own map may not have them yet.
+        has_events: some have been passed on.
+        shard, node, link, number: its last watch. link is None if that has ended.
+        failure: why it has ended, until that is handled.
+        alive_at: when its replica was last known to be up to date, or was asked.
+        attempts, tried: the failures since it last got something, and the nodes of this round.
+    """
+
+    places: KeyRange
+    position: Position | None = None
+    quiet_since: int = 0
+    hints: tuple[MapEntry, ...] = ()
+    heard_at: float = -math.inf
+    proven_at: float = -math.inf
+    has_events: bool = False
+    shard: MapEntry | None = None
+    node: int = 0
+    link: WatchLink | None = None
+    number: int = 0
+    failure: HoldfastError | None = None
+    alive_at: float = 0.0
+    retry_at: float = 0.0
+    attempts: retry.Attempts | None = None
+    tried: tuple[int, ...] = ()
+
+    @property
+    def is_amid_snapshot(self) -> bool:
+        """Whether its watch could not be continued by another one."""
+        return self.position is None and self.has_events
+
+    def leave(self, failure: HoldfastError | None = None) -> None:
+        """Ends its watch."""
+        if self.link is not None:
+            self.link.cancel(self.number)
+        self.link, self.failure = None, failure
+
+
+class Feed:
+    """See the module docstring.
+
+    Attributes:
+        heard_at: the readers have all that the replicas had at this time.
+        proven_at: they have every change that was acknowledged before this time.
+        waiting: readers that wait for one of the two, or for a position. The feed probes often for them.
+        or_snapshot: a part without a position begins with a snapshot, instead of from now.
+        is_partial: a part that needs a new snapshot gets one, instead of ending the feed as COMPACTED.
+    """
+
+    def __init__(self, context: NodeContext, serve_at: ServeAt, topic: Topic, parts: Parts) -> None:
+        self.topic = topic
+        self.places = KeyRange(parts[0][0].start, parts[-1][0].end)
+        self.stands = [Stand(places, found, found[1] if found else 0) for places, found in parts]
+        self.heard_at = self.proven_at = -math.inf
+        self.waiting: dict[Reader, None] = {}
+        self.or_snapshot = self.is_partial = False
+        self.task: asyncio.Task[None] | None = None
+        self._context = context
+        self._serve_at = serve_at
+        self._subject, self._namespace = topic.subject, topic.subject.namespace
+        self._readers: dict[bytes, dict[Reader, None]] = {}  # by prefix
+        self._prefixes: WatchIndex[bytes] = WatchIndex()
+        self._parts: list[_Part] = []
+        self._links: dict[int, WatchLink] = {}  # by node
+        self._events: list[pb.Event] = []  # that the readers have yet to get
+        self._size_bytes = 0
+        self._body = b""  # of the point at `stands`
+        self._is_held = False
+        self._held_s = 0.0
+        self._probed_at = -math.inf
+        self._wake = asyncio.Event()
+        self._has_room = asyncio.Event()
+
+    # ---- what readers call ----
+
+    @property
+    def has_readers(self) -> bool:
+        return bool(self._readers)
+
+    def add(self, reader: Reader) -> None:
+        """Its prefix must begin with that of the feed, and its places be among those of the feed."""
+        if reader.prefix not in self._readers:
+            self._prefixes.add(KeyRange.of_prefix(reader.prefix), reader.prefix)
+        self._readers.setdefault(reader.prefix, {})[reader] = None
+        self.await_news(reader)
+
+    def await_news(self, reader: Reader) -> None:
+        """Adds it to `waiting`."""
+        if not self.waiting:
+            self._wake.set()
+        self.waiting[reader] = None
+
+    def remove(self, reader: Reader) -> None:
+        """The feed ends with its last reader."""
+        self.waiting.pop(reader, None)
+        del self._readers[reader.prefix][reader]
+        if not self._readers[reader.prefix]:
+            del self._readers[reader.prefix]
+            self._prefixes.remove(KeyRange.of_prefix(reader.prefix), reader.prefix)
+        if not self._readers and self.task is not None and self.task is not asyncio.current_task():
+            self.task.cancel()
+
+    def hold(self, *, is_held: bool) -> None:
+        """While it is held, it gives no events. Only for a feed with one reader."""
+        if self._is_held and not is_held:
+            self._wake.set()
+        self._is_held = is_held
+
+    def stands_in(self, places: KeyRange) -> Iterator[Stand]:
+        """Those of the parts that overlap the places."""
+        return (stand for stand in self.stands if not stand.places.intersect(places).is_empty())
+
+    def parts_in(self, places: KeyRange) -> Parts:
+        return [(stand.places.intersect(places), stand.position) for stand in self.stands_in(places)]
+
+    def point_body(self, places: KeyRange) -> bytes:
+        """For a reader with these places."""
+        if places != self.places and len(self.stands) > 1:
+            return point.body(self.parts_in(places))
+        self._body = self._body or point.body([stand[:2] for stand in self.stands])
+        return self._body
+
+    # ---- its task ----
+
+    def start(self) -> asyncio.Task[None]:
+        self._parts = [_Part(*stand) for stand in self.stands]
+        self.task = asyncio.create_task(self._run(), name="holdfast-prefix-feed")
+        return self.task
+
+    async def _run(self) -> None:
+        try:
+            while self._readers:
+                self._wake.clear()
+                await self._step()
+        except Exception as failure:  # noqa: BLE001 - the calls log a defect
+            for reader in [reader for readers in self._readers.values() for reader in readers]:
+                reader.lose(self, failure)
+        finally:
+            for link in self._links.values():
+                link.close()
+            await asyncio.gather(*(link.task for link in self._links.values()), return_exceptions=True)
+
+    async def _step(self) -> None:
+        if self._is_held:
+            await self._wait_for_reader()
+        rest_s = REST_S * self._publish()
+        if not self._readers:
+            return
+        if self._context.closing:
+            raise error(Reason.STOPPED, "the node is shutting down: call another one with the last point")
+        self._handle_failures()
+        self._join_parts()
+        self._start_watches()
+        if self._now() >= self._probe_at():
+            self._probe()
+        if rest_s > 0.001:
+            await asyncio.sleep(rest_s)
+        retries = [part.retry_at for part in self._parts if part.link is None]
+        await self._wait(min([self._probe_at(), *retries]) - self._now())
+
+    def _now(self) -> float:
+        """Seconds, without those in which it was held."""
+        return self._context.now() - self._held_s
+
+    async def _wait(self, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._wake.wait()
+
+    async def _wait_for_reader(self) -> None:
+        began = self._context.now()
+        timer = asyncio.get_running_loop().call_later(STALLED_S, self._pause)
+        try:
+            while self._is_held:
+                await self._wake.wait()
+                self._wake.clear()
+        finally:
+            timer.cancel()
+        self._held_s += self._context.now() - began
+
+    def _pause(self) -> None:
+        """The client has stalled: frees what the replicas queue for it. The parts continue when it reads."""
+        needed = {part.node for part in self._parts if part.is_amid_snapshot}
+        for part in self._parts:
+            if part.link is not None and not part.is_amid_snapshot:
+                part.leave()
+        for node in self._links.keys() - needed:
+            self._links.pop(node).close()
+
+    # ---- parts ----
+
+    def _start_watches(self) -> None:
+        """Starts the watches that are due. Cuts a part first if it lies in several shards."""
+        now = self._now()
+        for at, part in enumerate(self._parts):  # it also visits the parts that are inserted
+            if part.link is not None or part.retry_at > now:
+                continue
+            shard = self._shard_of(part)
+            if not shard.range.covers(part.places):
+                rest = KeyRange(shard.range.end, part.places.end)
+                self._parts.insert(at + 1, _Part(rest, part.position, part.quiet_since, part.hints))
+                part.places = KeyRange(part.places.start, shard.range.end)
+            if part.shard is not None and part.shard.group != shard.group:
+                part.tried = ()
+            part.shard, part.alive_at = shard, now
+            try:
+                self._start_watch(part)
+            except HoldfastError as failure:
+                part.leave(failure)
+                self._wake.set()
+
+    def _shard_of(self, part: _Part) -> MapEntry:
+        """The latest known shard of the part's first place."""
+        known = self._context.routing.map
+        shard = (known.overlaid(part.hints) if part.hints else known).at(self._namespace, part.places.start)
+        if shard is None:
+            raise self._context.routing.unknown_namespace(self._namespace)
+        return shard
+
+    def _start_watch(self, part: _Part) -> None:
+        """Raises HoldfastError."""
+        if not self._has_same_units():
+            raise point.created_again(self._namespace)
+        if not self._untried(part):
+            part.tried = ()
+        nodes = self._untried(part)
+        if not nodes:
+            raise error(Reason.NO_QUORUM, "it has no connection to a replica")
+        own, links = self._context.node, self._links
+        part.node = min(nodes, key=lambda node: (node != own, node not in links, random.random()))
+        part.link = links.get(part.node)
+        if part.link is None or part.link.is_over:
+            part.link = links[part.node] = WatchLink(partial(self._serve_at, part.node), self._has_room)
+        if part.position is None:
+            part.heard_at = self._context.now()  # it counts once the part has a position
+        part.number = part.link.start(self._start_of(part), partial(self._receive, part))
+
+    def _has_same_units(self) -> bool:
+        return self._context.routing.map.units_of(self._namespace) == self._subject.units
+
+    def _untried(self, part: _Part) -> list[int]:
+        replicas = part.shard.replicas if part.shard is not None else ()
+        return [node for node, _ in replicas if node not in part.tried and self._reaches(node)]
+
+    def _reaches(self, node: int) -> bool:
+        return node == self._context.node or self._context.is_connected(node)
+
+    def _start_of(self, part: _Part) -> pb.WatchStart:
+        topic, (start, end) = self.topic, part.places
+        if self._subject.units.hashed:
+            keys = pb.KeyRange(prefix=self._subject.prefix, places=pb.Places(start=start, end=end))
+        else:
+            keys = pb.KeyRange(start=start, end=end)
+        message = pb.WatchStart(
+            namespace=self._namespace,
+            range=keys,
+            or_snapshot=self.or_snapshot and part.position is None,
+            with_previous=topic.with_previous,
+            keys_only=topic.keys_only,
+            text=topic.text,
+        )
+        if part.position is not None:
+            resumed = getattr(message, "from")  # `from` is a Python keyword
+            resumed.group, resumed.revision = part.position
+        return message
+
+    def _join_parts(self) -> None:
+        """Joins neighbours that have reached the same position after a merge, so that points stay small."""
+        joined = self._parts[:1]
+        for right in self._parts[1:]:
+            left = joined[-1]
+            if left.position and left.position == right.position and _share_a_shard(left, right):
+                left.leave()
+                right.leave()
+                places = KeyRange(left.places.start, right.places.end)
+                joined[-1] = _Part(places, left.position, left.position[1], left.hints)
+            else:
+                joined.append(right)
+        self._parts = joined
+
+    # ---- failures ----
+
+    def _probe_at(self) -> float:
+        is_awaited = self.waiting and all(part.position for part in self._parts)
+        return self._probed_at + (CATCH_UP_PROBE_S if is_awaited else PROBE_S)
+
+    def _probe(self) -> None:
+        """Leaves the replicas that are frozen or cut off, and asks the others for a new proof."""
+        now = self._probed_at = self._now()
+        for part in self._parts:
+            # A snapshot answers no probe, and may search long for the next key of the prefix.
+            may_be_silent = self.or_snapshot and part.position is None
+            is_silent = now - part.alive_at > SILENT_S and not may_be_silent
+            if part.link is not None and (is_silent or not self._reaches(part.node)):
+                part.leave(error(Reason.NO_QUORUM, f"node {part.node} is frozen or cut off"))
+                self._wake.set()
+        for node, link in list(self._links.items()):
+            if len(link):
+                link.probe(int(PROBE_IDS_A_SECOND * self._context.now()))
+            else:
+                self._links.pop(node).close()
+
+    def _handle_failures(self) -> None:
+        """Plans the next watch of each part that has lost its own, or a new snapshot of it."""
+        for at, part in enumerate(self._parts):
+            failure, part.failure = part.failure, None
+            if failure is None:
+                continue
+            if failure.reason is not Reason.COMPACTED and not part.is_amid_snapshot:
+                self._plan_retry(part, failure)
+            elif self.is_partial and self._has_same_units():
+                self._parts[at] = _Part(part.places, hints=part.hints)
+                self._publish()
+                for reader in list(self._readers.get(self._subject.prefix, ())):
+                    reader.forget(part.places)
+            else:
+                raise point.compacted(
+                    "the changes to send are no longer kept, or the namespace was deleted and created again"
+                )
+
+    def _plan_retry(self, part: _Part, failure: HoldfastError) -> None:
+        assert part.shard is not None, "a watch was attempted"
+        now, group = self._now(), part.shard.group
+        if failure.reason in (Reason.WRONG_SHARD, Reason.CROSS_SHARD):
+            part.hints += tuple(entry for entry in failure.shards if entry.group > group)
+        if part.attempts is None:
+            since = max(part.alive_at, now - SILENT_S)
+            part.attempts = retry.Attempts(POLICY, since, since + GIVE_UP_S, is_write=False)
+        part.tried += (part.node,)
+        decision = part.attempts.failed(
+            failure,
+            now=now,
+            jitter=random.random(),
+            has_untried=bool(self._untried(part)),
+            node_is_behind=True,  # a part lies in one shard, so CROSS_SHARD means that two maps differ
+        )
+        if isinstance(decision, retry.GiveUp):
+            message = (
+                f"this node gets no changes of group {group} ({failure}): call again with the last point"
+            )
+            raise error(Reason.NO_QUORUM, message)
+        if isinstance(decision, retry.RetrySameNode):
+            part.tried = part.tried[:-1]
+        part.retry_at = now + decision.after_ms / 1000
+
+    # ---- events ----
+
+    def _receive(self, part: _Part, response: pb.WatchResponse) -> None:
+        now = self._now()
+        if response.events:
+            part.has_events = True
+            self._events += response.events
+            self._size_bytes += response.ByteSize()
+            if self._size_bytes >= RESPONSE_BYTES:
+                self._has_room.clear()
+        if response.HasField("point"):
+            group, revision = response.point.group, response.point.revision
+            if response.events or part.position is None or part.position[0] != group:
+                part.quiet_since = revision
+            part.position = group, revision
+        if response.events or response.caught_up or (response.probe and response.age_ms < 1000 * SILENT_S):
+            part.alive_at = max(part.alive_at, now - response.age_ms / 1000)
+            part.attempts, part.tried, part.hints = None, (), ()
+        if response.probe:
+            part.heard_at = response.probe / PROBE_IDS_A_SECOND
+            part.proven_at = max(part.proven_at, part.heard_at - response.age_ms / 1000)
+        if response.HasField("cancelled"):
+            part.leave(wire.failure(response.cancelled))
+        self._wake.set()
+
+    def _publish(self) -> int:
+        """Gives the readers what has come. Returns how many got events."""
+        parts, events, count = self._parts, self._events, 0
+        self._events, self._size_bytes = [], 0
+        self._has_room.set()
+        stands = [Stand(part.places, part.position, part.quiet_since) for part in parts]
+        if stands != self.stands:
+            self.stands, self._body = stands, b""
+        self.heard_at = min(part.heard_at if part.position else -math.inf for part in parts)
+        self.proven_at = min(part.proven_at for part in parts)
+        for prefix, encoded in self._by_prefix(events).items():
+            shared, readers = Events(encoded), list(self._readers[prefix])
+            count += len(readers)
+            for reader in readers:
+                reader.take(self, shared)
+        self._context.outboxes.make_room()
+        for reader in list(self.waiting):
+            reader.review()
+        return count
+
+    def _by_prefix(self, events: Sequence[pb.Event]) -> dict[bytes, list[bytes]]:
+        found: dict[bytes, list[bytes]] = {}
+        for event in events:
+            if prefixes := self._prefixes.match(event.key):
+                if self.topic.with_hashes:
+                    event.hash = hash_of(self._subject.units.unit_of(event.key))
+                encoded = event.SerializeToString()
+                for prefix in prefixes:
+                    found.setdefault(prefix, []).append(encoded)
+        return found
+
+
+def _share_a_shard(left: _Part, right: _Part) -> bool:
+    if left.link is None or right.link is None or left.shard is None or right.shard is None:
+        return False
+    return left.shard.group == right.shard.group

@@ -1,0 +1,156 @@
+"""The feeds of a node: which calls share one, and when a call gets to run.
+
+Invariants:
+- The number of a namespace's shared feeds does not grow with that of its prefixes. Beyond FEEDS_APART, each
+  new feed covers more than half of those in the same shards, so these are nested.
+- However many calls have something to send, a pass of the event loop wakes only WAKES_A_PASS of them.
+
+See docs/design/prefix-watch.md#feeds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from os.path import commonprefix
+from typing import Final
+
+from holdfast.keys import KeyRange
+
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.turns import Turns
+from holdfast_node.rpc.prefix.feed import Feed, Reader, ServeAt, Topic
+from holdfast_node.rpc.prefix.point import Parts
+
+FEEDS_APART: Final = 32
+"""A namespace with fewer shared feeds gets one for exactly the prefix of a call."""
+CATCHING_UP_MAX: Final = 32
+"""Calls that start a feed of their own at a time. An eighth of it while watchers are short of memory."""
+CATCH_UP_S: Final = 1.0
+"""A call that needs longer no longer counts."""
+HEARTBEAT_S: Final = 4.0
+HEARTBEAT_SLOTS: Final = 8
+"""Calls that began at about the same time get their heartbeats together, which saves writes to sockets."""
+WAKES_A_PASS: Final = 256
+
+Beat = Callable[[], None]
+
+
+class Feeds:
+    """See the module docstring. catch_ups: the turns of calls that need a feed of their own."""
+
+    def __init__(self, context: NodeContext, serve_at: ServeAt) -> None:
+        self._context = context
+        self._serve_at = serve_at
+        self._shared: dict[str, dict[tuple[Topic, KeyRange], Feed]] = {}  # by namespace
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._calls = 0
+        self._slots: deque[set[Beat]] = deque(set() for _ in range(HEARTBEAT_SLOTS))
+        self._timer: asyncio.TimerHandle | None = None
+        self._waking: deque[asyncio.Future[None]] = deque()
+        self.catch_ups = Turns(lambda: CATCHING_UP_MAX // (8 if context.outboxes.is_short else 1), CATCH_UP_S)
+
+    # ---- feeds ----
+
+    def own(self, topic: Topic, parts: Parts) -> Feed:
+        """A feed that nobody else reads. It waits for `start`."""
+        return Feed(self._context, self._serve_at, topic, parts)
+
+    def start(self, feed: Feed) -> None:
+        self._tasks.add(task := feed.start())
+        task.add_done_callback(self._tasks.discard)
+
+    def find(self, topic: Topic) -> Feed | None:
+        """The shared feed for a call, if it exists."""
+        feeds, places = self._shared.get(topic.subject.namespace, {}), topic.subject.places
+        found = feeds.get((topic, places))
+        if found is not None or len(feeds) < FEEDS_APART:
+            return found
+        prefix = topic.subject.prefix
+        wider = [feed for feed in feeds.values() if prefix.startswith(feed.topic.subject.prefix)]
+        fitting = [feed for feed in self._alike(topic, wider) if feed.places.covers(places)]
+        return max(fitting, key=lambda feed: len(feed.topic.subject.prefix), default=None)
+
+    def open(self, topic: Topic, parts: Parts) -> Feed:
+        """The shared feed for a call, which must add itself. parts: where one of its prefix would begin."""
+        if (found := self.find(topic)) is not None:
+            return found
+        feeds, prefix = self._shared.setdefault(topic.subject.namespace, {}), topic.subject.prefix
+        if len(feeds) >= FEEDS_APART and (kin := self._alike(topic, list(feeds.values()))):
+            lengths = sorted(len(commonprefix([prefix, feed.topic.subject.prefix])) for feed in kin)  # noqa: RUF071
+            wider = topic.of_prefix(prefix[: lengths[(len(lengths) - 1) // 2]])
+            topic, parts = wider, [(wider.subject.places.intersect(self._shards_of(topic)), None)]
+        feed = self.own(topic, parts)
+        feeds[topic, feed.places] = feed
+        self.start(feed)
+        return feed
+
+    def leave(self, feed: Feed, reader: Reader) -> None:
+        """Removes a reader from its own feed or a shared one."""
+        feed.remove(reader)
+        if not feed.has_readers:
+            self.retire(feed)
+
+    def retire(self, feed: Feed) -> None:
+        """No further call gets this feed. Idempotent."""
+        namespace, key = feed.topic.subject.namespace, (feed.topic, feed.places)
+        if self._shared.get(namespace, {}).get(key) is feed:
+            del self._shared[namespace][key]
+            if not self._shared[namespace]:
+                del self._shared[namespace]
+
+    def _shards_of(self, topic: Topic) -> KeyRange:
+        """The places of the shards that have the prefix. A call must not depend on any others."""
+        places = topic.subject.places
+        shards = self._context.routing.map.overlapping(topic.subject.namespace, places)
+        return KeyRange(shards[0].range.start, shards[-1].range.end) if shards else places
+
+    def _alike(self, topic: Topic, feeds: list[Feed]) -> list[Feed]:
+        """Those in the same shards that differ only in their prefix."""
+        shards, prefix = self._shards_of(topic), topic.subject.prefix
+        return [
+            feed for feed in feeds if shards.covers(feed.places) and feed.topic.of_prefix(prefix) == topic
+        ]
+
+    # ---- calls ----
+
+    def enter(self, beat: Beat) -> None:
+        """A call has begun. beat: is called every HEARTBEAT_S."""
+        self._calls += 1
+        self._slots[-1].add(beat)
+        if self._timer is None:
+            self._beat_later()
+
+    async def exit(self, beat: Beat) -> None:
+        """Reverses `enter`. The last call waits for the feeds to end, so that no task outlives the node."""
+        self._calls -= 1
+        for slot in self._slots:
+            slot.discard(beat)
+        if not self._calls and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            if self._tasks:
+                await asyncio.wait(self._tasks)
+
+    def _beat_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(HEARTBEAT_S / HEARTBEAT_SLOTS, self._beat)
+
+    def _beat(self) -> None:
+        self._beat_later()
+        self._slots.rotate(-1)
+        for beat in self._slots[-1]:
+            beat()
+
+    def wake(self, waiter: asyncio.Future[None]) -> None:
+        """Completes the future in a later pass."""
+        if not self._waking:
+            asyncio.get_running_loop().call_soon(self._wake_some)
+        self._waking.append(waiter)
+
+    def _wake_some(self) -> None:
+        for _ in range(min(len(self._waking), WAKES_A_PASS)):
+            if not (waiter := self._waking.popleft()).done():
+                waiter.set_result(None)
+        if self._waking:
+            asyncio.get_running_loop().call_soon(self._wake_some)

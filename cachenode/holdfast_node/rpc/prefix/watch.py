@@ -1,0 +1,389 @@
+"""Serves one call of Watch.WatchPrefix: checks its caller, and makes responses of the events of a feed.
+
+A call that needs a snapshot or older changes first reads a feed of its own. It changes over to a shared feed
+when both have given the same events.
+
+Invariants:
+- Only the events of `_feed` are sent. A response gets its point when it is closed, from the `stands` of that
+  feed. So the point covers exactly what was sent.
+- A call holds back only its own feed. On a shared one a slow client is ended.
+- A client that does not know the places of its keys gets only snapshots of the whole prefix.
+
+See docs/design/prefix-watch.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
+from typing import Final
+
+from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.op import SCAN, Op
+from holdfast_node.feature_levels import PROBES_LEVEL
+from holdfast_node.requests.call import Call, Code
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.events import Events
+from holdfast_node.requests.messages import invalid
+from holdfast_node.requests.outbox import Outbox
+from holdfast_node.rpc import errors
+from holdfast_node.rpc.prefix import point
+from holdfast_node.rpc.prefix.feed import RESPONSE_BYTES, Feed, Stand, Topic
+from holdfast_node.rpc.prefix.feeds import Feeds
+from holdfast_node.rpc.prefix.point import Parts, Subject
+
+Rewrite = Callable[[pb.WatchPrefixResponse], AsyncIterator[bytes]]
+"""Gives the messages that are sent instead of a response."""
+
+_START_OVER: Final = pb.WatchPrefixResponse(start_over=True).SerializeToString()
+_CAUGHT_UP: Final = pb.WatchPrefixResponse(caught_up=True).SerializeToString()
+
+
+class PrefixWatch:
+    """See the module docstring. `run` raises the error that ends the call. To its feeds it is a `Reader`."""
+
+    __slots__ = (
+        "_began", "_caller", "_closed", "_context", "_end", "_events", "_feed", "_feeds", "_fields",
+        "_has_caught_up", "_head", "_is_due", "_is_own", "_is_partial", "_namespace", "_next", "_outbox",
+        "_places", "_point", "_point_of", "_quiet", "_request", "_rewrite", "_size_bytes", "_topic",
+        "_waiter", "prefix",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        context: NodeContext,
+        feeds: Feeds,
+        request: pb.WatchPrefixRequest,
+        call: Call,
+        rewrite: Rewrite | None = None,
+    ) -> None:
+        """Raises HoldfastError."""
+        self._context, self._feeds, self._request, self._rewrite = context, feeds, request, rewrite
+        self._caller = call.caller
+        self._namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
+        self.prefix = _prefix_of(request)
+        if request.partial_snapshots and not request.or_snapshot:
+            raise invalid("partial_snapshots", "needs or_snapshot")
+        self._check_rights()
+        if context.feature_level < PROBES_LEVEL:
+            raise invalid("method", "needs a finished upgrade: `holdfast cluster upgrade` tells how")
+        self._choose_topic()
+        self._feed: Feed | None = None  # None: a call from now has not begun, or the call has ended
+        self._is_own = False
+        self._next: Feed | None = None  # the shared one that it is about to join
+        # By places and group of that feed: no event of this prefix had a later revision.
+        self._quiet: dict[tuple[KeyRange, int], int] = {}
+        self._closed: list[tuple[bytes, Sequence[Events]]] = []  # responses, as for Outbox.send
+        self._events: list[Events] = []  # of the open response
+        self._fields = b""  # of the open response, encoded, without events and point
+        self._size_bytes = 0
+        self._is_due = False  # the open response must be sent
+        self._point, self._point_of = b"", list[Stand]()  # the last one as a field, and what it was made of
+        self._end: Exception | None = None  # follows the closed responses
+        self._waiter: asyncio.Future[None] | None = None
+        self._outbox = Outbox(context.outboxes, call.stream, self._give_up, limits.WATCHER_QUEUE_BYTES_MAX)
+
+    async def run(self) -> None:
+        """Serves until the call is cancelled or fails."""
+        context, loop = self._context, asyncio.get_running_loop()
+        context.gate.listeners.add(self._review_rights)
+        self._feeds.enter(self._beat)
+        try:
+            self._check_rights()  # the call may have waited for the limit of its namespace
+            self._resume() if self._request.point else self._begin()
+            while not context.closing:
+                if context.gate.is_in_doubt():
+                    await context.gate.settled()
+                if self._closed:
+                    await self._send(*self._closed.pop(0))
+                elif self._end is not None:
+                    raise self._end
+                elif self._is_due and self._feed is not None:
+                    await self._send(*self._response())
+                else:
+                    self._waiter = loop.create_future()
+                    await self._waiter
+            raise error(Reason.STOPPED, "the node is shutting down: call another one with the last point")
+        finally:
+            context.gate.listeners.discard(self._review_rights)
+            self._drop()
+            self._outbox.close()
+            self._end = None  # it refers to this frame
+            await self._feeds.exit(self._beat)
+
+    def _wake(self) -> None:
+        if self._waiter is not None:
+            self._feeds.wake(self._waiter)
+            self._waiter = None
+
+    # ---- the start ----
+
+    def _choose_topic(self) -> None:
+        context, request = self._context, self._request
+        if self._namespace not in context.routing.map.namespaces():
+            raise context.routing.unknown_namespace(self._namespace)
+        units = context.routing.map.units_of(self._namespace)
+        subject = Subject(context.cluster_id, context.incarnation, self._namespace, self.prefix, units)
+        with_hashes = request.partial_snapshots and units.hashed
+        self._topic = Topic(subject, request.with_previous, request.keys_only, request.text, with_hashes)
+        self._places = subject.places
+
+    def _start(self, *, is_partial: bool) -> None:
+        self._is_partial = is_partial
+        self._head = point.head(self._topic.subject, is_partial=is_partial)
+        self._began, self._has_caught_up = self._context.now(), False
+
+    def _begin(self) -> None:
+        """Starts from now or with a snapshot. Drops what was not sent. Raises HoldfastError."""
+        self._drop()
+        self._choose_topic()
+        self._start(is_partial=self._request.partial_snapshots)
+        if self._request.or_snapshot:
+            self._fields = _START_OVER
+            self._catch_up([(self._places, None)])
+        else:
+            self._approach(self._feeds.open(self._topic, [(self._places, None)]))
+
+    def _resume(self) -> None:
+        request = self._request
+        try:
+            parts = point.decode(self._topic.subject, request.point)
+        except HoldfastError as problem:
+            if problem.reason is not Reason.COMPACTED or not request.or_snapshot:
+                raise
+            self._begin()
+            return
+        self._start(is_partial=request.partial_snapshots and point.is_partial(request.point))
+        if missing := [places for places, position in parts if position is None]:
+            if not request.or_snapshot:
+                raise point.compacted("the point is from the middle of a snapshot")
+            if not self._is_partial:
+                self._begin()
+                return
+            self._fields = _forget(missing)
+        self._catch_up(parts)
+
+    def _catch_up(self, parts: Parts) -> None:
+        """Continues on a feed of its own, unless a shared one is at this point."""
+        own = self._feed = self._feeds.own(self._topic, parts)
+        own.or_snapshot, own.is_partial, self._is_own = self._request.or_snapshot, self._is_partial, True
+        own.add(self)
+        shared = self._feeds.find(self._topic)
+        if shared is not None and self._meets(own, shared):
+            self._approach(shared)
+            self._join(shared)
+        else:
+            self._quiet.clear()
+            self._feeds.catch_ups.take(self, partial(self._feeds.start, own))
+
+    # ---- the way onto a shared feed ----
+
+    def review(self) -> None:
+        """See feed.Reader."""
+        feed, shared = self._feed, self._next
+        if shared is not None and (
+            shared.heard_at >= self._began if feed is None else self._meets(feed, shared)
+        ):
+            self._join(shared)
+            if feed is None:
+                self._close()  # the first response says that the watch is in place
+            feed = shared
+        if feed is None:
+            return
+        if not self._has_caught_up and feed.proven_at >= self._began:
+            self._has_caught_up = self._is_due = True
+            self._fields += _CAUGHT_UP
+            self._wake()
+        if self._has_caught_up and not self._is_own:
+            feed.waiting.pop(self, None)
+        elif self._next is None and feed.proven_at >= self._began:
+            self._approach(self._feeds.open(self._topic, feed.parts_in(self._places)))
+
+    def _approach(self, shared: Feed) -> None:
+        self._next = shared
+        shared.add(self)
+
+    def _meets(self, own: Feed, shared: Feed) -> bool:
+        """Whether both feeds have given the same events of the prefix."""
+        for ours, theirs in _overlapping(own.stands, shared.stands):
+            if ours.position is None or theirs.position is None or ours.position[0] != theirs.position[0]:
+                return False
+            quiet_since = self._quiet.setdefault((theirs.places, theirs.position[0]), theirs.quiet_since)
+            if max(ours.quiet_since, quiet_since) > min(ours.position[1], theirs.position[1]):
+                return False
+        return True
+
+    def _join(self, shared: Feed) -> None:
+        self._next = None
+        self._leave_feeds()
+        self._feed = shared
+
+    def _leave_next(self) -> None:
+        if self._next is not None:
+            self._feeds.leave(self._next, self)
+        self._next = None
+        self._quiet.clear()
+
+    def _leave_feeds(self) -> None:
+        self._leave_next()
+        if self._feed is not None:
+            self._feeds.leave(self._feed, self)
+        self._feed, self._is_own = None, False
+        self._feeds.catch_ups.leave(self)
+
+    # ---- responses ----
+
+    def take(self, feed: Feed, events: Events) -> None:
+        """See feed.Reader."""
+        if feed is not self._feed:
+            self._quiet.clear()
+            return
+        self._outbox.hold(events)
+        self._events.append(events)
+        self._size_bytes += events.size_bytes
+        self._is_due = True
+        self._wake()
+        if self._outbox.held_bytes > limits.PREFIX_QUEUE_BYTES_MAX:
+            self._outbox.give_up()
+        elif self._size_bytes >= RESPONSE_BYTES:
+            self._close()
+            feed.hold(is_held=self._is_own)
+
+    def forget(self, places: KeyRange) -> None:
+        """See feed.Reader."""
+        if self._events or self._has_caught_up:
+            self._close()
+        self._leave_next()
+        self._fields += _forget([places])
+        self._began, self._has_caught_up = self._context.now(), False
+
+    def _beat(self) -> None:
+        self._is_due = True
+        self._wake()
+
+    def _close(self) -> None:
+        self._closed.append(self._response())
+        self._wake()
+
+    def _response(self) -> tuple[bytes, Sequence[Events]]:
+        """Ends the open response."""
+        feed = self._feed
+        assert feed is not None, "there is a point"
+        if feed.stands is not self._point_of:
+            sealed = point.sealed(self._head + feed.point_body(self._places))
+            self._point, self._point_of = (
+                pb.WatchPrefixResponse(point=sealed).SerializeToString(),
+                feed.stands,
+            )
+        response = self._fields + self._point, self._events
+        self._fields, self._events, self._size_bytes, self._is_due = b"", [], 0, False
+        return response
+
+    async def _send(self, rest: bytes, events: Sequence[Events]) -> None:
+        if self._is_own and self._feed is not None:
+            self._feed.hold(is_held=bool(self._closed))
+        if self._rewrite is None:
+            await self._outbox.send(rest, events)
+            return
+        try:
+            response = pb.WatchPrefixResponse.FromString(b"".join([rest, *map(Events.as_field, events)]))
+            async for message in self._rewrite(response):
+                await self._outbox.send(message)
+        finally:
+            for each in events:
+                self._outbox.release(each)
+
+    # ---- the end ----
+
+    def lose(self, feed: Feed, failure: Exception) -> None:
+        """See feed.Reader."""
+        self._feeds.retire(feed)
+        reason = failure.reason if isinstance(failure, HoldfastError) else None
+        is_gone = reason in (Reason.COMPACTED, Reason.UNKNOWN_NAMESPACE)
+        try:
+            if feed is not self._feed and self._is_own:
+                self._leave_next()
+            elif self._feed is None and is_gone:  # the feed may be older than the call's namespace
+                self._begin()
+            elif reason is not Reason.COMPACTED or not self._request.or_snapshot:
+                self._finish(failure)
+            elif self._is_own or not self._is_partial:
+                self._begin()
+            else:  # a feed of its own finds out which parts need a snapshot
+                self._leave_feeds()
+                self._catch_up(feed.parts_in(self._places))
+        except HoldfastError as problem:
+            self._finish(problem)
+
+    def _check_rights(self) -> None:
+        if self._context.gate.is_active:
+            self._caller.check(self._namespace, Op(0, SCAN, b"", range=KeyRange.of_prefix(self.prefix)), 0)
+
+    def _review_rights(self) -> None:
+        if self._end is not None and not self._closed:
+            return
+        try:
+            self._check_rights()
+        except HoldfastError as refusal:
+            self._drop()
+            self._finish(refusal)
+
+    def _give_up(self, why: HoldfastError) -> None:
+        """Clients know UNAVAILABLE as the status after which they call again with their point."""
+        self._drop()
+        if self._end is None:
+            self._context.traffic.failed(why.reason)
+            self._finish(errors.status_of(why, Code.UNAVAILABLE))
+
+    def _finish(self, end: Exception) -> None:
+        """Ends the call after the events that it has."""
+        if self._events:
+            self._close()
+        self._leave_feeds()
+        self._end = end
+        self._wake()
+
+    def _drop(self) -> None:
+        """Leaves the feeds, and drops what was not sent."""
+        self._leave_feeds()
+        for _, held in (*self._closed, (b"", self._events)):
+            for events in held:
+                self._outbox.release(events)
+        self._closed, self._events, self._fields, self._size_bytes, self._is_due = [], [], b"", 0, False
+
+
+def _overlapping(ours: Sequence[Stand], theirs: Sequence[Stand]) -> list[tuple[Stand, Stand]]:
+    """The pairs that have places in common. Both lists are in order and without gaps."""
+    pairs, at = [], 0
+    for stand in ours:
+        start, end = stand.places
+        while theirs[at].places.end and theirs[at].places.end <= start:
+            at += 1
+        pairs.append((stand, theirs[at]))
+        while theirs[at].places.end and (not end or theirs[at].places.end < end):
+            at += 1
+            pairs.append((stand, theirs[at]))
+    return pairs
+
+
+def _forget(ranges: Sequence[KeyRange]) -> bytes:
+    places = [pb.Places(start=start, end=end) for start, end in ranges]
+    return pb.WatchPrefixResponse(forget=places).SerializeToString()
+
+
+def _prefix_of(request: pb.WatchPrefixRequest) -> bytes:
+    """Raises INVALID."""
+    field, prefix = "prefix", request.prefix
+    if request.HasField("prefix_text"):
+        if prefix:
+            raise invalid("prefix_text", "excludes prefix")
+        field, prefix = "prefix_text", request.prefix_text.encode()
+    if len(prefix) > limits.KEY_BYTES_MAX:
+        raise invalid(field, f"may have {limits.KEY_BYTES_MAX} bytes, this one has {len(prefix)}")
+    return prefix

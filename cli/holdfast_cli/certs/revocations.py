@@ -1,0 +1,136 @@
+"""Revokes a certificate with those that it has replaced, and finds the revoked ones before a renewal.
+
+A cluster revokes keys. Only the folder of the CA knows which keys a name has had: see records.py.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+from holdfast_cli.access.calls import changed, warn_of_nodes_behind
+from holdfast_cli.access.devices import revocation_name
+from holdfast_cli.calls import ask
+from holdfast_cli.certs import authority, records
+from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.output import Fields, print_result
+
+
+def folder_of(text: str, folder: Path) -> Path:
+    """The folder of the CA that the named file is in, or else the given one."""
+    parent = Path(text).parent
+    parent = parent.parent if parent.name == records.REPLACED else parent
+    has_records = (parent / "ca.key").exists() or (parent / records.REPLACED).is_dir()
+    return parent if has_records and Path(text).is_file() else folder
+
+
+def request_for(fields: Fields) -> pb.RevokeCertificateRequest:
+    """fields: of `authority.describe`."""
+    hosts = [host.lower() for host in fields["hosts"]]
+    return pb.RevokeCertificateRequest(key=fields["key"], name=revocation_name(fields["name"]), hosts=hosts)
+
+
+def revoke(
+    options: Options, request: pb.RevokeCertificateRequest, named: Fields | None, folder: Path
+) -> None:
+    """named: the certificate, if it was given as a file. Then a present one takes its earlier ones along."""
+    found = _revoke_one(options, request, folder)
+    known = list(_certificates_in(folder))
+    own = [(file, fields) for file, fields in known if fields["key"] == request.key]
+    present = {file for file, fields in own if named and fields["file"] == str(file)}
+    holders = {_holder(fields) for fields in (named, *(fields for _, fields in own)) if fields}
+    files = {file for file, _ in own}
+    others = [
+        (file, fields)
+        for file, fields in known
+        if (file in files or _holder(fields) in holders)
+        and fields["key"] != request.key
+        and fields["state"] != "expired"
+    ]
+    revoked = _revoked_keys(options) if others else set()
+    earlier, left = [], []
+    for file, fields in others:
+        if fields["key"] not in revoked and file in present:
+            found |= {**_revoke_earlier(options, fields, request.key, folder), **_row_of(found)}
+            earlier.append(fields["file"])
+        elif fields["key"] not in revoked:
+            left.append(fields["file"])
+    found |= {"also_revoked": earlier, "still_valid": left}
+    print_result(options, found, _summary(found, is_known=bool(own), folder=folder))
+    warn_of_nodes_behind(options, found)
+
+
+def _row_of(found: Fields) -> Fields:
+    return {name: found[name] for name in ("key", "name", "revoked_ms")}
+
+
+def _summary(found: Fields, *, is_known: bool, folder: Path) -> str:
+    key, earlier = f"the key {found['key']}", ", ".join(found["also_revoked"])
+    also = earlier and f", as are the earlier certificates {earlier}"
+    if left := ", ".join(found["still_valid"]):
+        return (
+            f"{key} is refused{also}. But other certificates of this name still work: {left}. To shut one"
+            " out, run `holdfast certs revoke FILE`"
+        )
+    if not is_known:
+        return (
+            f"{key} is refused. {folder} does not know it, so earlier or later certificates of its name may"
+            " still work: give the folder of the CA with --dir"
+        )
+    return f"{key} is revoked{also}" if found["changed"] else "no change: it was so before"
+
+
+def _revoke_one(options: Options, request: pb.RevokeCertificateRequest, folder: Path) -> Fields:
+    found = changed(options, lambda admin: admin.revoke_certificate(request))
+    _remember(folder, [request.key])
+    return found
+
+
+def _revoke_earlier(options: Options, fields: Fields, later_key: str, folder: Path) -> Fields:
+    try:
+        return _revoke_one(options, request_for(fields), folder)
+    except CommandError as problem:
+        raise CommandError(
+            f"the key {later_key} is refused, but the earlier certificate {fields['file']} may still work:"
+            f" {problem.message}. Then run this command again"
+        ) from None
+
+
+def _remember(folder: Path, keys: Collection[str]) -> None:
+    try:
+        if (folder / "ca.crt").exists():
+            records.note_revoked(folder, keys)
+    except OSError as problem:
+        note(f"warning: cannot note the revocation, so `certs renew` must ask the cluster: {problem}")
+
+
+def _certificates_in(folder: Path) -> Iterator[tuple[Path, Fields]]:
+    """Present and replaced ones, each with the file that it is or was."""
+    replaced = ((file, copy) for file, copies in records.replaced_in(folder).items() for copy in copies)
+    for file, source in (*((file, file) for file in sorted(folder.glob("*.crt"))), *replaced):
+        with contextlib.suppress(CommandError, OSError):  # a damaged file must not stop a revocation
+            yield file, authority.describe(source)[0]
+
+
+def _holder(fields: Fields) -> tuple[object, ...]:
+    """Nodes without an id share their name."""
+    return ("device", fields["device"]) if fields["device"] else (fields["name"], *fields["hosts"])
+
+
+def _revoked_keys(options: Options) -> set[str]:
+    listed = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
+    return {each.key for each in listed.revocations}
+
+
+def revoked_among(options: Options, keys: Collection[str], folder: Path) -> set[str]:
+    """By the folder, and by the cluster if one is named. A renewal must also work while that is down."""
+    try:
+        if "endpoints" in options.given or options.context is not None:
+            _remember(folder, _revoked_keys(options).intersection(keys))
+    except CommandError as problem:
+        note(
+            f"warning: only revocations made from {folder} count; the cluster did not tell: {problem.message}"
+        )
+    return {key for key in keys if records.is_revoked(folder, key)}

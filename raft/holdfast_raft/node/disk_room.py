@@ -1,0 +1,281 @@
+"""Divides a node's disk between its WAL and its snapshots, so that a full disk has a way out.
+
+Only snapshots free space, and each needs room beside the one that it replaces. The *need* is the room with
+which all groups can take one, one after the other.
+
+Invariants:
+- The WAL gets no segment that would take from the need. It is *short* then: its rest is for entries that add
+  nothing, and the owner must propose no others (`refusal`).
+- A snapshot starts only if it fits beside those that are being written. The others wait for their turn.
+- On a disk with little free space, the need is held as files (snapshots/reserve.py) until a snapshot starts.
+
+The space is measured on the file thread. Everything else is computed from sizes that the node knows.
+log_retention.py asks for the snapshots. The owner keeps the states small enough for `limit_bytes`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from holdfast_raft.consensus.context import GroupContext
+from holdfast_raft.consensus.group import Group
+from holdfast_raft.errors import Busy, DiskFull, RaftError
+from holdfast_raft.node.copy_receiver import Copy
+from holdfast_raft.platform.disk import describe_path
+from holdfast_raft.platform.disk_errors import explain, explain_full
+from holdfast_raft.platform.file_removal import LARGE_BYTES
+from holdfast_raft.snapshots.files import SnapshotDamaged
+from holdfast_raft.snapshots.reserve import Reserve
+from holdfast_raft.wal.wal import Wal
+
+logger = logging.getLogger(__name__)
+
+ROOMY_BYTES = 8 << 30
+"""With so much free space besides the need, no reserve is held: there is time to take it."""
+SEGMENTS_LEAST = 3
+"""The one that is written, its spare, and the one before it until snapshots have freed it."""
+RELIEF_WITHIN = 10.0
+"""A WAL that is short for this many seconds while no snapshot is written counts as a full disk."""
+RETRY_AFTER, RETRY_AFTER_MAX = 1.0, 30.0
+"""Seconds until a failed snapshot is tried again. They double with each failure."""
+BUSY_MS = 50
+
+
+class _Sizes(NamedTuple):
+    """Bytes of a group's latest snapshot, and of one that is taken now."""
+
+    last: int = 0
+    next: int = 0
+
+
+class _Failure(NamedTuple):
+    problem: str
+    pause: float
+    retry_at: float
+
+
+class DiskRoom:
+    """See the module docstring.
+
+    Attributes:
+        limit_bytes: the space that this node has: its files, and what is free.
+        is_tight: the WAL is about to be short.
+        image_bytes: the most that a snapshot of a group would take now. None: the owner does not know.
+    """
+
+    def __init__(
+        self,
+        node: GroupContext,
+        wal: Wal,
+        groups: Mapping[int, Group],
+        copies: Mapping[int, Copy],
+        retain_soon: Callable[[], None],
+    ) -> None:
+        """Measures the disk, which blocks. retain_soon: requests a round of log_retention.py."""
+        self.is_tight = False
+        self.image_bytes: Callable[[int], int | None] = lambda _group: None
+        self._node = node
+        self._disk = node.store.disk
+        self._wal = wal
+        self._segment_bytes = wal.options.segment_bytes
+        self._groups = groups
+        self._copies = copies
+        self._retain_soon = retain_soon
+        self._reserve = Reserve(self._disk, min(LARGE_BYTES, self._segment_bytes // 8))
+        self._pieces = 0  # of the reserve, as last ordered
+        self._sizes: dict[int, _Sizes] = {}
+        self._sized_at = 0, 0
+        self._need = 0
+        self._claims: dict[int, int] = {}  # bytes of the snapshots that are being written, by group
+        self._waiting: set[int] = set()
+        self._failures: dict[int, _Failure] = {}
+        self._lacking = 0  # bytes without which no snapshot can end the shortage
+        self._relieved_at = node.clock.monotonic()
+        self._is_measuring = False
+        self._problem = ""  # of the last job
+        self._is_roomy = False
+        self.limit_bytes = 0
+        self._measure(None)
+        wal.on_segment = self._segment_begun
+
+    # ---- the state of the disk -----------------------------------------------------------------------
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the WAL is short, and will stay so until something is deleted."""
+        return self._lacking > 0 or self._wal.disk_full
+
+    @property
+    def shortage(self) -> str:
+        """What a full disk lacks, where, and how to fix it. '': it is not full."""
+        if self._wal.disk_full or not self._lacking:
+            return self._wal.shortage
+        return explain_full(describe_path(self._disk, ""), self._lacking)
+
+    def refusal(self) -> RaftError | None:
+        """Why no entry may be proposed that adds to a state. None: it may."""
+        if not self._wal.is_short:
+            return None
+        if self.is_full:
+            return DiskFull(f"node {self._node.me} refuses writes: {self.shortage}")
+        return Busy(
+            f"node {self._node.me} has little disk space, and is writing snapshots to free it", BUSY_MS
+        )
+
+    def shrunk(self) -> list[int]:
+        """The groups whose next snapshot would free enough space to be worth it."""
+        share, least = (7 / 8, 1) if self.is_tight else (1 / 2, 4)
+        least *= self._reserve.piece_bytes
+        return [n for n, (last, now) in self._sizes.items() if now <= min(last * share, last - least)]
+
+    # ---- snapshots -----------------------------------------------------------------------------------
+
+    def claim(self, group: int) -> bool:
+        """Whether the group may start a snapshot. If so, `release` must follow; if not, it is asked later."""
+        if group in self._waiting:
+            return False
+        if not self._is_roomy:
+            self._take_sizes()
+        size, failure = self._sizes_of(group).next, self._failures.get(group)
+        others = sum(self._claims.values()) + 2 * self._segment_bytes if self._claims else 0
+        is_early = failure is not None and self._node.clock.monotonic() < failure.retry_at
+        if is_early or group in self._claims or size + others > self._unused_bytes():
+            self._waiting.add(group)
+            return False
+        self._claims[group] = size
+        if not self._is_roomy:
+            self.update()
+        return True
+
+    def release(self, group: int, error: BaseException | None = None) -> None:
+        """The snapshot has replaced the older ones, was abandoned, or has failed with this error."""
+        if self._claims.pop(group, None) is None:
+            return
+        if error is None:
+            self._failures.pop(group, None)
+        else:
+            self._note_failure(group, error)
+        if self._waiting or not self._is_roomy:
+            self._retain_soon()
+
+    def _note_failure(self, group: int, error: BaseException) -> None:
+        """The same problem is logged once."""
+        problem = error.strerror or str(error) if isinstance(error, OSError) else str(error)
+        before = self._failures.get(group)
+        if before is None or before.problem != problem:
+            text = explain(error) if isinstance(error, OSError) else problem
+            logger.error("group %d: a snapshot could not be written, and is tried again: %s", group, text)
+        pause = min(RETRY_AFTER_MAX, 2 * before.pause) if before else RETRY_AFTER
+        self._failures[group] = _Failure(problem, pause, self._node.clock.monotonic() + pause)
+
+    def take_waiting(self) -> list[int]:
+        """The groups whose claim was refused since the last call."""
+        waiting, self._waiting = self._waiting, set()
+        return sorted(waiting)
+
+    # ---- the division --------------------------------------------------------------------------------
+
+    def _segment_begun(self) -> None:
+        self.update()
+        if self.is_tight:
+            self._retain_soon()
+
+    def update(self) -> None:
+        """Decides whether the WAL may grow, and how much the reserve holds."""
+        wal, now = self._wal, self._node.clock.monotonic()
+        position = wal.appended_lsn, sum(group.applied_index for group in self._groups.values())
+        if position != self._sized_at or not self._is_roomy:
+            self._sized_at = position
+            self._take_sizes()
+        claimed = sum(self._claims.values())
+        spare = 0 if wal.spare_bytes else self._segment_bytes
+        unused = self._unused_bytes()
+        slack = unused - spare - max(self._need, claimed) - (0 if self._is_roomy else self._unapplied_bytes())
+        self.is_tight = slack < 2 * self._segment_bytes
+        wal.limit(may_grow=slack >= 0)
+        if slack >= 0 or self._claims:
+            self._relieved_at = now
+        sizes = [each.next for each in self._sizes.values()]
+        least = SEGMENTS_LEAST * self._segment_bytes + sum(sizes) + max(sizes, default=0)
+        is_stuck = slack < 0 and (self._lacking > 0 or now > self._relieved_at + RELIEF_WITHIN)
+        self._lacking = max(0, least - self.limit_bytes, -slack if is_stuck else 0)
+        if self._lacking:
+            wal.limit(may_grow=False, may_have_spare=slack >= 0)
+        self._hold(min(self._need, unused - (spare if wal.segment_count == 1 else 0)) - claimed)
+
+    def _take_sizes(self) -> None:
+        self._sizes = {group: self._sizes_of(group) for group in (*self._groups, *self._copies)}
+        growth = sum(max(0, now - last) for last, now in self._sizes.values())
+        piece = self._reserve.piece_bytes  # one more, for folders and the ends of blocks
+        self._need = (growth + max(map(min, self._sizes.values()), default=0)) // piece * piece + 2 * piece
+
+    def _sizes_of(self, group: int) -> _Sizes:
+        try:
+            info = self._node.store.latest(group)
+        except (SnapshotDamaged, OSError):
+            info = None
+        last, known = info.bytes if info else 0, self.image_bytes(group)
+        return _Sizes(last, last + self._wal.log_bytes(group) if known is None else known)
+
+    def _unapplied_bytes(self) -> int:
+        """What the entries that are under way may add to the states."""
+        tails = (group.entries_after(group.applied_index) for group in self._groups.values())
+        return sum(len(data) for tail in tails for _, _, data in tail)
+
+    def _stored_bytes(self) -> int:
+        return self._wal.size_bytes + self._wal.spare_bytes + sum(each.last for each in self._sizes.values())
+
+    def _unused_bytes(self) -> int:
+        """The free space and the reserve, with the snapshots that are being written."""
+        return self.limit_bytes - self._stored_bytes()
+
+    def _hold(self, size_bytes: int) -> None:
+        """The job runs before those of a snapshot that starts now. Of a leader's, the size is unknown."""
+        holds_none = self._is_roomy or self._wal.is_waiting
+        if holds_none or any(group.is_receiving() for group in self._groups.values()):
+            size_bytes = 0
+        pieces = max(0, size_bytes // self._reserve.piece_bytes - bool(self._claims))
+        if pieces != self._pieces:
+            self._pieces = pieces
+            self._node.files(partial(self._reserve.resize, pieces), self._ended)
+
+    # ---- measuring -----------------------------------------------------------------------------------
+
+    def measure(self) -> None:
+        """Starts to measure `limit_bytes`, and to fill up the reserve."""
+        if self._is_measuring:
+            return
+        self._is_measuring = True
+        stored, pieces = self._stored_bytes(), self._pieces
+
+        def job() -> None:
+            self._measure(stored)
+            self._reserve.resize(pieces)
+
+        def ended(error: BaseException | None) -> None:
+            self._is_measuring = False
+            self._ended(error)
+
+        self._node.files(job, ended)
+
+    def _measure(self, stored_bytes: int | None) -> None:
+        """Runs on the file thread. stored_bytes: about what the files take, which is enough on a roomy disk."""
+        free = self._disk.free_bytes()
+        self._is_roomy = free >= ROOMY_BYTES + 2 * self._need
+        if self._is_roomy and stored_bytes is not None:
+            self.limit_bytes = free + stored_bytes
+            return
+        for _ in range(3):  # until no file has come or gone meanwhile
+            before, used, free = free, self._disk.used_bytes(), self._disk.free_bytes()
+            if abs(free - before) < self._reserve.piece_bytes:
+                break
+        self.limit_bytes = min(before, free) + used
+
+    def _ended(self, error: BaseException | None) -> None:
+        problem = "" if error is None else explain(error) if isinstance(error, OSError) else str(error)
+        if problem and not self._problem:
+            logger.error("disk space could not be measured or reserved: %s", problem)
+        self._problem = problem

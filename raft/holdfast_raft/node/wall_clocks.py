@@ -1,0 +1,92 @@
+"""What a node knows of the wall clocks of its peers, and of its own.
+
+A clock is kept as its offset from `Clock.elapsed`. This node's wall clock is no reference, because it may
+jump at any moment.
+
+A peer reads its clock somewhere between the sending of a heartbeat and the arrival of the reply. So a reply
+gives a range. If this node's clock lies in it, the two count as equal. Otherwise the lower end counts, which
+the peer's clock has surely passed. So the delay of a network never makes right clocks look different.
+
+Source: Cristian, "Probabilistic clock synchronization" (1989).
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from holdfast_raft.platform.clock import Clock
+
+AGING = 0.05
+"""A known range counts as wider by this many seconds a second, so that new replies replace it."""
+ASK_EVERY = 1.0
+TICK_MS = 1.0
+"""Wall clocks have whole milliseconds."""
+SUSPENSION_MIN = 0.002
+
+
+class _Range(NamedTuple):
+    """The offset of a peer's clock lies between the two. heard_at: `Clock.elapsed`."""
+
+    low_ms: float
+    high_ms: float
+    heard_at: float
+
+
+class WallClocks:
+    """See the module docstring."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._ranges: dict[int, _Range] = {}
+        self._peers: dict[int, None] = {}
+        self._awake_since = self._ask_all_at = clock.monotonic()
+        self._suspended = clock.elapsed() - clock.monotonic()
+
+    def connected(self, peer: int) -> None:
+        self._peers[peer] = None
+
+    def disconnected(self, peer: int) -> None:
+        """Forgets its clock: the next process may have another one."""
+        self._peers.pop(peer, None)
+        self._ranges.pop(peer, None)
+
+    def to_ask(self, now: float) -> list[int]:
+        """The peers that need a heartbeat: once a second all, otherwise those whose clock is not known."""
+        if now < self._ask_all_at:
+            return [peer for peer in self._peers if peer not in self._ranges]
+        self._ask_all_at = now + ASK_EVERY
+        return list(self._peers)
+
+    def take(self, peer: int, wall_ms: int, asked_at: float) -> None:
+        """Takes the clock in a reply. asked_at: when the heartbeat was sent, in monotonic seconds."""
+        elapsed, now = self._clock.elapsed(), self._clock.monotonic()
+        if elapsed - now > self._suspended + SUSPENSION_MIN:
+            self._suspended, self._awake_since = elapsed - now, now
+        if not self._awake_since <= asked_at <= now:
+            return  # the machine was suspended meanwhile, or another process asked: the delay is not known
+        low_ms = wall_ms - 1000 * elapsed
+        new = _Range(low_ms, low_ms + 1000 * (now - asked_at) + TICK_MS, elapsed)
+        known = self._ranges.get(peer)
+        if known is None or _replaces(new, known):
+            self._ranges[peer] = new
+
+    def own_offset_ms(self) -> float:
+        """This node's wall clock minus `Clock.elapsed`. It is never too high."""
+        clock = self._clock
+        # Twice, because the process may be interrupted between the two clocks.
+        return max(clock.wall_ms() - 1000 * clock.elapsed(), clock.wall_ms() - 1000 * clock.elapsed())
+
+    def peer_offsets_ms(self, own_ms: float) -> dict[int, float]:
+        """The same for each peer that has replied. own_ms: `own_offset_ms`."""
+        return {
+            peer: own_ms if known.low_ms <= own_ms <= known.high_ms else known.low_ms
+            for peer, known in self._ranges.items()
+        }
+
+
+def _replaces(new: _Range, known: _Range) -> bool:
+    """The narrower range counts, unless they do not overlap: then the peer's clock has jumped."""
+    if new.low_ms > known.high_ms or new.high_ms < known.low_ms:
+        return True
+    age_ms = 1000 * (new.heard_at - known.heard_at)
+    return new.high_ms - new.low_ms <= known.high_ms - known.low_ms + AGING * age_ms
