@@ -100,3 +100,37 @@ def test_a_group_wakes_alone_when_a_peer_no_longer_has_it() -> None:
     assert leader.group(2).staleness_ms() < 100
     assert leader.group(4).staleness_ms() > 280
     assert all(node.group(3).staleness_ms() > 280 for node in cluster.others(leader))
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_leader_sleeps_while_a_minority_is_down_and_feeds_it_when_it_returns(nodes: int) -> None:
+    cluster = Cluster(nodes=nodes)
+    leader = cluster.elect(GROUP)
+    down = cluster.others(leader)[: nodes // 2]
+    for node in down:
+        node.kill()
+    leader.group().propose(b"missed", None, leader.monotonic() + 1, lambda _: None)
+    cluster.world.run_for(2)
+    nap = leader.driver.naps(0.1)[GROUP]
+    cluster.world.run_for(2)
+    assert leader.driver.naps(0.1)[GROUP] is nap
+
+    for node in down:
+        node.start()
+    cluster.world.run_for(2)
+
+    assert {node.group().applied_index for node in down} == {nap.commit_index}
+
+
+def test_a_sleeping_leader_steps_down_when_the_last_follower_of_its_majority_falls_silent() -> None:
+    cluster = Cluster()
+    leader = cluster.elect(GROUP)
+    down, silent = cluster.others(leader)
+    down.kill()
+    cluster.world.run_for(2)
+    assert leader.group().asleep is not None
+
+    cluster.world.pause(silent.number)
+    cluster.world.run_for(leader.driver.timing.timeout_max + 0.1)
+
+    assert not leader.group().is_leader

@@ -327,7 +327,9 @@ class Group:
         recall = self._freshness.recall
         if self.stopped or recall.is_ageless or last_index < recall.reads_from or any(self._with_deadlines):
             return False
-        return leadership is None or (self.is_leader and leadership.all_have(last_index))
+        if leadership is None:
+            return True
+        return self.is_leader and leadership.all_have(last_index, self._node.is_connected)
 
     def wake(self) -> None:
         """Ends its sleep, if it sleeps."""

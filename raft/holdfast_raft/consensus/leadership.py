@@ -5,7 +5,7 @@ Created when a replica becomes leader, dropped when it stops. Pure.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 
 from holdfast_raft.consensus.guard import committed_index
@@ -28,9 +28,12 @@ class Leadership:
         """The highest index that is durable on a majority. The leader counts with its own durable index."""
         return committed_index([own_durable_index, *map(_MATCH, self.followers.values())])
 
-    def all_have(self, index: int) -> bool:
-        """Whether every follower has confirmed the log up to `index`, and none is being probed."""
-        return all(p.match >= index and p.phase is Phase.REPLICATE for p in self.followers.values())
+    def all_have(self, index: int, is_connected: Callable[[int], bool]) -> bool:
+        """Whether a majority is connected, and all connected followers have `index` and need no probe."""
+        connected = [progress for node, progress in self.followers.items() if is_connected(node)]
+        return len(connected) >= self._majority_of_others and all(
+            progress.match >= index and progress.phase is Phase.REPLICATE for progress in connected
+        )
 
     def committed(self, index: int) -> None:
         """The commit index has risen. Followers that were needed for it are no spares."""

@@ -137,7 +137,7 @@ class Driver:
         copies = self._copies.table
         self.room = DiskRoom(self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log))
         self._retention = LogRetention(wal, self.room, with_closed, copies, clock, self.disk.on_wal_thread)
-        self._heartbeats = HeartbeatExchange(self.groups, clock, self.post)
+        self._heartbeats = HeartbeatExchange(self.groups, clock, self.post, self.is_connected)
         now = clock.monotonic()
         self._next_tick = now
         self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns

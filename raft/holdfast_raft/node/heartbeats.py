@@ -23,6 +23,7 @@ from holdfast_raft.transport.messages import Heartbeat, HeartbeatReplies, Heartb
 SLEEP_EVERY = 4
 """Groups fall asleep only in one of this many ticks, so that a busy group seldom sleeps between entries."""
 
+_Nodes = tuple[int, ...]
 _Columns = tuple[list[int], list[int], list[int], list[int]]
 Post = Callable[[int, PeerMessage, int], bool]
 """(node, message, LSN it depends on)."""
@@ -31,15 +32,18 @@ Post = Callable[[int, PeerMessage, int], bool]
 class HeartbeatExchange:
     """One node's heartbeats with all its peers."""
 
-    def __init__(self, groups: Mapping[int, Group], clock: Clock, post: Post) -> None:
+    def __init__(
+        self, groups: Mapping[int, Group], clock: Clock, post: Post, is_connected: Callable[[int], bool]
+    ) -> None:
         """groups: the node's replicas; changes to the mapping are seen."""
         self._groups = groups
         self._clock = clock
         self._post = post
+        self._is_connected = is_connected
         self._since_ns = int(clock.monotonic() * 1e9) or 1
         self._last_reply_ns: dict[int, int] = {}  # peer -> its own send time of its last reply
         self.walls = WallClocks(clock)
-        self._leaders: dict[tuple[int, ...], SleepingLeaders] = {}  # by their followers
+        self._leaders: dict[tuple[_Nodes, _Nodes], SleepingLeaders] = {}  # by followers: all, connected
         self._followers: defaultdict[int, SleepingFollowers] = defaultdict(SleepingFollowers)  # by leader
         self._ticks = 0
 
@@ -82,8 +86,8 @@ class HeartbeatExchange:
                     terms.append(beat.term)
                     commit_indexes.append(beat.commit_index)
                     ages_ms.append(beat.quorum_age_ms)
-        for followers, sleepers in self._leaders.items():
-            for peer in followers if sleepers.groups else ():
+        for sleepers in self._leaders.values():
+            for peer in sleepers.connected if sleepers.groups else ():
                 for column, part in zip(columns[peer], sleepers.columns(now), strict=True):
                     column.extend(part)
         for peer in self.walls.to_ask(now):
@@ -96,13 +100,14 @@ class HeartbeatExchange:
     def _put_leaders_to_sleep(self, led: list[Group], now: float) -> None:
         """Keeps a record for each set of followers with an idle group. A new one has to wait for replies."""
         known = self._leaders
-        self._leaders = {followers: sleepers for followers, sleepers in known.items() if sleepers.groups}
+        self._leaders = {key: sleepers for key, sleepers in known.items() if sleepers.groups}
         for group in led:
             if group.leadership is not None and group.is_idle():
                 followers = tuple(sorted(group.others()))
-                if followers not in self._leaders:
-                    self._leaders[followers] = known.get(followers) or SleepingLeaders(followers)
-                self._leaders[followers].admit(group, group.leadership, now)
+                key = followers, tuple(filter(self._is_connected, followers))
+                if key not in self._leaders:
+                    self._leaders[key] = known.get(key) or SleepingLeaders(*key)
+                self._leaders[key].admit(group, group.leadership, now)
 
     def take(self, peer: int, message: Heartbeats) -> None:
         """Takes a peer's heartbeats and replies."""
@@ -145,8 +150,8 @@ class HeartbeatExchange:
         sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
         self.walls.take(peer, message.wall_ms, sent_at)
         accepted = set(message.accepted)
-        for followers, sleepers in self._leaders.items():
-            if peer in followers:
+        for sleepers in self._leaders.values():
+            if peer in sleepers.connected:
                 sleepers.take_reply(peer, accepted, sent_at, now)
                 accepted.difference_update(sleepers.groups)
         for number in accepted:

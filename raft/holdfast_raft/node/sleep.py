@@ -8,6 +8,7 @@ Invariants:
 - It wakes before anything changes its term, leader or log, and before a caller waits for it (`Group.wake`).
 - It wakes before an exchange is recorded that omits it, refuses it, or differs in term or commit index.
 - It wakes before a timeout can be due: when a peer has been silent for the shortest election timeout.
+- It wakes when a connection begins or ends. So a leader can ignore the followers that are not connected.
 
 tests/property/test_sleep.py checks that a group answers the same, asleep or awake.
 """
@@ -54,20 +55,21 @@ class _Sleepers:
 
 
 class SleepingLeaders(_Sleepers):
-    """The sleeping groups that are led here and have the same followers.
+    """The sleeping groups that are led here and have the same followers, of which the same are connected.
 
-    replies: the followers' latest replies, as each of the groups would know them.
+    replies: the followers' latest replies, as each of the groups would know them. Only connected ones count.
     """
 
-    def __init__(self, followers: tuple[int, ...]) -> None:
+    def __init__(self, followers: tuple[int, ...], connected: tuple[int, ...]) -> None:
         super().__init__()
         self._columns: list[tuple[int, ...]] = []  # empty: not made since the last change
         self.replies = Leadership(0, followers, 0, _NEVER)
+        self.connected = {peer: self.replies.followers[peer] for peer in connected}
         self._confirmed_at = _NEVER
 
     def admit(self, group: Group, leadership: Leadership, now: float) -> None:
         """Puts an idle group to sleep if the latest replies, and nothing later, have confirmed it."""
-        for peer, shared in self.replies.followers.items():
+        for peer, shared in self.connected.items():
             if not _NEVER < shared.confirmed_at == leadership.followers[peer].confirmed_at:
                 return
         if leadership.confirmed_at(now) == self.replies.confirmed_at(now):
@@ -87,8 +89,8 @@ class SleepingLeaders(_Sleepers):
         self._confirmed_at = self.replies.confirmed_at(now)
 
     def heard_at(self) -> float:
-        """The latest reply of the follower that has been silent for longest."""
-        return min([shared.heard_at for shared in self.replies.followers.values()], default=float("inf"))
+        """The latest reply of the connected follower that has been silent for longest."""
+        return min([shared.heard_at for shared in self.connected.values()], default=float("inf"))
 
     def oldest_age(self, now: float) -> float:
         """The highest `age` of the groups."""
@@ -100,7 +102,7 @@ class SleepingLeaders(_Sleepers):
     def release(self, number: int) -> None:
         leadership, self._columns = self._remove(number)[0].leadership, []
         assert leadership is not None, f"group {number} stopped leading while it slept"
-        for peer, shared in self.replies.followers.items():
+        for peer, shared in self.connected.items():
             heard_at = max(shared.heard_at, leadership.followers[peer].heard_at)
             leadership.heard(peer, heard_at, shared.confirmed_at)
 
