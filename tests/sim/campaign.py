@@ -35,7 +35,7 @@ RESHAPES_SEEN = (
     *(f"plans: {kind} {end}" for kind in KINDS_SEEN for end in ("done", "cancelled")),
     "copies begun",
 )
-"""A campaign with reshapes must have counted all of these."""
+"""A campaign of the profile `reshape` must have counted all of these."""
 GARBAGE_EVERY = 8
 """Schedules between two garbage collections. Automatic collection takes a tenth of the time."""
 
@@ -191,7 +191,11 @@ def _events_of(profile: Profile) -> tuple[str, ...]:
     """What a campaign of this profile must have counted."""
     if profile.consumers:
         return QUEUES_SEEN
-    return EVICTIONS_SEEN if profile.settings else RESHAPES_SEEN if profile.reshapes else ()
+    if profile.settings:
+        return EVICTIONS_SEEN
+    if profile.placement_moves:
+        return RESHAPES_SEEN
+    return tuple(f"plans: {kind} done" for kind in KINDS_SEEN if kind in profile.reshapes)
 
 
 def summary(total: Result, seconds: float) -> str:
