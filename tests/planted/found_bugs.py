@@ -33,8 +33,8 @@ FOUND_BUGS = (
             ),
             Edit(
                 "holdfast_raft.node.wall_clocks",
-                "own_ms if known.low_ms <= own_ms <= known.high_ms else known.low_ms",
-                "own_ms if known.low_ms <= 0 <= known.high_ms else own_ms + known.low_ms",
+                "_likely_ms(known, own_ms)",
+                "own_ms + _likely_ms(known, 0)",
             ),
         ),
     ),

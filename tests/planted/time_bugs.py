@@ -8,16 +8,20 @@ _SOURCE = "docs/design/state-machine.md#time"
 TIME_BUGS = (
     Bug(
         "early-after-pause",
-        "The group's clock continues from the last entry, and steps to the voters' time only if it is more"
-        " than a second behind.",
+        "As in 0.3.0, a replica's clock continues from the first entry of a term, and steps to the voters'"
+        " time only if it is new or more than a second behind.",
         _SOURCE,
         "A replica applies an entry late and then leads. It writes a key, and a later leader steps forward.",
         (
             Edit(
                 "holdfast_node.shard.group_clock",
-                "            before = passed if self._offset_ms is None else self._offset_ms\n",
-                "            before = self._slow(now) - 1000 * now\n"
-                "            passed = passed if passed - before > 1000 else before\n",
+                "self._slow_ms = term, 0.0\n",
+                "self._slow_ms, self._offset_ms = term, 0.0, stamp_ms - 1000 * now\n",
+            ),
+            Edit(
+                "holdfast_node.shard.group_clock",
+                "max(before, passed)",
+                "passed if passed - before > 1000 else before",
             ),
         ),
     ),
@@ -29,7 +33,7 @@ TIME_BUGS = (
         (
             Edit(
                 "holdfast_raft.node.wall_clocks",
-                "own_ms if known.low_ms <= own_ms <= known.high_ms else known.low_ms",
+                "_likely_ms(known, own_ms)",
                 "known.low_ms",
             ),
         ),

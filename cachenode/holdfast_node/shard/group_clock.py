@@ -5,10 +5,12 @@ finds that time by itself. So while clocks are right, the group's time is real t
 whatever the group has been through. Between two calls of `steer` it runs by `Clock.elapsed`.
 
 Invariants:
-- `estimate` never returns less than before, or less than a stamp passed to `seen`.
-- The clock never steps back. If it is ahead of the voters, it runs 1 % slower until they have caught up.
+- `estimate` never returns less than the latest applied stamp, and on a leader never less than before.
+- A clock that is ahead of the voters runs 1 % slower until they have caught up. A follower's is then not
+  ahead of its leader's, so a change of the leader makes no step forward.
 - It changes only as far as a majority of all voters demands, and only while a majority agrees within 1 s.
   So the clocks of a minority cannot move it, and clocks that are wrong in different ways do not either.
+  Until it has seen such an agreement, it shows at least the time that all known clocks have passed.
 
 The module reads no clocks: `now` is `Clock.elapsed`, and a wall clock is given as its offset from that, in
 ms. As in TigerBeetle's clock.zig, only the leader stamps, and consensus drives time.
@@ -41,12 +43,13 @@ def majority_agrees(offsets_ms: Sequence[float], voters: int) -> bool:
 class GroupClock:
     """The group's clock as one replica knows it: the voters' time, or the slow clock if that is later."""
 
-    __slots__ = ("_offset_ms", "_slow_at", "_slow_ms")
+    __slots__ = ("_offset_ms", "_slow_at", "_slow_ms", "_term")
 
     def __init__(self) -> None:
         self._offset_ms: float | None = None  # of the voters' time
         # The slow clock continues from the latest time that the group is known to have reached.
         self._slow_ms = self._slow_at = 0.0
+        self._term = 0
 
     @property
     def is_set(self) -> bool:
@@ -57,6 +60,12 @@ class GroupClock:
         """The group has reached this time. An entry that is applied late does not set the clock back."""
         if stamp_ms > self._slow(now):
             self._slow_ms, self._slow_at = stamp_ms, now
+
+    def follow(self, stamp_ms: int, now: float, term: int) -> None:
+        """As `seen`, for the stamp of another node. A leader that has restarted may know an earlier time."""
+        if term != self._term:
+            self._term, self._slow_ms = term, 0.0
+        self.seen(stamp_ms, now)
 
     def estimate(self, now: float) -> int:
         """The present stamp as far as this replica knows. 0: it knows nothing."""
@@ -83,6 +92,8 @@ class GroupClock:
             self._offset_ms = min(max(before, passed), not_passed + ROUNDING_MS)
         elif not self._slow_ms:  # a new group's clock has to start somewhere
             self._offset_ms = median(offsets_ms)
+        elif self._offset_ms is None:
+            self.seen(1000 * now + min(offsets_ms), now)
         return True
 
     def _slow(self, now: float) -> float:

@@ -131,13 +131,14 @@ class LeaderTasks:
         if leading:
             self._shard.request_turn()
 
-    def applied(self, stamp_ms: int) -> None:
+    def applied(self, stamp_ms: int, term: int) -> None:
         """An entry was applied."""
-        self.stamps.seen(stamp_ms, self._clock.elapsed())
         if not self._group.is_leader:
+            self.stamps.follow(stamp_ms, self._clock.elapsed(), term)
             if self.eviction.hits:  # the leader is choosing victims
                 self.eviction.send_hits_soon()
             return
+        self.stamps.seen(stamp_ms, self._clock.elapsed())
         state = self._shard.state
         due = state.next_deadline()
         if (due is not None and due < self._planned_ms) or (

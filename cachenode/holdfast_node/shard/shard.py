@@ -420,7 +420,7 @@ class Shard:
             self.after_entry()
         if self.moved is not None or state.sealed is not None:
             return self._applied_sealed(data, results)
-        self._leader_tasks.applied(state.stamp_ms)
+        self._leader_tasks.applied(state.stamp_ms, term)
         if mirror is not None and state.policy.mirror.ends_watches(mirror):
             self.hub.reinstalled()
         if state.keep_events:
@@ -505,7 +505,7 @@ class Shard:
         if not self._is_bound:  # this node's own snapshot, at its start: `bind` does the rest
             return
         free_in_steps(before, self.driver.call_later)
-        self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.elapsed())
+        self._leader_tasks.stamps.follow(self.state.stamp_ms, self.clock.elapsed(), self.group.term)
         self.hub.reinstalled()
         self._follow_seal()
         if self.after_entry is not None:

@@ -4,8 +4,9 @@ A clock is kept as its offset from `Clock.elapsed`. This node's wall clock is no
 jump at any moment.
 
 A peer reads its clock somewhere between the sending of a heartbeat and the arrival of the reply. So a reply
-gives a range. If this node's clock lies in it, the two count as equal. Otherwise the lower end counts, which
-the peer's clock has surely passed. So the delay of a network never makes right clocks look different.
+gives a range. If this node's clock lies in it, the two count as equal. If it is close, the nearer end counts.
+Otherwise the lower end does, which the peer's clock has surely passed. So the delay of a network never makes
+synchronized clocks look more different than they are.
 
 Source: Cristian, "Probabilistic clock synchronization" (1989).
 """
@@ -21,6 +22,8 @@ AGING = 0.05
 ASK_EVERY = 1.0
 TICK_MS = 1.0
 """Wall clocks have whole milliseconds."""
+CLOSE_MS = 250.0
+"""Synchronized clocks differ by less."""
 SUSPENSION_MIN = 0.002
 
 
@@ -78,10 +81,11 @@ class WallClocks:
 
     def peer_offsets_ms(self, own_ms: float) -> dict[int, float]:
         """The same for each peer that has replied. own_ms: `own_offset_ms`."""
-        return {
-            peer: own_ms if known.low_ms <= own_ms <= known.high_ms else known.low_ms
-            for peer, known in self._ranges.items()
-        }
+        return {peer: _likely_ms(known, own_ms) for peer, known in self._ranges.items()}
+
+
+def _likely_ms(known: _Range, own_ms: float) -> float:
+    return min(own_ms, known.high_ms) if known.low_ms <= own_ms <= known.high_ms + CLOSE_MS else known.low_ms
 
 
 def _replaces(new: _Range, known: _Range) -> bool:

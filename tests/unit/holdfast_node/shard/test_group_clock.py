@@ -75,6 +75,33 @@ def test_a_follower_continues_from_a_leader_that_is_ahead() -> None:
     assert clock.estimate(1000.0) == WALL + HOUR + 990_000
 
 
+def test_a_follower_that_is_ahead_goes_back_to_a_restarted_leader() -> None:
+    """That leader lacks the time since the last entry. Its keys must not lose it when the follower leads."""
+    clock = running()
+    clock.follow(WALL + HOUR, 0.0, term=1)
+    clock.follow(WALL + HOUR + 5, 600.0, term=2)
+
+    assert clock.estimate(601.0) == WALL + HOUR + 5 + 990
+
+
+def test_a_late_entry_sets_it_back_neither_within_a_term_nor_behind_the_voters() -> None:
+    ahead, right = running(), running()
+    ahead.follow(WALL + HOUR, 0.0, term=1)
+    ahead.follow(WALL + HOUR, 1.0, term=1)
+    right.follow(WALL, 1.0, term=2)
+
+    assert (ahead.estimate(1.0), right.estimate(1.0)) == (WALL + HOUR + 990, WALL + 1000)
+
+
+def test_after_a_restart_it_reaches_the_time_that_all_known_clocks_have_passed() -> None:
+    """One node is down and one is fast. The last entry is ten minutes old."""
+    clock = GroupClock()
+    clock.seen(WALL - 600_000, 0.0)
+    clock.steer(0.0, [WALL, WALL + HOUR], 3)
+
+    assert clock.estimate(0.0) == WALL
+
+
 def test_less_than_a_majority_of_clocks_does_not_set_it() -> None:
     clock = GroupClock()
 

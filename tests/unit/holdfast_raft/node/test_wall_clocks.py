@@ -125,3 +125,14 @@ def test_a_peer_is_asked_until_it_replies_and_then_once_a_second() -> None:
 
     assert unknown == [[2], [2]]
     assert [node.walls.to_ask(node.now + later) for later in (0.9, 1.0, 1.1)] == [[], [2], []]
+
+
+@pytest.mark.parametrize("error_ms", [-20, 20])
+@pytest.mark.parametrize(("there", "back"), [(0.0, 0.75), (0.75, 0.0)])
+def test_no_delay_enlarges_a_small_difference_of_clocks(error_ms: int, there: float, back: float) -> None:
+    """Synchronized clocks are never exactly equal."""
+    node = Node()
+    node.error_ms = error_ms
+    node.ask(there=there, back=back)
+
+    assert abs(node.peer_error_ms()) <= 20
