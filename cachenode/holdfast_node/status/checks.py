@@ -18,7 +18,7 @@ from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_USUAL, Namespace
 from holdfast_node.placement.policies.node_choice import replicas_wanted
-from holdfast_node.status.picture import Picture, Report
+from holdfast_node.status.picture import DueReplicas, Picture, Report
 
 MEMORY_SHARE_MAX: Final = 0.9  # a node that is full of cached keys holds itself at about 0.85
 LIMIT_SHARE_MAX: Final = 0.85
@@ -67,19 +67,24 @@ def spread_problems(overview: Overview) -> Iterable[Problem]:
 
 def due_replicas(
     spaces: Iterable[Namespace], nodes: Iterable[pb.Node], *, was_recovered: bool
-) -> dict[str, int]:
-    """See Picture. A cluster may be meant to have few nodes, unless a recovery has left it with them."""
+) -> DueReplicas:
+    """A cluster may be meant to have few nodes, unless a recovery has left it with them."""
     takers = sum(map(problems.takes_replicas, nodes))
     due = {
         space.name: space.replicas if was_recovered else replicas_wanted(space, 0, takers) for space in spaces
     }
-    return due | {PLACEMENT_NAMESPACE: REPLICAS_USUAL if takers >= REPLICAS_USUAL else 1}
+    due[PLACEMENT_NAMESPACE] = REPLICAS_USUAL if takers >= REPLICAS_USUAL else 1
+    return DueReplicas(due, was_recovered)
 
 
 def replica_problems(name: str, wanted: int, shards: Sequence[Shard], picture: Picture) -> Iterable[Problem]:
-    """The shards of a namespace, or the placement group, that have fewer replicas than wanted."""
+    """The shards of a namespace, or the placement group, that have fewer replicas than wanted.
+
+    Redundancy that was lost is critical. A cluster that grows has lost nothing, and gets a warning.
+    """
     counts = [count for count in map(picture.replica_count, shards) if count < wanted]
-    needed = min(REPLICAS_USUAL, picture.due_replicas.get(name, 0))
+    has_lost = picture.due.was_recovered or any(picture.replica_count(s) < len(s.replicas) for s in shards)
+    needed = min(REPLICAS_USUAL, picture.due.counts.get(name, 0))
     if fragile := [count for count in counts if count < needed]:
         what = (
             f"namespace {name} has {count_text(len(fragile), 'shard')} with"
@@ -88,7 +93,8 @@ def replica_problems(name: str, wanted: int, shards: Sequence[Shard], picture: P
         )
         have = " or ".join(map(str, sorted(set(fragile))))
         text = f"{what} only {have} of {wanted} replicas, too few to survive the loss of a node"
-        yield Problem("no-redundancy", text, group=0 if name else shards[0].group, namespace=name)
+        kind = "no-redundancy" if has_lost else "replicas-pending"
+        yield Problem(kind, text, group=0 if name else shards[0].group, namespace=name)
     elif counts and name and len(picture.overview.nodes) > 1:  # nobody expects replicas of a lone node
         text = (
             f"namespace {name} has {count_text(len(counts), 'shard')} with fewer than its {wanted} replicas"

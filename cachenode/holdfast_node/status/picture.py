@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from holdfast._shared.status import problems
@@ -33,11 +32,20 @@ class Report(NamedTuple):
     at: float
 
 
+class DueReplicas(NamedTuple):
+    """counts: by namespace, how many a shard should have by now. The placement group has the name ""."""
+
+    counts: Mapping[str, int]
+    was_recovered: bool
+
+
+_NONE_DUE: Final = DueReplicas({}, was_recovered=False)
+
+
 class Picture:
     """The cluster at one moment.
 
     Attributes:
-        due_replicas: by namespace, how many a shard should have by now. The placement group has the name "".
         next_at: when a caller that keeps polling asks for the next picture. The gatherer sets it.
         problems: of nodes, leaders and replicas.
         outages: node and group of those problems that are about a missing node or leader.
@@ -55,10 +63,10 @@ class Picture:
         reports: Mapping[int, Report],
         at: float,
         before: Picture | None,
-        due_replicas: Mapping[str, int] = MappingProxyType({}),
+        due: DueReplicas = _NONE_DUE,
     ) -> None:
         """Also completes the nodes of the overview. before: the picture from which rates are measured."""
-        self.due_replicas, self._members = due_replicas, {node.id for node in overview.nodes}
+        self.due, self._members = due, {node.id for node in overview.nodes}
         self.overview, self.reports, self.at = overview, reports, at
         self.next_at = at
         self.problems = list(problems.node_problems(overview))
@@ -112,7 +120,7 @@ class Picture:
         if any(problem.kind in UNAVAILABLE for problem in found):
             row.state = row.STATE_UNAVAILABLE
         else:
-            is_short = self.replica_count(shard) < self.due_replicas.get(shard.namespace, 0)
+            is_short = self.replica_count(shard) < self.due.counts.get(shard.namespace, 0)
             is_degraded = found or is_short or min(lag) < 0 or not self._bad_disks.isdisjoint(lags)
             row.state = row.STATE_DEGRADED if is_degraded else row.STATE_HEALTHY
             row.leader = best.node if best.role == "leader" else status.shard.leader

@@ -42,11 +42,11 @@ def health(ctx: click.Context, options: Options) -> None:
 
     The leader of each shard, and of the placement group, must also have a quorum. Further problems are a disk
     that is full, hangs or is lost, a wrong clock, a replica that has stopped, lags or differs, and a second
-    cluster of this name. So are shards that lack the replicas to survive the loss of a node, unless the
-    cluster was made that small. Exit code 1: there is a problem.
+    cluster of this name. So are shards that have lost so many replicas that they would not survive the loss
+    of a node. Exit code 1: there is a problem.
 
     Like the console, it also warns about memory, limits, queues, jobs, rollouts, certificates and backups.
-    These warnings do not change the exit code.
+    It warns too while a cluster that has grown still lacks replicas. Warnings do not change the exit code.
     """
     overview, found = ask(options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin)))
     further = list(_further(found, overview))

@@ -42,6 +42,7 @@ _WARNINGS: Final = {
     ),
     "node-silent": "It may be starting, overloaded or suspended. Check its machine and its log.",
     "node-cut-off": "Check the network to its peer port.",
+    "replicas-pending": "The planner adds them: stop no node meanwhile. See `holdfast plan explain`.",
     "replica-stopped": "Read the log of node {node}, and remove the cause. Then restart the node.",
     "disk-low": "Delete keys or a namespace, free space on its disk or enlarge it, or add a node.",
     "memory-full": "Delete keys, give the node more memory, or add a node. See `holdfast node show {node}`.",

@@ -123,14 +123,13 @@ def test_problems_of_a_namespace(settings, refused_by, kinds):
         ((1,), (1,), 3, True, ["no-redundancy"]),
         ((1,), (1,), 1, True, []),
         ((1, 2), (1, 2), 3, False, ["few-replicas"]),
-        ((1, 2, 3), (1,), 3, False, ["no-redundancy"]),
+        ((1, 2, 3), (1,), 3, False, ["replicas-pending"]),
+        ((1, 2, 3), (1,), 3, True, ["no-redundancy"]),
         ((1, 2, 4), (1, 2, 3), 3, False, ["no-redundancy"]),
         ((1, 2, 3, 4, 5), (1, 2, 3), 5, True, ["few-replicas"]),
     ],
 )
-def test_missing_replicas_are_a_problem_unless_the_cluster_was_made_small(
-    members, holders, wanted, was_recovered, kinds
-):
+def test_missing_replicas_are_a_problem_if_they_were_lost(members, holders, wanted, was_recovered, kinds):
     """A replica on a node that is no longer a member is missing too."""
     nodes = [pb.Node(id=node, state="STATE_UP") for node in members]
     shard = SHARD._replace(replicas=tuple(Replica(node, "") for node in holders))
