@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
+from holdfast_node.feature_levels import FEATURES, LEVEL_MAX
 
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import Options, cluster_options, note
@@ -54,7 +55,8 @@ def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
         "active_level": upgrade.active_level,
         "next_level": upgrade.next_level if upgrade.next_level > upgrade.active_level else None,
         "changed": changed,
-        **json_fields(upgrade, "brings waits_for groups_behind incarnation"),
+        "brings": _brings(upgrade),
+        **json_fields(upgrade, "waits_for groups_behind incarnation"),
         "nodes": [
             {
                 **json_fields(node, "id address"),
@@ -64,6 +66,17 @@ def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
             for node in upgrade.nodes
         ],
     }
+
+
+def _brings(upgrade: Upgrade) -> list[str]:
+    """The node that has answered has no texts for the levels of newer nodes, and this program may not."""
+    levels = range(upgrade.active_level + 1, upgrade.next_level + 1)
+    own = [text for level, texts in FEATURES.items() if level in levels for text in texts]
+    if not levels or upgrade.next_level <= LEVEL_MAX:
+        return own
+    if len(upgrade.brings) > len(own):
+        return list(upgrade.brings)
+    return [*own, "features that this command does not know: run that of the newest release"]
 
 
 def _note_level(found: Fields) -> None:

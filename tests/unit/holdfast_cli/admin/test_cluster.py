@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
+from holdfast_node.feature_levels import FEATURES, LEVEL_MAX
 
 from tests.unit.holdfast_cli.console import Console, ScriptedPlacement, serving, shard
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
@@ -73,3 +75,19 @@ def test_status_works_without_a_leader_of_the_placement_group():
         result = Console().run("cluster", "status", "--endpoints", address)
 
     assert (result.exit_code, "running plans are not known" in result.stderr) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("active", "following", "told", "shown"),
+    [
+        (3, 4, (), FEATURES[4][0]),
+        (3, 5, FEATURES[4], FEATURES[5][0]),
+        (LEVEL_MAX, LEVEL_MAX + 1, ("news",), "news"),
+        (LEVEL_MAX, LEVEL_MAX + 1, (), "features that this command does not know"),
+    ],
+)
+def test_upgrade_tells_what_a_level_brings_whoever_answers(active, following, told, shown):
+    """An older node knows the number of the next level, but not its features."""
+    answer = pb.GetUpgradeResponse(upgrade={"active_level": active, "next_level": following, "brings": told})
+    with serving(ScriptedAdmin(GetUpgrade=answer)) as address:
+        assert f"  - {shown}" in Console().run("cluster", "upgrade", "--endpoints", address).stderr
