@@ -208,7 +208,7 @@ def show(options: Options, name: str) -> None:
     if namespace.consumers:
         consumers = ask_cluster(options, name, None, lambda client: client.changes.list())
     if options.is_json:
-        print_json(settings | found | {"consumers": list(map(consumer_fields, consumers))})
+        print_json(settings | figures.json_of(found) | {"consumers": list(map(consumer_fields, consumers))})
         return
     print_table(("FIELD", "VALUE"), [(field.replace("_", " "), value) for field, value in settings.items()])
     figures.print_figures(settings | found)

@@ -22,7 +22,7 @@ UNKNOWN: Final = "unknown"
 
 
 async def fetch(admin: Connection, name: str) -> Fields:
-    """The JSON fields. The settings of a namespace are worth showing without them, so this does not fail."""
+    """As `fields_of`. The settings of a namespace are worth showing without them, so this does not fail."""
     try:
         answer = await admin.get_namespace_figures(pb.GetNamespaceFiguresRequest(name=name))
     except HoldfastError as problem:
@@ -44,6 +44,14 @@ def fields_of(answer: GetNamespaceFiguresResponse) -> Fields:
         "recent": _period_fields(rates, answer.latency_bounds_s, "_per_s"),
         "unanswered": [{"node": node.node, "problem": node.problem} for node in answer.nodes if node.problem],
     }
+
+
+def json_of(fields: Fields) -> Fields:
+    """Sums that lack a node move to `partial`, so that no script takes them for those of the namespace."""
+    if not fields["unanswered"] or fields["total"] is None:
+        return fields | {"partial": None}
+    unknown = {"watches": None, **{name: dict.fromkeys(fields[name]) for name in ("total", "recent")}}
+    return fields | unknown | {"partial": {name: fields[name] for name in unknown}}
 
 
 def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> Fields:

@@ -36,7 +36,7 @@ def test_the_figures_are_sums_over_the_nodes():
     """Each node's rate is that of its own period."""
     found, text = show(GetNamespaceFigures=FIGURES)
 
-    total, recent = found["total"], found["recent"]
+    total, recent = found["partial"]["total"], found["partial"]["recent"]
     assert (total["reads"], total["hit_ratio"], total["read_p50_ms"], total["write_p50_ms"]) == (
         800,
         0.625,
@@ -48,6 +48,16 @@ def test_the_figures_are_sums_over_the_nodes():
     assert found["unanswered"] == [{"node": 3, "problem": "it is down"}]
     rows = [" ".join(line.split()) for line in text.stdout.splitlines()]
     assert {"budget 512 B 2.0 KiB 25 %", "max-rate >= 50 100 >= 50 %", "hit ratio 40.0 % 62.5 %"} <= set(rows)
+
+
+def test_a_sum_that_lacks_a_node_is_not_given_as_the_total():
+    """That node may have served everything."""
+    found, _ = show(GetNamespaceFigures=FIGURES)
+    assert {found["watches"], *found["total"].values(), *found["recent"].values()} == {None}
+
+    whole = pb.GetNamespaceFiguresResponse(latency_bounds_s=FIGURES.latency_bounds_s, nodes=FIGURES.nodes[:2])
+    found, _ = show(GetNamespaceFigures=whole)
+    assert (found["watches"], found["total"]["reads"], found["partial"]) == (0, 800, None)
 
 
 def test_an_earlier_release_has_unknown_figures():
