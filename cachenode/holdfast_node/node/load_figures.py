@@ -22,6 +22,8 @@ HOT_SHARE = 0.5
 SAMPLES_MIN = 100
 REFRESH_EVERY = 2.0
 """Seconds for which the figures of a shard are reused: finding its middle key visits all its buckets."""
+CHANGE_SHARE = 0.1
+"""The middle is found again sooner if the number or the size of the keys has changed by more than this."""
 
 
 class LoadFigures:
@@ -43,7 +45,7 @@ class LoadFigures:
         self._spare: int | None = None
         # (time, operations at that time). Weak keys: both tables forget removed replicas.
         self._seen: WeakKeyDictionary[Shard, tuple[float, int]] = WeakKeyDictionary()
-        self._cached: WeakKeyDictionary[Shard, tuple[float, dict[str, Any]]] = WeakKeyDictionary()
+        self._cached: WeakKeyDictionary[Shard, tuple[float, int, int, dict[str, Any]]] = WeakKeyDictionary()
 
     def busy_percent(self) -> int:
         """Load of the node's loop, which uses one core, over the last second or so."""
@@ -65,10 +67,14 @@ class LoadFigures:
 
     def shard_load(self, shard: Shard) -> dict[str, Any]:
         """operations_per_s, middle, middle_by_load and hot_key of a shard that is led here."""
-        now = self._monotonic()
+        now, keys, size = self._monotonic(), shard.state.key_count, shard.state.byte_count
         known = self._cached.get(shard)
         if known is not None and now - known[0] < REFRESH_EVERY:
-            return known[1]
+            at, old_keys, old_size, load = known
+            if abs(keys - old_keys) > CHANGE_SHARE * keys or abs(size - old_size) > CHANGE_SHARE * size:
+                load = load | {"middle": shard.state.middle_key() or b""}
+                self._cached[shard] = at, keys, size, load
+            return load
         before = self._seen.get(shard)
         self._seen[shard] = now, shard.operations
         rate = 0
@@ -81,7 +87,7 @@ class LoadFigures:
             "middle_by_load": by_load,
             "hot_key": hot,
         }
-        self._cached[shard] = now, load
+        self._cached[shard] = now, keys, size, load
         return load
 
 

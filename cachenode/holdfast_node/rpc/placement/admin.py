@@ -6,6 +6,7 @@ They run on the leader of the placement group; leader.py takes them there.
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 from typing import Any
 
@@ -76,14 +77,18 @@ class PlacementAdmin:
         return handlers | {"ListNamespaces": self._list_namespaces}
 
     def _informed(self, act: Act) -> Act:
-        """Waits briefly for the first reports of a new cluster or shard. Without them, nodes look dead."""
+        """Waits briefly for the first reports of a new cluster or shard. Without them, nodes look dead.
+
+        A split in the middle also waits for the next report of its shard, which may just have been filled.
+        """
 
         async def informed(leading: Leading, request: Any) -> Any:
             context = self._context
-            for _ in range(REPORT_WAITS):
+            for waits in range(REPORT_WAITS):
                 alive = (n for n in leading.state.members() if n == context.node or context.is_connected(n))
+                is_old = _middle_age_s(leading, request) > waits * REPORT_WAIT_S
                 try:
-                    if all(leading.loads.node(node).is_up for node in alive):
+                    if not is_old and all(leading.loads.node(node).is_up for node in alive):
                         return await act(leading, request)
                 except NoQuorumError as refused:
                     if not refused.field:  # of the placement group itself
@@ -378,6 +383,15 @@ class PlacementAdmin:
             ),
             idle=idle,
         )
+
+
+def _middle_age_s(leading: Leading, request: Any) -> float:
+    """Of the report by which the request would split, with some time for its way here. 0: it needs none."""
+    if not (isinstance(request, pb.SplitShardRequest) and request.middle):
+        return 0.0
+    if (load := leading.loads.shards.get(request.group)) is None:
+        return math.inf if request.group in leading.state.shards else 0.0
+    return leading.loads.node(load.leader).heard_ms_ago / 1000 + REPORT_WAIT_S
 
 
 def node_message(leading: Leading, number: int) -> pb.Node:
