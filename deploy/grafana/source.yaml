@@ -209,11 +209,15 @@ fleets:
   figures:
     Workers ready:
       about: Workers that can take jobs. Scrape them as the job holdfast-worker.
-      query: sum(holdfast_worker_ready) or 0 * max(up)
+      query: sum(holdfast_worker_ready) or 0 * max(up{job="holdfast-worker"})
+      empty: not scraped
       alert: HoldfastWorkerDown
     Jobs running:
       about: Jobs that a worker holds, and that neither start nor retry.
-      query: sum(max by (namespace, name) (holdfast_job_running)) or 0 * max(up)
+      query: >-
+        max(holdfast_jobs_running)
+        or (0 * max(holdfast_namespace_shards) unless on () holdfast_namespace_shards{namespace="holdfast.jobs"})
+      empty: not known
     Jobs without a worker:
       about: Jobs that wait for a worker or for an operator. Paused jobs do not count.
       query: >-

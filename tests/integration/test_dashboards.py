@@ -167,6 +167,7 @@ def test_the_figures_equal_a_counted_load(site):
         ("namespace", "Keys"): {"Keys": KEYS},
         ("namespace", "Size and budget"): {"size": size, "budget": 100 << 20},
         ("fleets", "Workers ready"): {"Workers ready": 0},
+        ("fleets", "Jobs running"): {"Jobs running": 0},
     })  # fmt: skip
     assert sum(site.totals("cluster", "Leaders").values()) == 5
     assert site.totals("namespace", "Use of limits")["keys"] == KEYS / 10_000
@@ -265,4 +266,5 @@ def test_a_lost_majority_shows(site):
         ("namespace", "Size"): {},
         ("fleets", "Waiting changes"): {},
         ("fleets", "Jobs without a worker"): {},
+        ("fleets", "Jobs running"): {},
     })  # fmt: skip

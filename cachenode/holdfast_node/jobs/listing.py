@@ -79,12 +79,15 @@ def entries_of(keys: Buckets) -> Iterator[Entry]:
 
 def job_samples(keys: Buckets) -> Iterator[tuple[str, tuple[str, ...], int]]:
     """Metrics from the keys of the namespace of jobs. A node reports them, as no worker may be left."""
+    running = 0
     for entry in entries_of(keys):
+        running += entry.phase == "running"
         labels = entry.job.namespace, entry.job.name
         if not entry.holder and entry.phase != "done":
             yield "job_unheld", (*labels, entry.phase), 1
         if _abort_reason(entry):
             yield "rollout_aborted", labels, 1
+    yield "jobs_running", (), running
 
 
 def _abort_reason(entry: Entry) -> str:

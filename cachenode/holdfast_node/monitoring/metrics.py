@@ -276,6 +276,7 @@ METRICS: tuple[Described, ...] = (
         "When the latest backup of the whole cluster finished. 0: this node knows of none.",
     ),
     Described("holdfast_backup_partial_timestamp_seconds", "gauge", (), "The same for a backup with -n."),
+    Described("holdfast_jobs_running", "gauge", (), "Jobs in the phase running. One node reports them."),
     Described(
         "holdfast_job_unheld",
         "gauge",
@@ -370,7 +371,7 @@ _LABELLED = (
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),
-    *("queue_uncopied_keys", "namespace_shards", "namespace_led_shards"),
+    *("queue_uncopied_keys", "namespace_shards", "namespace_led_shards", "jobs_running"),
     *("mirror_age_seconds", "namespace_evicts", "namespace_limit", "job_unheld", "rollout_aborted"),
 )
 

@@ -60,10 +60,13 @@ class Entry(NamedTuple):
 
     @property
     def progress(self) -> Progress | None:
-        """The latest report. It has a lag only while the job runs."""
+        """The latest report. A job that does not run has no lag, and does nothing, such as "connected"."""
         if self.status is None or self.phase == "running":
             return self.status.progress if self.status else None
-        return msgspec.structs.replace(self.status.progress, lag_s=None)
+        last = self.status.progress
+        details = {name: None if name == "lag_keys" else value for name, value in last.details.items()}
+        doing = last.doing if self.phase == "done" else ""
+        return msgspec.structs.replace(last, doing=doing, lag_s=None, details=details)
 
     def changed(self, **fields: Any) -> dict[str, Any]:
         """The next definition, as plain JSON, so that the fields of newer releases stay."""
