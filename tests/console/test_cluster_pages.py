@@ -160,6 +160,7 @@ def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
     down = status.nodes[0]
     down.state, down.problem = down.STATE_DOWN, "is down"
     down.leaders, down.bytes, down.uncounted_shards = 0, 0, 2
+    status.nodes[1].disk = "fault"
     status.nodes.add(id=4, expected=True)
     status.placement_problem, partial.severity = "it has not answered", "SEVERITY_WARNING"
     answer_with(page, status)
@@ -174,6 +175,8 @@ def test_what_is_not_known_is_not_shown_as_zero(page, cluster):
         expect(cells(page, table, "Keys")).to_have_text(["≥ 7", UNKNOWN])
         expect(cells(page, table, "Hit ratio")).to_have_text([UNKNOWN, UNKNOWN])
     page.goto(cluster.url("nodes"))
+    expect(cells(page, "Nodes", "State").nth(1)).to_have_text("Disk fault")
+    expect(page.get_by_text("1 down, 1 with a full or faulty disk")).to_be_visible()
     for column in ("Load", "Leaders", "Data"):
         expect(cells(page, "Nodes", column).first).to_have_text(UNKNOWN)
     status.placement_problem, partial.state = "", "STATE_DEGRADED"

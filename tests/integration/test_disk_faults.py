@@ -56,6 +56,8 @@ def check_out_of_service(cluster: ProcessCluster, node: NodeProcess, why: str) -
     found = [each for each in done.json()["findings"] if each["kind"] == "disk-fault"]
     assert (done.status, [each["node"] for each in found]) == (1, [node.number])
     assert why in found[0]["text"]
+    listed = Holdfast(cluster.endpoints).json("node", "list")
+    assert [each["id"] for each in listed if each["disk"] == "fault"] == [node.number]
     with holdfast.connect_blocking(cluster.endpoints, timeout_s=30) as client:
         client.put("k", why)
 

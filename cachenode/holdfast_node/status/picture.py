@@ -31,6 +31,12 @@ class Report(NamedTuple):
     answer: placement.ListReplicasResponse
     at: float
 
+    @property
+    def disk(self) -> str:
+        """As Node.disk. Releases that give no figures do not tell."""
+        states = (state for state in ("fault", "full", "low") if f"disk-{state}" in self.answer.own_problems)
+        return next(states, "ok" if self.answer.HasField("figures") else "")
+
 
 class DueReplicas(NamedTuple):
     """counts: by namespace, how many a shard should have by now. The placement group has the name ""."""
@@ -74,11 +80,7 @@ class Picture:
         self.rates: defaultdict[str, Sums] = defaultdict(Sums)
         self.hot_keys = _hot_keys(reports.values())
         self._totals: dict[int, tuple[float, dict[str, Sums]]] = {}
-        self._bad_disks = {
-            node
-            for node, each in reports.items()
-            if {"disk-full", "disk-fault"} & {*each.answer.own_problems}
-        }
+        self._bad_disks = {node for node, each in reports.items() if each.disk in ("full", "fault")}
         before = before if before is not None and before.at < at < before.next_at + RECENT_S else None
         for shard in overview.groups:
             found = list(problems.shard_problems(overview, shard))
@@ -161,6 +163,7 @@ class Picture:
             each.leaders, each.replicas = leaders[each.id], replicas[each.id]
             each.bytes, each.uncounted_shards = sizes[each.id], uncounted[each.id]
             each.problem = self.overview.unanswered.get(each.id, "")
+            each.disk = reports[each.id].disk if each.id in reports else ""
             if each.id not in reports:
                 each.state = each.STATE_DOWN
             elif reports[each.id].answer.HasField("disk_free_bytes"):

@@ -16,6 +16,7 @@ from holdfast_cli.admin.overview import (
     placement_fields,
     placement_text,
     shard_row_fields,
+    state_text,
 )
 from holdfast_cli.admin.plan_output import plan_fields
 from holdfast_cli.calls import ask
@@ -65,7 +66,7 @@ def status(options: Options) -> None:
     Also shows where the placement group is. It stores the shard map and plans all changes to it.
     """
     overview, (running, why) = ask(
-        options, lambda admin: asyncio.gather(survey.overview(admin), _running_plans(admin))
+        options, lambda admin: asyncio.gather(survey.overview(admin, with_disks=True), _running_plans(admin))
     )
     warn(options, *overview.warnings)
     rows = [shard_row_fields(overview, shard) for shard in overview.shards]
@@ -79,7 +80,9 @@ def status(options: Options) -> None:
         "unanswered": list(overview.unanswered),
     }
     states = {node.id: _state_text(overview, node) for node in overview.nodes}
-    up = f"{list(states.values()).count('up')} of {count_text(len(states), 'node')} up"
+    up = f"{sum(state.startswith('up') for state in states.values())} of {count_text(len(states), 'node')} up"
+    if unusable := sum(node.disk in ("full", "fault") for node in overview.nodes):
+        up += f" ({unusable} with a full or faulty disk)"
     remark(options, f"cluster {overview.cluster_id}: {up}, {_shards_text(rows)}, {_content_text(rows)}")
     columns: Columns[Node] = {
         "NODE": "id", "ADDRESS": "address", "STATE": ("id", states.get), "SCHEDULING": "standing",
@@ -103,8 +106,7 @@ def status(options: Options) -> None:
 
 def _state_text(overview: Overview, node: Node) -> str:
     """The state of a node as other nodes see it, unless it did not answer this command."""
-    state = node_state(node)
-    return "no answer" if state == "up" and node.id in overview.unanswered else state
+    return "no answer" if node_state(node) == "up" and node.id in overview.unanswered else state_text(node)
 
 
 def _leaders(node: Node, rows: list[Fields]) -> int | None:

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import click
+from holdfast._shared.status.advice import CRITICAL
 from holdfast._shared.status.overview import PLANS_MAX, Overview
 from holdfast._shared.status.problems import (
     Problem,
@@ -23,7 +24,7 @@ from holdfast._shared.status.problems import (
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.admin import comparison as replicas
-from holdfast_cli.admin.cluster_health import node_findings
+from holdfast_cli.admin.cluster_health import further_findings, node_findings
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_ERROR, Options, cluster_options, note
 from holdfast_cli.lazy import placement_pb2 as pb
@@ -112,13 +113,12 @@ async def _check(admin: Connection, wait_s: float) -> tuple[Overview, list[Field
         }
         for shard, comparison in zip(overview.groups, comparisons, strict=True)
     ]
-    fragile = [
-        finding["text"] for finding in await node_findings(admin) if finding["kind"] == "no-redundancy"
-    ]
+    further = further_findings(await node_findings(admin), overview)
+    critical = [finding["text"] for finding in further if finding["severity"] == CRITICAL]
     return (
         overview,
         rows,
-        [*_texts(node_problems(overview)), *fragile, *await _planner_problems(admin, overview)],
+        [*_texts(node_problems(overview)), *critical, *await _planner_problems(admin, overview)],
     )
 
 
@@ -139,7 +139,7 @@ def check(ctx: click.Context, options: Options, wait_s: float) -> None:
     - its replicas are spread over as many zones and hosts as possible
     For the cluster:
     - no node is down
-    - no shard lacks the replicas to survive the loss of a node, as after a recovery
+    - `cluster health` finds no other problem, such as a faulty disk or lost replicas
     - no plan is overdue
     - every node has its share of data and leaders
 

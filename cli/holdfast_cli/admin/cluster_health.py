@@ -49,7 +49,7 @@ def health(ctx: click.Context, options: Options) -> None:
     It warns too while a cluster that has grown still lacks replicas. Warnings do not change the exit code.
     """
     overview, found = ask(options, lambda admin: asyncio.gather(survey.overview(admin), node_findings(admin)))
-    further = list(_further(found, overview))
+    further = list(further_findings(found, overview))
     warn(options, *overview.warnings)
     problems = [_problem_fields(problem) for problem in sorted(find_problems(overview), key=rank_of)]
     problems += [finding for finding in further if finding["severity"] == CRITICAL]
@@ -98,7 +98,7 @@ async def node_findings(admin: Connection) -> list[Fields]:
     return [_fields(Problem("unchecked", f"only nodes and shards were checked: {why}"), severity, "", more=0)]
 
 
-def _further(findings: list[Fields], overview: Overview) -> Iterator[Fields]:
+def further_findings(findings: list[Fields], overview: Overview) -> Iterator[Fields]:
     """The findings that the command does not make itself."""
     for finding in findings:
         if finding["kind"] not in FOUND_KINDS:

@@ -11,7 +11,6 @@ from holdfast._shared.status.overview import (
     clock_offset_ms,
     has_report,
     has_settings,
-    node_state,
     scheduling_state,
 )
 
@@ -23,6 +22,7 @@ from holdfast_cli.admin.overview import (
     offset_text,
     read_overview,
     replica_fields,
+    state_text,
     unknown_replica_fields,
 )
 from holdfast_cli.calls import ask
@@ -60,7 +60,7 @@ $ holdfast node show 2
 """
 
 _COLUMNS: Columns[Node] = {
-    "NODE": "id", "ADDRESS": "address", "HTTP": "http", "ZONE": "zone", "STATE": "state",
+    "NODE": "id", "ADDRESS": "address", "HTTP": "http", "ZONE": "zone", "STATE": state_text,
     "SCHEDULING": "standing", "PID": "pid", "VERSION": "version", "REPLICAS": "replicas",
     "LEADERS": "leaders", "SIZE": ("bytes", size_text), "MEMORY": memory_text,
 }  # fmt: skip
@@ -80,11 +80,12 @@ def register(root: click.Group) -> None:
 def list_nodes(options: Options) -> None:
     """Lists all nodes.
 
-    STATE is up or down. SCHEDULING is whether the planner places replicas on the node: serving (yes),
+    STATE is up or down, and adds disk-low, disk-full or disk-fault: see `holdfast cluster health`.
+    SCHEDULING is whether the planner places replicas on the node: serving (yes),
     cordoned, draining or expected to join (no). MEMORY is the share of its limit that the node uses;
     full: shards that never evict refuse to grow.
     """
-    nodes, warnings = ask(options, survey.nodes)
+    nodes, warnings = ask(options, lambda admin: survey.nodes(admin, with_disks=True))
     warn(options, *warnings)
     print_rows(options, nodes, _COLUMNS, node_fields)
 
@@ -109,7 +110,7 @@ def show(options: Options, node: int) -> None:
 
     They include its replica of the placement group, if it has one.
     """
-    overview = read_overview(options)
+    overview = read_overview(options, with_disks=True)
     found = next((entry for entry in overview.nodes if entry.id == node), None)
     if found is None:
         raise CommandError(f"no node {node}; the nodes are {', '.join(str(n.id) for n in overview.nodes)}")
@@ -117,7 +118,7 @@ def show(options: Options, node: int) -> None:
     offset = f"clock offset {offset_text(offset_ms) or 'unknown'}"
     remark(
         options,
-        f"node {node} at {found.address}: {node_state(found)}, pid {pid}, {offset}",
+        f"node {node} at {found.address}: {state_text(found)}, pid {pid}, {offset}",
         _scheduling_text(found),
     )
     states = _replicas_on(overview, node)

@@ -30,9 +30,9 @@ REPLICA_FIELDS = (
 )
 
 
-def read_overview(options: Options) -> Overview:
+def read_overview(options: Options, *, with_disks: bool = False) -> Overview:
     """Asks all nodes, and prints their warnings."""
-    overview = ask(options, survey.overview)
+    overview = ask(options, lambda admin: survey.overview(admin, with_disks=with_disks))
     warn(options, *overview.warnings)
     return overview
 
@@ -110,7 +110,7 @@ def node_fields(node: Node) -> Fields:
     return {
         **json_fields(node, "id address http zone"),
         "state": node_state(node),
-        **json_fields(node, "pid? version tls?"),
+        **json_fields(node, "disk? pid? version tls?"),
         "insecure": node.insecure if node.tls or node.insecure else None,
         "standing": scheduling_state(node) if known else None,
         "incarnation": f"{node.incarnation:016x}" if node.incarnation else None,
@@ -126,6 +126,11 @@ def node_fields(node: Node) -> Fields:
         **json_fields(node, "heard_ms_ago? memory_used_bytes? memory_limit_bytes?"),
         "memory_full": node.memory_full if node.memory_limit_bytes else None,
     }
+
+
+def state_text(node: Node) -> str:
+    """Up or down, with what is wrong with its disk."""
+    return node_state(node) + (f",disk-{node.disk}" if node.disk not in ("", "ok") else "")
 
 
 def keys_text(shard: Shard) -> str | None:

@@ -16,6 +16,7 @@ from holdfast._shared.protocol.shard_messages import shard_of
 from holdfast._shared.status.overview import NodeReplica, Overview
 from holdfast.errors import HoldfastError
 from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1.cluster_pb2 import GetStatusRequest
 
 MAP_READS_MAX: Final = 3
 """A split, merge or move may end between the answers that make an overview. Then they are read again."""
@@ -29,13 +30,15 @@ class Replicas(NamedTuple):
     reported: tuple[tuple[int, str], ...]
 
 
-async def overview(admin: Connection) -> Overview:
+async def overview(admin: Connection, *, with_disks: bool = False) -> Overview:
     """Asks one node for the map and the nodes, then every node for its replicas.
 
     It also asks nodes that another one reports as down: only the connection between the two may be broken.
     """
     for _ in range(MAP_READS_MAX):
-        mapped, (known, warnings) = await asyncio.gather(admin.get_map(pb.GetMapRequest()), nodes(admin))
+        mapped, (known, warnings) = await asyncio.gather(
+            admin.get_map(pb.GetMapRequest()), nodes(admin, with_disks=with_disks)
+        )
         own = await replicas(admin, (node for node in known if not node.expected))
         shards = wire.shard_map(mapped.map)
         group = shard_of(mapped.placement) if mapped.placement.replicas else None
@@ -48,10 +51,21 @@ async def overview(admin: Connection) -> Overview:
     return found
 
 
-async def nodes(admin: Connection) -> tuple[list[pb.Node], tuple[str, ...]]:
-    """All nodes, ordered by id, and warnings about them."""
-    answer = await admin.list_nodes(pb.ListNodesRequest())
+async def nodes(admin: Connection, *, with_disks: bool = False) -> tuple[list[pb.Node], tuple[str, ...]]:
+    """All nodes, ordered by id, and warnings about them. with_disks: also their field `disk`."""
+    listing = admin.list_nodes(pb.ListNodesRequest())
+    answer, disks = await asyncio.gather(listing, _disks(admin)) if with_disks else (await listing, {})
+    for node in answer.nodes:
+        node.disk = disks.get(node.id, "")
     return sorted(answer.nodes, key=lambda node: node.id), (*_open_nodes(answer.nodes), *answer.warnings)
+
+
+async def _disks(admin: Connection) -> dict[int, str]:
+    """Node.disk by id. The nodes are worth listing without it, so this does not fail."""
+    try:
+        return {node.id: node.disk for node in (await admin.get_status(GetStatusRequest())).nodes}
+    except HoldfastError:
+        return {}
 
 
 async def replicas(

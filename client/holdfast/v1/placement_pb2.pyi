@@ -182,6 +182,7 @@ class Node(_message.Message):
     MEMORY_FULL_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     """gRPC address, HOST:PORT."""
@@ -237,6 +238,10 @@ class Node(_message.Message):
     """Only in Cluster.GetStatus: why it has not answered, for people, such as "is down". Empty: it has."""
     disk_free_bytes: _builtins.int
     """Only in Cluster.GetStatus: the free space on the disk of its data. Absent: not known."""
+    disk: _builtins.str
+    """Only in Cluster.GetStatus: "ok", or "low", "full" or "fault", as the findings disk-low, disk-full and disk-fault.
+    Empty: not known.
+    """
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -270,10 +275,11 @@ class Node(_message.Message):
         memory_full: _builtins.bool = ...,
         problem: _builtins.str = ...,
         disk_free_bytes: _builtins.int | None = ...,
+        disk: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "disk_free_bytes", b"disk_free_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "disk_free_bytes", b"disk_free_bytes", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "memory_full", b"memory_full", "memory_limit_bytes", b"memory_limit_bytes", "memory_used_bytes", b"memory_used_bytes", "peer_port", b"peer_port", "pid", b"pid", "problem", b"problem", "replicas", b"replicas", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "disk", b"disk", "disk_free_bytes", b"disk_free_bytes", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "memory_full", b"memory_full", "memory_limit_bytes", b"memory_limit_bytes", "memory_used_bytes", b"memory_used_bytes", "peer_port", b"peer_port", "pid", b"pid", "problem", b"problem", "replicas", b"replicas", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015

@@ -16,6 +16,7 @@ from click.testing import CliRunner, Result
 from holdfast._connect import Connecting
 from holdfast.testing import FakeClient
 from holdfast.v1 import cache_pb2, placement_pb2, types_pb2
+from holdfast.v1.cluster_pb2_grpc import add_ClusterServicer_to_server
 from holdfast.v1.placement_pb2_grpc import PlacementServicer, add_PlacementServicer_to_server
 from holdfast_cli.app import root
 from holdfast_cli.commands import Options
@@ -100,6 +101,8 @@ def serving(service: ScriptedPlacement, address: str = "127.0.0.1:0") -> Iterato
     with ThreadPoolExecutor(2) as threads:
         server = grpc.server(threads)
         add_PlacementServicer_to_server(service, server)
+        if hasattr(service, "GetStatus"):
+            add_ClusterServicer_to_server(service, server)
         port = server.add_insecure_port(address)
         server.start()
         try:

@@ -18,7 +18,7 @@ import {
   useStatus,
 } from "../kit.js";
 import { atLeast, figure, Gauge, isOn, isUp, listed, nodeLink, UNKNOWN } from "./cluster/cells.js";
-import { isCordoned, isDrained, isHeard, loadOf, membersOf, memoryOf, stateOf } from "./cluster/node-state.js";
+import { isCordoned, isDrained, isHeard, loadOf, membersOf, memoryOf, stateOf, troubleOf } from "./cluster/node-state.js";
 import { mayMonitor, NeedsMonitor, Nothing, OwnFindings, PlacementProblem } from "./cluster/sections.js";
 import { ShardTable } from "./cluster/shard-table.js";
 import { useShards } from "./cluster/use-shards.js";
@@ -84,13 +84,14 @@ function columnsOf(status) {
 function Summary({ status }) {
   const nodes = membersOf(status);
   const up = nodes.filter(isUp);
+  const trouble = troubleOf(nodes);
   const busiest = up.filter((node) => isHeard(node, status)).sort((a, b) => loadOf(b, status) - loadOf(a, status))[0];
   const tightest = up.filter((node) => node.diskFreeBytes).sort((a, b) => a.diskFreeBytes - b.diskFreeBytes)[0];
   const zones = new Set(nodes.map((node) => node.zone).filter(Boolean)).size;
   const leader = status.placementStatus?.leader;
   return html`<${Stats}>
-    <${Stat} label="Nodes up" value="${up.length} of ${nodes.length}" tone=${up.length < nodes.length && "bad"}
-      hint=${zones ? `In ${format.plural(zones, "zone")}` : "No zones are set"} />
+    <${Stat} label="Nodes up" value="${up.length} of ${nodes.length}" tone=${trouble && "bad"}
+      hint=${trouble || (zones ? `In ${format.plural(zones, "zone")}` : "No zones are set")} />
     <${Stat} label="Highest load" value=${format.percent(busiest ? loadOf(busiest, status) : null)}
       hint=${busiest && `Node ${busiest.id}`} />
     <${Stat} label="Least free disk" value=${format.bytes(tightest?.diskFreeBytes ?? null)}

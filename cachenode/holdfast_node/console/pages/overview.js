@@ -16,7 +16,7 @@ import {
   useStatus,
 } from "../kit.js";
 import { isUp, namespaceLink } from "./cluster/cells.js";
-import { badgesOf, loadOf, membersOf } from "./cluster/node-state.js";
+import { badgesOf, hasBadDisk, loadOf, membersOf, troubleOf } from "./cluster/node-state.js";
 import { rateText, sizeText, totalText } from "./cluster/usage.js";
 import { Findings, Health, namespaceBadge } from "./overview/findings.js";
 import { Fleets } from "./overview/fleet.js";
@@ -37,11 +37,11 @@ const LATENCIES = [
 const total = (namespaces, field) => format.sum(namespaces, (each) => each.namespace[field]);
 
 function NodesStat({ nodes }) {
-  const down = nodes.filter((node) => !isUp(node)).length;
+  const trouble = troubleOf(nodes);
   const versions = new Set(nodes.map((node) => node.version).filter(Boolean));
   const version = versions.size === 1 ? `Version ${[...versions][0]}` : format.plural(versions.size, "version");
-  return html`<${Stat} label="Nodes up" value="${nodes.length - down} of ${nodes.length}" tone=${down > 0 && "bad"}
-    hint=${down > 0 ? `${format.count(down)} down` : version} />`;
+  return html`<${Stat} label="Nodes up" value="${nodes.filter(isUp).length} of ${nodes.length}" tone=${trouble && "bad"}
+    hint=${trouble || version} />`;
 }
 
 function ShardsStat({ namespaces }) {
@@ -77,10 +77,11 @@ function Node({ node, status }) {
   </li>`;
 }
 
-/** Those that are down come first, so that a large cluster does not hide them. */
+/** Those that are down or have a bad disk come first, so that a large cluster does not hide them. */
 function Nodes({ status }) {
   const { nodes } = status;
-  const shown = nodes.length > NODES_MAX ? nodes.toSorted((a, b) => isUp(a) - isUp(b)).slice(0, NODES_MAX) : nodes;
+  const works = (node) => isUp(node) && !hasBadDisk(node);
+  const shown = nodes.length > NODES_MAX ? nodes.toSorted((a, b) => works(a) - works(b)).slice(0, NODES_MAX) : nodes;
   return html`<${Card} title="Nodes and their load" flush actions=${html`<a href=${href("nodes")}>All nodes</a>`}>
     <ul class="items">${shown.map((node) => html`<${Node} key=${node.id} node=${node} status=${status} />`)}</ul>
   <//>`;

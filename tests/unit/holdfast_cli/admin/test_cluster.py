@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1.cluster_pb2 import GetStatusResponse
+from holdfast.v1.cluster_pb2_grpc import ClusterServicer
 from holdfast_node.feature_levels import FEATURES, LEVEL_MAX
 
 from tests.unit.holdfast_cli.console import Console, ScriptedPlacement, serving, shard
@@ -91,3 +93,23 @@ def test_upgrade_tells_what_a_level_brings_whoever_answers(active, following, to
     answer = pb.GetUpgradeResponse(upgrade={"active_level": active, "next_level": following, "brings": told})
     with serving(ScriptedAdmin(GetUpgrade=answer)) as address:
         assert f"  - {shown}" in Console().run("cluster", "upgrade", "--endpoints", address).stderr
+
+
+class WithFullDisk(ScriptedAdmin, ClusterServicer):
+    def GetStatus(self, request, context):  # noqa: N802
+        finding = {"kind": "disk-full", "severity": "SEVERITY_CRITICAL", "text": "no space"}
+        return GetStatusResponse(nodes=[{"id": 1, "disk": "full"}], findings=[finding])
+
+
+def test_a_node_with_a_full_disk_is_not_plainly_up():
+    """Scripts still get `up` as its state, and the disk in a field of its own."""
+    service = WithFullDisk()
+    with serving(service) as address:
+        service._nodes = [pb.Node(id=1, address=address, state=UP)]
+        for line in ("node list", "node show 1", "cluster status"):
+            assert "up,disk-full" in Console().run(*line.split(), "--endpoints", address).output
+        (node,) = Console().json("node", "list", "--endpoints", address)
+        check = Console().run("cluster", "check", "--endpoints", address)
+
+    assert (node["state"], node["disk"]) == ("up", "full")
+    assert (check.exit_code, "no space" in check.stderr) == (1, True)

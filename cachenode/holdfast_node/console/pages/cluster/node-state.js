@@ -8,8 +8,13 @@ export const isDrained = (node) => node.draining && !node.replicas;
 /** A node that was added but has not started yet is not down. */
 export const membersOf = (status) => status.nodes.filter((node) => !node.expected);
 
-const hasFinding = (kind, node, status) =>
-  status.findings?.some((finding) => finding.kind === kind && finding.node === node.id);
+export const hasBadDisk = (node) => node.disk === "fault" || node.disk === "full";
+
+/** What a count of the nodes that are up must not hide. Empty: nothing. */
+export function troubleOf(nodes) {
+  const [down, disks] = [nodes.filter((node) => !isUp(node)).length, nodes.filter(hasBadDisk).length];
+  return [down && `${down} down`, disks && `${disks} with a full or faulty disk`].filter(Boolean).join(", ");
+}
 
 /** The gravest first. "Up" is there only if there is nothing else to say. */
 export function badgesOf(node, status) {
@@ -17,9 +22,9 @@ export function badgesOf(node, status) {
   if (node.expected) return [badge("neutral", "Not started")];
   const badges = [
     !isUp(node) && badge("bad", node.problem ? "Down" : "Cut off"),
-    hasFinding("disk-fault", node, status) && badge("bad", "Disk fault"),
-    hasFinding("disk-full", node, status) && badge("bad", "Disk full"),
+    hasBadDisk(node) && badge("bad", `Disk ${node.disk}`),
     node.memoryFull && badge("bad", "Memory full"),
+    node.disk === "low" && badge("warn", "Disk low"),
     node.draining && badge("warn", isDrained(node) ? "Drained" : "Draining"),
     isCordoned(node, status) && badge("info", "Cordoned"),
   ].filter(Boolean);
