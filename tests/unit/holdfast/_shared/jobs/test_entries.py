@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from holdfast import Item
 from holdfast._shared.jobs.entries import entries_in, workers_of
-from holdfast._shared.jobs.records import Worker
+from holdfast._shared.jobs.records import Progress, Worker
 
 TTL_MS = 900_000
 
@@ -56,3 +56,13 @@ def test_a_changed_definition_keeps_the_fields_of_newer_releases():
     changed = next(entries_in(ITEMS)).changed(paused=True)
 
     assert changed == msgspec.json.decode(KEYS[b"v1/jobs/shop/a"]) | {"paused": True, "generation": 2}
+
+
+def test_a_job_without_a_worker_keeps_only_what_it_has_achieved():
+    """What it did last, and how far it was behind, say nothing about the present."""
+    entry = next(entries_in(ITEMS))
+    last = Progress(doing="connected", done=7, lag_s=0.0, details={"lag_keys": 0})
+    entry = entry._replace(status=msgspec.structs.replace(entry.status, progress=last))
+
+    assert entry.progress == last
+    assert entry._replace(holder="").progress == Progress(done=7, details={"lag_keys": None})

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import grpc
+import holdfast
 import pytest
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -68,6 +69,20 @@ async def ended(stub: Any, number: int) -> pb.Plan:
         if plan.ended_ms:
             return plan  # type: ignore[no-any-return]
         await asyncio.sleep(0.02)
+
+
+def test_a_split_just_after_a_load_takes_the_new_middle(tmp_path: Path) -> None:
+    """The latest report is that of an empty shard, and then that of a smaller one."""
+
+    async def scenario(stub: Any) -> None:
+        (node,) = (await stub.ListNodes(pb.ListNodesRequest())).nodes
+        async with holdfast.connect(node.address) as client:
+            for count, middle in ((10, b"05"), (40, b"20")):
+                await client.put_many({f"{number:02}": "x" for number in range(count)})
+                split = await stub.SplitShard(pb.SplitShardRequest(group=2, middle=True, dry_run=True))
+                assert split.plan.targets[1].start == middle
+
+    on_node(tmp_path, scenario)
 
 
 def test_split_and_merge_return_their_plan(tmp_path: Path) -> None:
