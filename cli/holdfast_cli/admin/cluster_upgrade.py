@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import click
-from holdfast_node.feature_levels import FEATURES, LEVEL_MAX
 
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import Options, cluster_options, note
@@ -70,6 +69,8 @@ def _upgrade_fields(upgrade: Upgrade, *, changed: bool) -> Fields:
 
 def _brings(upgrade: Upgrade) -> list[str]:
     """The node that has answered has no texts for the levels of newer nodes, and this program may not."""
+    from holdfast_node.feature_levels import FEATURES, LEVEL_MAX  # no help page loads the server
+
     levels = range(upgrade.active_level + 1, upgrade.next_level + 1)
     own = [text for level, texts in FEATURES.items() if level in levels for text in texts]
     if not levels or upgrade.next_level <= LEVEL_MAX:

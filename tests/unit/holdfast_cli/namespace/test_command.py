@@ -163,7 +163,11 @@ def test_list_and_show_have_the_promised_fields():
         missing = Console().run("namespace", "show", "flet", "--endpoints", address)
 
     assert [row["name"] for row in rows] == ["default", "fleet"]
-    assert set(rows[0]) == set(one) - {"watches", "total", "recent", "unanswered", "consumers"} == FIELDS
+    assert (
+        set(rows[0])
+        == set(one) - {"watches", "total", "recent", "partial", "unanswered", "consumers"}
+        == FIELDS
+    )
     assert (rows[0]["eviction"], rows[0]["budget_bytes"], rows[0]["unit_separator"]) == ("clock", None, "/")
     assert (missing.exit_code, "the namespaces are default, fleet" in missing.stderr) == (1, True)
 
