@@ -114,7 +114,7 @@ def _job_problem(entry: Entry) -> str:
         return f"its job is paused: run `holdfast job resume {entry.job.path}`"
     if entry.latest and entry.latest.problem:
         return patches.printable(entry.latest.problem)
-    return "" if entry.holder else "no worker has taken it yet. If none runs, start `holdfast worker`"
+    return "" if entry.holder else "no worker holds it. If none runs, start `holdfast worker`"
 
 
 def new_record(request: pb.RolloutsStartRequest, now_ms: int, home: int = 0) -> Record:

@@ -127,7 +127,7 @@ function Overview({ data, history }) {
   const hasRates = Boolean(rates); // they need the right to monitor, or to read a whole namespace
   const isEmpty = nodes && !findings && total(namespaces, "keys") + total(namespaces, "uncountedShards") === 0;
   const chart = (title, series, write) =>
-    html`<${Card} title=${title}>
+    html`<${Card} title=${title} description=${rates?.isPartial && "Not from all nodes"}>
       <${Chart} label=${title} points=${history} series=${series} write=${write} height=${CHART_HEIGHT} />
     <//>`;
   return html`
