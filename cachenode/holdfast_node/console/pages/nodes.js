@@ -18,7 +18,16 @@ import {
   useStatus,
 } from "../kit.js";
 import { atLeast, figure, Gauge, isOn, isUp, listed, nodeLink, UNKNOWN } from "./cluster/cells.js";
-import { isCordoned, isDrained, isHeard, loadOf, membersOf, memoryOf, stateOf, troubleOf } from "./cluster/node-state.js";
+import {
+  isCordoned,
+  isDrained,
+  isHeard,
+  loadOf,
+  membersOf,
+  memoryOf,
+  stateOf,
+  troubleOf,
+} from "./cluster/node-state.js";
 import { mayMonitor, NeedsMonitor, Nothing, OwnFindings, PlacementProblem } from "./cluster/sections.js";
 import { ShardTable } from "./cluster/shard-table.js";
 import { useShards } from "./cluster/use-shards.js";
