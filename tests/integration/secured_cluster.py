@@ -70,8 +70,8 @@ def all_connected(cluster):
 
 
 @contextmanager
-def secured(home, nodes=3, **settings):
-    cluster = SecuredCluster(home, nodes, **settings)
+def secured(home, nodes=3, kind=SecuredCluster, **settings):
+    cluster = kind(home, nodes, **settings)
     try:
         cluster.start(init=True)
         all_connected(cluster)

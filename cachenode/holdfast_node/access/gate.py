@@ -174,6 +174,22 @@ class Gate:
         self.sure_until = when
         self._has_settled.set()
 
+    @property
+    def needed_version(self) -> int:
+        """A node that checks callers in place of this one must have this version; 0: any."""
+        return self.table.version if self.enabled else self.revoked_version
+
+    async def reached(self, version: int) -> None:
+        """Waits for this version, or a later one. The listeners have run by then."""
+        changed = asyncio.Event()
+        self.listeners.add(changed.set)
+        try:
+            while self.table.version < version:
+                changed.clear()
+                await changed.wait()
+        finally:
+            self.listeners.discard(changed.set)
+
     # ---- callers ----
 
     def identify(self, claim: Claim) -> Identity:

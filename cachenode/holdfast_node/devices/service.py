@@ -76,6 +76,7 @@ class DevicesService:
         async def serve(request: pb.DevicesHistoryRequest, call: Call) -> pb.DevicesHistoryResponse:
             await self._context.formed()
             self._check(call.caller, "History", request)
+            self._clear(call, "History", request)
             return await device_history(request, call, self.store(request.namespace, call), key_history)
 
         return methods_of(pb, "Devices", {"History": serve})
@@ -106,9 +107,17 @@ class DevicesService:
             )
         return is_device
 
+    def _clear(self, call: Call, method: str, request: Any) -> bool:
+        """As `_check`, but only the rights. They are checked again if they change during the call."""
+        check = partial(authorize, call.caller, request.namespace, method, request)
+        is_device = self._context.gate.is_active and check()
+        call.clearance = call.caller.passed(check)
+        return is_device
+
     async def _set_schema(self, request: Any, call: Call) -> Any:
         await self._context.formed()
         self._check(call.caller, "SetSchema", request)
+        self._clear(call, "SetSchema", request)
         is_recorded = self._context.gate.enabled
         with recorded(call.caller, "Devices/SetSchema", request) if is_recorded else nullcontext():
             response = await methods.set_schema(self.store(request.namespace, call), request)
@@ -153,7 +162,7 @@ class DevicesService:
         try:
             # Again, because a right may have been revoked while the call waited.
             call, namespace = ticket.call, request.namespace
-            is_device = self._context.gate.is_active and authorize(call.caller, namespace, method, request)
+            is_device = self._clear(call, method, request)
             store = self.store(namespace, call)
             if is_device and method == "Get":
                 request.fetch = True

@@ -17,6 +17,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node.access.gate import Gate
 from holdfast_node.limits import WATCHES_PER_STREAM_MAX
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.context import NodeContext
@@ -62,7 +63,7 @@ class Signals:
         self._remotes = [remote for remote in self._remotes if not remote.link.is_over]
         remote = next((each for each in self._remotes if each.address == address and each.has_room), None)
         if remote is None:
-            self._remotes.append(remote := _Remote(address, self._forwarder))
+            self._remotes.append(remote := _Remote(address, self._forwarder, self._context.gate))
         return remote.open(namespace, key)
 
     @contextlib.contextmanager
@@ -88,9 +89,9 @@ class Signals:
 class _Remote:
     """The signals that share one stream to another node. It ends with the last of them."""
 
-    def __init__(self, address: str, forwarder: Forwarder) -> None:
+    def __init__(self, address: str, forwarder: Forwarder, gate: Gate) -> None:
         self.address = address
-        self.link = WatchLink(partial(relay, forwarder, address))
+        self.link = WatchLink(partial(relay, forwarder, gate, address))
         self._signals: set[Signal] = set()
         self._unproven: set[Signal] = set()
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)

@@ -51,7 +51,7 @@ class ClusterStore:
 
     def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
         self._context, self._gateway, self._read, self._schemas, self._large, self._scanning = shared
-        self._namespace, self._caller = namespace, call.caller.cleared(namespace)
+        self._namespace, self._caller = namespace, call.caller.cleared(namespace, call.clearance)
         self._call, self._answered_at = call, call.began
         self._has_begun, self._is_large, self._rules = False, False, ""
         self.now_ms, self.home, self.age_ms = 0, home, 0

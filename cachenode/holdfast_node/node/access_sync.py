@@ -203,9 +203,8 @@ class AccessSync:
                 gate.use(AccessTable(message.version, before.changed(message.rows).rows))
             # A leader of an earlier release names no poll. One from before a reboot may lie in the future.
             self._confirmed(min(now, message.asked_us / 1e6 or now) - message.age_ms / 1000)
-            for node, poll in self._polls.items() if is_new else ():
-                if poll.is_unheard and node != sender:
-                    self._pass_on(node)
+            if is_new:
+                self._tell_others(sender, message)
             if self._stored != message.version:
                 self._unstored.set()
 
@@ -216,6 +215,14 @@ class AccessSync:
         if node and self._core.node not in self._core.addresses.placement:
             return None
         return self._polls.get(node, _NO_POLL).version
+
+    def _tell_others(self, sender: int, update: AccessUpdate) -> None:
+        """A link may be stalled unnoticed. On it, the change must come before the entries that follow."""
+        for node in {each.id for each in self._core.addresses.nodes()} - {sender, self._core.node}:
+            if self._polls.get(node, _NO_POLL).is_unheard:
+                self._pass_on(node)
+            elif update.base:
+                self._core.send(node, update._replace(asked_us=_NO_POLL.asked_us))  # it proves nothing
 
     def _answer(self, node: int, poll: AccessPoll) -> None:
         controller = self._core.controller

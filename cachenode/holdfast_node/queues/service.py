@@ -193,9 +193,15 @@ class ChangesService:
 
     async def _enter_as_admin(self, method: str, request: Any, call: Call) -> str:
         namespace, act = await self._enter(request), f"Changes/{method}"
-        if self._context.gate.is_active and not call.caller.grants(act).administers(namespace):
-            what = f"call {act}, which needs the right admin on namespace {namespace}"
-            raise call.caller.denied(what, {"act": act, "namespace": namespace})
+        caller = call.caller
+
+        def check() -> None:
+            if self._context.gate.is_active and not caller.grants(act).administers(namespace):
+                what = f"call {act}, which needs the right admin on namespace {namespace}"
+                raise caller.denied(what, {"act": act, "namespace": namespace})
+
+        check()
+        call.clearance = caller.passed(check)
         return namespace
 
     def _place(self, namespace: str, field: str, key: bytes) -> bytes:

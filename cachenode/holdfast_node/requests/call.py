@@ -7,7 +7,7 @@ from enum import IntEnum
 from typing import Any, Final, Protocol
 
 from holdfast_node import limits
-from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.caller import Caller, Clearance
 from holdfast_node.tracing.spans import Span
 
 # A call is answered this long before its deadline, so that the caller learns the reason and the outcome.
@@ -73,12 +73,14 @@ class Call:
         traceparent: the header, unchecked.
         spans: of the traced calls that it serves; most have none.
         is_over: `end` was called.
+        clearance: how its service has checked the caller; None: it has not.
     """
 
     __slots__ = (
         "_at_end",
         "began",
         "caller",
+        "clearance",
         "deadline",
         "in_doubt",
         "is_forwarded",
@@ -103,6 +105,7 @@ class Call:
         self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
         self.is_forwarded = self.is_repeated = self.in_doubt = self.was_tried = self.is_over = False
         self.traceparent = b""
+        self.clearance: Clearance | None = None
         self.spans: tuple[Span, ...] = ()
         self._at_end: tuple[Callable[[], object], ...] = ()
 

@@ -57,6 +57,13 @@ class Credentials(NamedTuple):
     evidence: str = ""
 
 
+class Clearance(NamedTuple):
+    """A check that a caller has passed, by this version of the rights. It raises HoldfastError."""
+
+    version: int
+    check: Callable[[], object]
+
+
 def proof_of(secret: str) -> bytes:
     """What a node with this secret sends in its hello."""
     return hashlib.sha256(secret.encode(errors="replace")).digest()
@@ -64,6 +71,8 @@ def proof_of(secret: str) -> bytes:
 
 class Caller:
     """The caller of one call or stream. Checks raise HoldfastError."""
+
+    _clearance: Clearance | None = None
 
     def __init__(self, gate: Gate, credentials: Credentials, is_proof: Callable[[bytes], bool]) -> None:
         """is_proof: whether a member has sent this in its hello."""
@@ -146,7 +155,7 @@ class Caller:
         """
         gate, version = self._gate, self._evidence.partition(" ")[0]
         if self._is_cleared:
-            needed = gate.table.version if gate.enabled else gate.revoked_version
+            needed = gate.needed_version
         else:
             needed = 0 if version or self.claim.name in (NODE, LOCAL) else gate.revoked_version
         if not needed:
@@ -157,16 +166,21 @@ class Caller:
             message = f"the forwarding node has version {used} of the rights, not {needed}: try another node"
             raise error(Reason.STOPPED, message)
 
-    def cleared(self, namespace: str) -> Caller:
+    def passed(self, check: Callable[[], object]) -> Clearance:
+        """For `Call.clearance`, right after the check."""
+        return Clearance(self._gate.table.version, check)
+
+    def cleared(self, namespace: str, clearance: Clearance | None) -> Caller:
         """The same caller with a right to all keys, for a service that has made its own checks.
 
         It is this node unless its name matters, so that the operations of many callers can share a batch.
+        A call can wait for long, so `check` repeats the service's checks once the rights have changed.
         """
         other = Caller(self._gate, self._credentials, self._is_proof)
         settings = self._gate.settings_of(namespace)
         is_named = settings.keep_authors or settings.audit_writes or self.claim.name == LOCAL
         other.claim = self.claim if is_named else Claim(NODE)
-        other._is_cleared = True
+        other._is_cleared, other._clearance = True, clearance
         return other
 
     @property
@@ -264,6 +278,8 @@ class Caller:
 
     def check(self, namespace: str, op: Op, skip: int) -> None:
         """Checks one operation. skip: how many bytes of a place come before its key."""
+        if self._clearance is not None and self._clearance.version != self._gate.table.version:
+            self._clearance.check()
         rights = self.enter(namespace)
         if not rights.permit_all((op,), skip):
             lacking = rights.lacking(op, skip)

@@ -385,9 +385,12 @@ class Executor:
         return write
 
     def _read(self, batch: Batch, shard: Shard, how: How, ops: list[Op], after: Write | None) -> None:
-        read_at = self._context.now()
+        read_at, gate = self._context.now(), self._context.gate
+        table = gate.table
 
         def done(answer: Read | HoldfastError) -> None:
+            if (gate.table is not table or gate.awaits_leader) and not isinstance(answer, HoldfastError):
+                answer = self._late_refusal(batch, ops) or answer
             batch.reply(Reply(batch, shard, ops, answer, (read_at, self._context.now(), None, None)))
 
         level, bound_ms, or_linearizable = how
@@ -399,6 +402,17 @@ class Executor:
                 batch.refuse(ops, problem)
                 return
         shard.read(_LEVELS[level], bound_ms, or_linearizable, ops, token, batch.deadline, done, after, done)
+
+    def _late_refusal(self, batch: Batch, ops: list[Op]) -> HoldfastError | None:
+        """For reads that have waited while the rights changed, or came into doubt."""
+        gate, caller, namespace = self._context.gate, batch.caller, batch.namespace
+        if caller.is_local or not (gate.is_active or gate.awaits_leader):
+            return None
+        rights, skip = caller.rights_to(namespace), self._context.key_offset(namespace)
+        # A cleared batch has many callers. The next attempt checks each of them, and each operation.
+        if gate.awaits_leader or caller.is_cleared or not rights.permit_all(ops, skip):
+            return error(Reason.STOPPED, "the rights may have changed while the read waited: try again")
+        return None
 
 
 def take_apart(

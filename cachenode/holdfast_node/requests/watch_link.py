@@ -19,17 +19,23 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node.access.gate import Gate
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.call import Stream
 from holdfast_node.requests.messages import error_message
 
+_ACCESS_VERSION_TAG = pb.WatchResponse(access_version=1).SerializeToString()[:1]
 Receiver = Callable[[pb.WatchResponse], None]
 Serve = Callable[[Stream], Awaitable[None]]
 """Answers the requests of a stream until it breaks."""
 
 
-async def relay(forwarder: Forwarder, address: str, stream: Stream) -> None:
-    """Lets another node serve the stream. This node calls for itself, so it checks its caller's rights."""
+async def relay(forwarder: Forwarder, gate: Gate, address: str, stream: Stream) -> None:
+    """Lets another node serve the stream.
+
+    This node calls for itself, and checks the rights of its callers. So the stream stands still while the
+    other node has newer rights.
+    """
     call = forwarder.channel(address).stream_stream(wire.WATCH)(metadata=forwarder.metadata())
 
     async def send_requests() -> None:
@@ -41,7 +47,10 @@ async def relay(forwarder: Forwarder, address: str, stream: Stream) -> None:
     try:
         with contextlib.suppress(grpc.aio.AioRpcError):
             while (data := await call.read()) is not EOF:
-                await stream.write(data)
+                if data.startswith(_ACCESS_VERSION_TAG):
+                    await gate.reached(pb.WatchResponse.FromString(data).access_version)
+                else:
+                    await stream.write(data)
     finally:
         sender.cancel()
         call.cancel()

@@ -186,6 +186,7 @@ class Handlers:
         if self._may_have_rights and not is_trusted:
             await context.formed()
         rights.authorize(caller, name, request)
+        call.clearance = caller.passed(partial(rights.authorize, caller, name, request))
         if not (context.gate.enabled or self._audits_always or name.startswith("Access/")):
             return await method.serve(request, call)
         with rights.recorded(caller, name, request):

@@ -94,7 +94,7 @@ class WatchService:
             caller = context.caller(Credentials(is_local=True))
             await WatchStream(context, caller, stream, self._published, counts=False).run()
         else:
-            await relay(self._forwarder, context.address_of(node), stream)
+            await relay(self._forwarder, context.gate, context.address_of(node), stream)
 
 
 class _Published:
@@ -159,6 +159,7 @@ class WatchStream:
         self._outbox = Outbox(context.outboxes, stream, self._drop_events)
         self._is_sending = False  # batches that have left the queue
         self._packed = False
+        self._told_version = 0  # of the rights, to a node that relays the stream
         self._room = ReplayRoom(limits.STREAM_REPLAY_BYTES_MAX)
         self._wake = asyncio.Event()
         self._sent = asyncio.Event()
@@ -338,6 +339,10 @@ class WatchStream:
         context = self._context
         if context.gate.is_in_doubt():
             await context.gate.settled()
+        if self._caller.has_node_secret and self._queue and self._told_version < context.gate.needed_version:
+            self._told_version = context.gate.needed_version
+            await self._outbox.send(pb.WatchResponse(access_version=self._told_version).SerializeToString())
+            return True
         leaving, uncopied = self._leaving()
         if not leaving:
             return False

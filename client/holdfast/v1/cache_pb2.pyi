@@ -2903,6 +2903,7 @@ class WatchResponse(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     PROBE_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    ACCESS_VERSION_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
     started: _builtins.bool
     """Set in the first response to a start."""
@@ -2915,6 +2916,8 @@ class WatchResponse(_message.Message):
     sent it. 0: this answers no probe.
     """
     age_ms: _builtins.int
+    access_version: _builtins.int
+    """Only to nodes, and alone in its message: later responses need at least this version of the rights."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """All events of each revision: they are never split over responses."""
@@ -2948,10 +2951,11 @@ class WatchResponse(_message.Message):
         feature_level: _builtins.int = ...,
         probe: _builtins.int = ...,
         age_ms: _builtins.int = ...,
+        access_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "point", b"point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -47,7 +47,11 @@ class HistoryCalls:
         shard = context.routing.locate(namespace, place)
         if not isinstance(shard, HoldfastError):
             async with self._one_at_a_time:
-                return await _search(shard, key, place, request.limit or CHANGES_DEFAULT)
+                response = await _search(shard, key, place, request.limit or CHANGES_DEFAULT)
+            if not call.caller.is_local:
+                await context.gate.settled()
+            call.caller.check(namespace, Op(0, GET, key), 0)  # it may have waited through a revocation
+            return response
         if shard.reason is Reason.WRONG_SHARD and not call.is_forwarded:
             for replica in (replica for entry in shard.shards for replica in entry.replicas):
                 if context.is_connected(replica.node):

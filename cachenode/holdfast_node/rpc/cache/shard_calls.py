@@ -29,7 +29,7 @@ async def ask_patiently(
     before_retry: raises if the setting is gone, so that waiting cannot help.
     """
     while True:
-        step = Call(call.caller.cleared(asked.namespace), context.now())
+        step = Call(call.caller.cleared(asked.namespace, call.clearance), context.now())
         step.deadline, step.spans = call.deadline, call.spans
         if step.deadline <= step.began:
             raise error(Reason.DEADLINE, "the deadline has passed; the call is safe to retry")
