@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
-from itertools import pairwise
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import count, pairwise
 from typing import NamedTuple
 from unittest import mock
 
@@ -11,6 +13,7 @@ import pytest
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast_node.cache.encoding import commands
+from holdfast_node.cache.keyspace.history import PUT, CompactedError, History, change_of
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
 from holdfast_node.feature_levels import REJOINED_LEVEL
@@ -34,15 +37,19 @@ class Part(NamedTuple):
 class Namespace:
     """Shards, and a client that comes back now and then. written, seen: by key, as `watch` encodes events."""
 
-    def __init__(self, rng: random.Random, policy: Policy) -> None:
+    def __init__(self, rng: random.Random, policy: Policy, level: int = REJOINED_LEVEL) -> None:
         self.rng, self.policy = rng, policy
-        state = State(policy)
-        state.apply(commands.encode_level(STAMP, REJOINED_LEVEL))
-        self.shards = [WatchedShard(2, KeyRange(b"", b""), state, [])]
+        self.keeps_all = policy == Policy() and level >= REJOINED_LEVEL
+        self.shards = [WatchedShard(2, KeyRange(b"", b""), State(policy), [])]
+        self.upgrade(level)
         self.last_group = 2
         self.parts = [Part(KeyRange(b"", b""), (2, 0))]
         self.written: dict[bytes, list[bytes]] = {key: [] for key in KEYS}
         self.seen: dict[bytes, list[bytes]] = {key: [] for key in KEYS}
+
+    def upgrade(self, level: int = REJOINED_LEVEL) -> None:
+        for shard in self.shards:
+            shard.state.apply(commands.encode_level(STAMP, level))
 
     def put(self) -> None:
         key = self.rng.choice(KEYS)
@@ -105,8 +112,10 @@ class Namespace:
                     self.seen[event[:1]].append(event)
         except HoldfastError as refusal:
             assert refusal.reason is Reason.COMPACTED  # noqa: PT017
-            is_known = point[0] in (shard.group, *shard.ancestors[-LINEAGE_GROUPS_MAX:])
-            assert not is_known or self.policy != Policy(), "the shard has all changes after the point"
+            # A line whose beginning is forgotten looks like one that has lost the point's group.
+            is_recent = point[0] in (shard.group, *shard.ancestors[-3:])
+            is_known = is_recent or len(shard.ancestors) <= LINEAGE_GROUPS_MAX
+            assert not (is_known and self.keeps_all), "the shard has all changes after the point"
             self.seen |= {key: self.written[key].copy() for key in KEYS if key in keys}  # a snapshot
             return shard.group, shard.state.revision
         return point
@@ -123,3 +132,65 @@ def test_a_watch_gets_each_change_once_and_is_compacted_only_for_a_reason(policy
             space.watch(batches_max=1000)
 
         assert space.seen == space.written, f"seed {seed}"
+
+
+@pytest.mark.parametrize("policy", [Policy(), Policy(history_events=6)], ids=["all are kept", "few are kept"])
+def test_a_group_that_some_lines_have_forgotten_loses_no_change(policy: Policy) -> None:
+    """Merges below level 5 forget it. That still shows in merges after the upgrade."""
+    for seed in range(60):
+        space = Namespace(random.Random(seed), policy, REJOINED_LEVEL - 1)
+        acts = space.rng.choices(ACTS, k=10 + seed % 60)
+        acts.insert(space.rng.randrange(2 * len(acts)), "upgrade")
+        with mock.patch.multiple(watch_hub, BATCH_BYTES=1, REPLAY_EVENTS=2):
+            for act in acts:
+                getattr(space, act)()
+            space.watch(batches_max=1000)
+
+        assert space.seen == space.written, f"seed {seed}"
+
+
+def lineage(rng: random.Random) -> Iterator[tuple[History, int, tuple[int, int], list[tuple[bytes, int]]]]:
+    """After each merge, for each earlier point of each key: history, group, point, the key's later writes."""
+    groups, upgrade_at = count(2), rng.randrange(60)
+    ranges = rng.choice([[KEYS], [KEYS[:2], KEYS[2:]]])
+    shards = [(keys, History(), next(groups), 0) for keys in ranges]
+    points: dict[bytes, list[tuple[int, int]]] = {key: [] for key in KEYS}  # each is followed by a write
+    for step in range(rng.randrange(4, 30)):
+        at, level = rng.randrange(len(shards)), REJOINED_LEVEL - (step < upgrade_at)
+        sources = shards[at : at + rng.choice((1, 2, 2))]
+        for keys, history, group, revision in sources:
+            for key in keys:
+                points[key].append((group, revision))
+                history.add(change_of(PUT, key, revision + 1, None, None))
+        keys, revision = [key for each in sources for key in each[0]], max(each[3] for each in sources) + 1
+        if len(sources) == 1:
+            cuts = sorted({0, len(keys), *rng.choices(range(len(keys)), k=rng.randint(1, 2))})
+            shards[at : at + 1] = [
+                (some, history.cut(some[0], some[-1] + b"\0", group, level), next(groups), revision)
+                for some in (keys[low:high] for low, high in pairwise(cuts))
+            ]
+            continue
+        whole = History.joined([(each[1], each[2], each[3] + 1) for each in sources], revision, level)
+        shards[at : at + 2] = [(keys, whole, group := next(groups), revision)]
+        for key in keys:
+            for number, point in enumerate(points[key]):
+                yield whole, group, point, [(key, before + 1) for _, before in points[key][number:]]
+
+
+def check_lineage(seed: int) -> None:
+    for history, group, point, written in lineage(random.Random(seed)):
+        with suppress(CompactedError):
+            seen, rest = [], history.resume(*point, group)
+            while not isinstance(rest, int):
+                seen += [(event.key, event.revision) for event in rest.events if event.key == written[0][0]]
+                rest = history.resume(*rest.then, group)
+            assert seen == written, f"seed {seed}, point {point}"
+
+
+def test_every_old_point_gets_all_changes_or_is_refused() -> None:
+    """With bare histories, which reach far more sequences of reshapes in the same time.
+
+    In the last three, one copy of a line is left while others were dropped.
+    """
+    for seed in (*range(150), 365, 749, 971):
+        check_lineage(seed)

@@ -21,7 +21,7 @@ Invariants:
   resumes at `oldest_revision` or later misses nothing and never sees half a revision.
 - Readers only ever see events of the shard's own keys.
 - Closed lines are trimmed first. `next` of a closed line always names a later one.
-- A group that is known is in all lines that continue its revisions (but see `_forget`).
+- A group that is known is in all lines that continue its revisions (but see `_lines_of`).
 - Trimming depends only on the log. Nothing is trimmed until all inherited events have been filtered.
 
 The watches themselves are in shard/watch_hub.py.
@@ -360,29 +360,38 @@ class History:
         """
         if group == own_group or group in self.groups:
             return revision
-        firsts = [line for line in self.closed if group in line.groups]
-        lines = self._following(firsts, revision)
-        if len(firsts) == 1:
-            (line,) = firsts
-            goes_on = self.closed[line.next - 1].groups[-1] if line.next else own_group
-            return RemainingEvents(line.groups[-1], _after(line, revision), line.revision, (goes_on, line.at))
+        lines = self._lines_of(group)
+        if not lines or not self._has_all_after(lines, revision):
+            raise CompactedError(self.oldest_revision)
+        last = lines[-1]  # it leads into the own line
+        if len(lines) == 1:
+            return RemainingEvents(
+                last.groups[-1], _after(last, revision), last.revision, (own_group, last.at)
+            )
         events = [event for line in lines for event in _after(line, revision)]
         events.sort(key=attrgetter("revision"))
-        own_start = lines[-1].at
-        return RemainingEvents(group, events, own_start, (own_group, own_start))
+        return RemainingEvents(group, events, last.at, (own_group, last.at))
 
-    def _following(self, firsts: list[ClosedLine], revision: int) -> list[ClosedLine]:
-        """These lines and the closed ones into which they lead, in order.
+    def _lines_of(self, group: int) -> list[ClosedLine]:
+        """The closed lines that may have later events of a group's keys. Empty if it is not known.
 
-        Raises CompactedError if there is none, or if they or the own line lack events after `revision`.
+        A merge before REJOINED_LEVEL may have forgotten it in some lines, which a second merge has joined to
+        one that knows it. Nothing records that, so after two merges all lines of later groups count. If one
+        has other keys after all, the watch skips its events.
         """
-        needed_after: dict[ClosedLine | History, int] = dict.fromkeys(firsts, revision)
-        for line in self.closed:
-            if line in needed_after:
-                needed_after[self.closed[line.next - 1] if line.next else self] = max(line.at, revision)
-        if not firsts or any(after < line.oldest_revision for line, after in needed_after.items()):
-            raise CompactedError(self.oldest_revision)
-        return [line for line in self.closed if line in needed_after]
+        known = [line for line in self.closed if group in line.groups]
+        if not known or (known[0].groups[-1] == group and not known[0].next):  # a source of the last merge
+            return known
+        later = [line for line in self.closed if line.groups[-1] >= group]
+        return later if any(line.next for line in later) else known
+
+    def _has_all_after(self, lines: list[ClosedLine], revision: int) -> bool:
+        """Whether these lines and the own one lack no later event, also none of a source that was dropped."""
+        for number, line in enumerate(self.closed, 1):
+            starts = [source.at for source in self.closed if source.next == number]
+            if line in lines and line.oldest_revision > max(revision, starts[0] if len(starts) > 1 else 0):
+                return False
+        return self.oldest_revision <= max(revision, lines[-1].at)
 
     def free(self, count: int) -> int:
         """Drops up to `count` events of a state that is no longer used.
