@@ -33,6 +33,7 @@ from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
+from holdfast_node.requests.outbox import Outbox
 from holdfast_node.rpc.rights import recorded
 from holdfast_node.rpc.watch_service import WatchService
 
@@ -246,6 +247,7 @@ class DevicesService:
     async def _follow(self, request: pb.DevicesWatchRequest, call: Call) -> None:
         caller, signal, is_first = call.caller, Signal(), True
         refusals: list[HoldfastError] = []
+        outbox = Outbox(self._context.outboxes, call.stream)
 
         def check_again() -> None:
             try:
@@ -262,8 +264,9 @@ class DevicesService:
             await self._context.gate.settled()
             self._check(caller, "Watch", request)
             if is_first or response.point != request.since:
-                await call.send(response)
-            request.since, is_first = response.point, False
+                request.since, is_first, data = response.point, False, response.SerializeToString()
+                del response  # a slow client holds only what is counted
+                await outbox.send(data)
 
         self._context.gate.listeners.add(check_again)
         self._context.traffic.watches += 1

@@ -307,6 +307,11 @@ class GrpcCall(Call, Divisible):
             if h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES or h2.is_over:
                 await self._block()
 
+    def write_now(self, data: bytes, /) -> bool:
+        return not self._owner.h2.queued_bytes(self._number) and self._queue(
+            _PREFIX.pack(0, len(data)) + data
+        )
+
     async def framed(self, rest: bytes, events: Sequence[Events]) -> list[bytes]:
         parts = [rest, *map(Events.as_field, events)]
         return [_PREFIX.pack(0, sum(map(len, parts))), *parts]

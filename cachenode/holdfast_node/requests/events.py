@@ -54,6 +54,10 @@ class Divisible:
         """Sends the next of those bytes. Returns when the connection has taken most of them."""
         raise NotImplementedError
 
+    def write_now(self, data: bytes, /) -> bool:  # noqa: ARG002
+        """Sends a small response if nothing waits before it. False: use `write`."""
+        return False
+
     def break_off(self, status: StatusError) -> None:
         """Ends the call now, also in the middle of a message, and cancels its handler."""
         raise NotImplementedError

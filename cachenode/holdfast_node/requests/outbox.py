@@ -107,7 +107,7 @@ class Outbox:
         self,
         outboxes: Outboxes,
         stream: Stream,
-        drop: Callable[[HoldfastError], None],
+        drop: Callable[[HoldfastError], None] | None = None,
         stalled_bytes_max: float = math.inf,
     ) -> None:
         """drop: must release the call's queue, and tell the client why after the message under way.
@@ -116,7 +116,7 @@ class Outbox:
         """
         self._all = outboxes
         self._stream = stream
-        self._drop: Callable[[HoldfastError], None] | None = drop
+        self._drop = drop
         self.stalled_bytes_max = stalled_bytes_max
         self._sending: Sequence[Events] = ()
         self.held_bytes = self._private_bytes = self.waited_checks = 0
@@ -154,6 +154,11 @@ class Outbox:
             del self._all.busy[self]
 
     # ---- sending ----
+
+    def send_now(self, data: bytes) -> bool:
+        """Sends a response without events if that needs no waiting. Not during a `send`."""
+        stream = self._stream
+        return len(data) <= SMALL_BYTES and isinstance(stream, Divisible) and stream.write_now(data)
 
     async def send(self, rest: bytes, events: Sequence[Events] = ()) -> None:
         """Sends one response, and releases its events. rest: the message without them."""

@@ -13,11 +13,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from operator import call
 from os.path import commonprefix
 from typing import Final
 
 from holdfast.keys import KeyRange
 
+from holdfast_node.network.pacer import in_steps
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.turns import Turns
 from holdfast_node.rpc.prefix.feed import Feed, Reader, ServeAt, Topic
@@ -46,7 +48,7 @@ class Feeds:
         self._shared: dict[str, dict[tuple[Topic, KeyRange], Feed]] = {}  # by namespace
         self._tasks: set[asyncio.Task[None]] = set()
         self._calls = 0
-        self._slots: deque[set[Beat]] = deque(set() for _ in range(HEARTBEAT_SLOTS))
+        self._slots: deque[dict[Beat, None]] = deque({} for _ in range(HEARTBEAT_SLOTS))
         self._timer: asyncio.TimerHandle | None = None
         self._waking: deque[asyncio.Future[None]] = deque()
         self.catch_ups = Turns(lambda: CATCHING_UP_MAX // (8 if context.outboxes.is_short else 1), CATCH_UP_S)
@@ -116,9 +118,9 @@ class Feeds:
     # ---- calls ----
 
     def enter(self, beat: Beat) -> None:
-        """A call has begun. beat: is called every HEARTBEAT_S."""
+        """A call has begun. beat: is called every HEARTBEAT_S, and perhaps once after `exit`."""
         self._calls += 1
-        self._slots[-1].add(beat)
+        self._slots[-1][beat] = None
         if self._timer is None:
             self._beat_later()
 
@@ -126,7 +128,7 @@ class Feeds:
         """Reverses `enter`. The last call waits for the feeds to end, so that no task outlives the node."""
         self._calls -= 1
         for slot in self._slots:
-            slot.discard(beat)
+            slot.pop(beat, None)
         if not self._calls and self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -139,8 +141,7 @@ class Feeds:
     def _beat(self) -> None:
         self._beat_later()
         self._slots.rotate(-1)
-        for beat in self._slots[-1]:
-            beat()
+        in_steps(list(self._slots[-1]), call)
 
     def wake(self, waiter: asyncio.Future[None]) -> None:
         """Completes the future in a later pass."""

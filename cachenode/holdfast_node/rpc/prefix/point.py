@@ -21,6 +21,7 @@ from holdfast.token import other_origin
 from holdfast.units import EVERYWHERE, Units
 
 from holdfast_node import limits
+from holdfast_node.requests import field_count
 from holdfast_node.requests.messages import invalid
 from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
 
@@ -129,7 +130,7 @@ def _parsed(data: bytes) -> PrefixPoint:
     if not content or sealed(content) != data:
         raise _damaged()
     try:
-        return PrefixPoint.FromString(content)
+        return field_count.parse(PrefixPoint, content)
     except DecodeError:
         raise _damaged() from None
 

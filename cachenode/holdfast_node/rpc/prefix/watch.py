@@ -114,7 +114,7 @@ class PrefixWatch:
             context.gate.listeners.discard(self._review_rights)
             self._drop()
             self._outbox.close()
-            self._end = None  # it refers to this frame
+            self._end = self._waiter = None  # the first refers to this frame
             await self._feeds.exit(self._beat)
 
     def _wake(self) -> None:
@@ -264,6 +264,10 @@ class PrefixWatch:
         self._began, self._has_caught_up = self._context.now(), False
 
     def _beat(self) -> None:
+        """An idle call sends its point from here. Waking its task would double the cost."""
+        is_idle = self._waiter is not None and self._has_caught_up and self._rewrite is None
+        if is_idle and not self._context.gate.is_in_doubt() and self._outbox.send_now(self._point_field()):
+            return
         self._is_due = True
         self._wake()
 
@@ -273,17 +277,18 @@ class PrefixWatch:
 
     def _response(self) -> tuple[bytes, Sequence[Events]]:
         """Ends the open response."""
+        response = self._fields + self._point_field(), self._events
+        self._fields, self._events, self._size_bytes, self._is_due = b"", [], 0, False
+        return response
+
+    def _point_field(self) -> bytes:
         feed = self._feed
         assert feed is not None, "there is a point"
         if feed.stands is not self._point_of:
             sealed = point.sealed(self._head + feed.point_body(self._places))
-            self._point, self._point_of = (
-                pb.WatchPrefixResponse(point=sealed).SerializeToString(),
-                feed.stands,
-            )
-        response = self._fields + self._point, self._events
-        self._fields, self._events, self._size_bytes, self._is_due = b"", [], 0, False
-        return response
+            self._point = pb.WatchPrefixResponse(point=sealed).SerializeToString()
+            self._point_of = feed.stands
+        return self._point
 
     async def _send(self, rest: bytes, events: Sequence[Events]) -> None:
         if self._is_own and self._feed is not None:
