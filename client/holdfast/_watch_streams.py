@@ -36,6 +36,7 @@ from holdfast.watch import Watch, WatchPart
 
 MESSAGE_TIMEOUT_S: Final = 16.0  # three missed progress points; for nodes that answer no pings
 PROBE_AFTER_S: Final = 0.9  # without a message from the node on any stream
+DROPPED_S: Final = 0.05
 MAP_WAITS_MAX: Final = 3  # for a namespace that the map lacks
 _CALLER: Final = 3  # stack level of the code that dropped the last reference, above `weakref.finalize`
 
@@ -302,7 +303,8 @@ def _watch_dropped(
 def _client_dropped(loop: asyncio.AbstractEventLoop, session: Session) -> None:
     """The program has dropped a client and all its watches without closing it. Runs in any thread."""
     if not session.closed and not session.process.is_inherited and not loop.is_closed():
-        _call_soon(loop, session.close_soon)
+        # Not at once: the end of `asyncio.run` drops clients too, and would destroy the task.
+        _call_soon(loop, loop.call_later, DROPPED_S, session.close_soon)
         message = (
             "a client was not closed: use `async with holdfast.connect(...) as client:` or"
             " `await client.aclose()`, and `client.close()` for a blocking client"

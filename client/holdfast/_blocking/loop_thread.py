@@ -8,6 +8,7 @@ import queue
 import selectors
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, TypeVar
@@ -160,18 +161,23 @@ class LoopThread:
                 self._loop.call_soon_threadsafe(self._loop.stop)
         self._wait(self._thread.join)
 
-    def stop_soon(self) -> None:
+    def stop_soon(self, inner: weakref.ref[Any]) -> None:
         """Stops the loop after FORGOTTEN_S, for a client that was garbage-collected without being closed.
 
+        inner: its asyncio client, which is closed first if something still refers to it.
         Takes no lock, because the garbage collector may run this at any point.
         """
         if not self.birth.is_inherited:
             with suppress(RuntimeError):  # closed already
-                self._loop.call_soon_threadsafe(self._loop.call_later, FORGOTTEN_S, self._stop_here)
+                self._loop.call_soon_threadsafe(self._loop.call_later, FORGOTTEN_S, self._stop_here, inner)
 
-    def _stop_here(self) -> None:
+    def _stop_here(self, inner: weakref.ref[Any]) -> None:
         self._is_stopped = True
-        self._loop.stop()
+        if (client := inner()) is None:
+            self._loop.stop()
+        else:
+            self._closing = self._loop.create_task(client.aclose())
+            self._closing.add_done_callback(lambda _: self._loop.stop())
 
 
 def _take(items: queue.SimpleQueue[T]) -> T:

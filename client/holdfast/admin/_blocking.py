@@ -20,7 +20,7 @@ class BlockingAdminClient(Adapter[AdminClient]):
 
     def __init__(self, thread: LoopThread, client: AdminClient) -> None:
         super().__init__(thread, client)
-        self._finalizer = weakref.finalize(self, thread.stop_soon)
+        self._finalizer = weakref.finalize(self, thread.stop_soon, weakref.ref(client))
         self._finalizer.atexit = False
 
     create_namespace = blocking(AdminClient.create_namespace)

@@ -201,6 +201,20 @@ def test_a_dropped_client_ends_its_thread(monkeypatch):
         assert {warning.category for warning in caught} == {ResourceWarning}
 
 
+def test_a_dropped_client_is_closed_before_its_loop_ends(monkeypatch):
+    """Also while something still refers to its inner client, as a cycle does until it is collected."""
+    monkeypatch.setattr("holdfast._blocking.loop_thread.FORGOTTEN_S", 0.1)
+    with served() as cluster:
+        client = holdfast.connect_blocking(cluster.endpoints, timeout_s=30)
+        inner = client.run(lambda inner: asyncio.sleep(0, inner))
+        (thread,) = [thread for thread in threading.enumerate() if thread.name == "holdfast"]
+        del client
+        thread.join(60)
+
+        with pytest.raises(holdfast.ClientUnusableError, match="is closed"):
+            asyncio.run(inner.get("k"))
+
+
 def test_ctrl_c_ends_a_wait_on_windows(monkeypatch):
     """There a signal wakes no thread that waits for a lock, and neither does `interrupt_main` here."""
     has_ended = threading.Event()

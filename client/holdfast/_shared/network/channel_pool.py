@@ -65,6 +65,7 @@ class ChannelPool:
         self, options: Sequence[tuple[str, Any]], credentials: Callable[[], Credentials] | None = None
     ) -> None:
         """credentials: returns the present ones; None: plaintext."""
+        logging.getLogger("asyncio").addFilter(_is_not_late_event)  # now: a program may never call `close`
         self.lookups = Lookups()
         self._options = (*_OPTIONS, *options)
         self._credentials = credentials
@@ -154,7 +155,6 @@ async def _wait_for_late_events() -> None:
     """
     if fork_guard.has_inherited_grpc():
         return
-    logging.getLogger("asyncio").addFilter(_is_not_late_event)  # a logger takes the same filter only once
     async with grpc.aio.insecure_channel("127.0.0.1:1") as channel:  # without calls it never connects
         await channel.wait_for_state_change(grpc.ChannelConnectivity.READY)  # it is in another state
 
