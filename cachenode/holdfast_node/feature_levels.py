@@ -43,6 +43,7 @@ FEATURES: Final = {
         "tokens and certificates that name a device",
     ),
     5: (
+        "the earlier certificates of a name can be revoked without their files",
         "a merge does not prolong times to live",
         "the points of watches stay valid through a split and the merge that undoes it",
     ),
@@ -57,6 +58,7 @@ PROBES_LEVEL: Final = 3
 REJOINED_LEVEL: Final = 5
 FIVE_REPLICAS_LEVEL: Final = 4
 REVOCATION_LEVEL: Final = 4
+EARLIER_CERTIFICATES_LEVEL: Final = 5
 RECOVERY_LEVEL: Final = 4
 MEMORY_REPORTS_LEVEL: Final = 4
 """Of the receiver's program. They are not stored, so the active level does not matter."""

@@ -114,6 +114,37 @@ def test_a_renewal_neither_hides_a_certificate_nor_undoes_a_revocation(cluster, 
     assert "not renewed" in cluster.run(f"certs renew ann {folder}", 1)["error"]
 
 
+def test_earlier_certificates_are_revoked_without_their_files(cluster, tmp_path):
+    """Release 0.3.0 kept none. The named one, later ones and other names stay. It can be undone."""
+    certificates, node = cluster.certificates, cluster.nodes[2]
+    with ExitStack() as stack:
+        old = stack.enter_context(node.channel(certificates.client("bea", -3)))
+        other = stack.enter_context(node.channel(certificates.client("bee", -3)))
+        named = stack.enter_context(node.channel(tls := certificates.client("bea", -2)))
+        file = shutil.copy(tls.cert, tmp_path)
+        later = stack.enter_context(node.channel(certificates.client("bea", -1)))
+        shutil.rmtree(certificates.authority.folder / "replaced")
+        watch = PrefixClient(prefix=b"k").open(old).catch_up()
+
+        key = cluster.run(f"certs revoke --earlier {file}")["key"]
+        assert watch.end()[0] == "UNAVAILABLE"
+        is_refused(CacheStub(old).Put, PUT, f"the certificate is revoked (key {key})")
+        for channel in (other, named, later):
+            CacheStub(channel).Put(PUT, timeout=30)
+
+        cluster.run(f"certs unrevoke {key}")
+        eventually(lambda: not CacheStub(old).Put.future(PUT, timeout=30).exception(), "it is let in")
+
+
+def test_earlier_certificates_are_not_revoked_while_a_node_or_the_caller_uses_one(cluster, tmp_path):
+    """The renewed files have not been installed yet."""
+    folder = shutil.copytree(cluster.certificates.authority.folder, tmp_path / "copy")
+    for name, cause in (("admin", "you are connected"), ("holdfast-node", "in use by nodes 1, 2")):
+        cluster.run(f"certs renew {name} --dir {folder}")
+
+        assert cause in cluster.run(f"certs revoke --earlier {folder}/{name}.crt", 3)["error"]
+
+
 def test_a_key_in_use_is_revoked_only_after_its_renewal(cluster, tmp_path):
     """The old files then never come back into use."""
     files = [cluster.environment[f"HOLDFAST_TLS_{name}_FILE"] for name in ("CERT", "KEY")]

@@ -9,12 +9,13 @@ import grpc
 import pytest
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast_node.placement.cluster import PLACEMENT_GROUP
 
 from tests.integration.partitioned_cluster import PartitionedCluster
 from tests.integration.placement_calls import Placement
 from tests.integration.secured_cluster import all_connected
 from tests.release import released
-from tests.release.stored_cluster import lead_all
+from tests.release.stored_cluster import lead, lead_all
 
 RELEASE = "0.3.0"
 COUNT = pb.IncrementRequest(key=pb.Key(key_text="count"), increment=pb.Increment(by=1))
@@ -46,3 +47,7 @@ def test_the_release_forwards_no_write_of_a_revoked_certificate(tmp_path: Path) 
                     CacheStub(bad).Increment(COUNT, timeout=5)
 
             assert CacheStub(good).Increment(COUNT, timeout=30).number == 2
+        for node in (first, old):  # the release would not obey such a revocation
+            with closing(Placement(cluster)) as placement:
+                lead(placement, node, PLACEMENT_GROUP)
+            assert "level 5" in cluster.run(f"certs revoke --earlier {tls.cert}", None)["error"]

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from holdfast._redaction import redact
 from holdfast._shared.device_names import USER_NAME, id_of, name_problem, revocation_key
+from holdfast._shared.network.x509 import fields_of
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KEY_BYTES_MAX
 from holdfast.v1 import access_pb2 as pb
@@ -29,6 +30,7 @@ TABLE_BYTES_MAX: Final = 3 << 20
 RIGHTS_MAX: Final = 100
 ROLES_MAX: Final = 32
 DESCRIPTION_BYTES_MAX: Final = 128
+CERTIFICATE_BYTES_MAX: Final = 16 << 10
 PUBLIC_KEY_BYTES: Final = 32
 REFUSE_AFTER_MS_MIN: Final = 2000
 YEAR_MS: Final = 365 * 86_400_000
@@ -297,9 +299,11 @@ class Change:
                     self.rows[REVOKED + each.key] = b""
         return {"token": listed(token)}
 
-    def _revoke(self, key: str, name: str) -> pb.Revocation:
+    def _revoke(self, key: str, name: str, earlier_than: pb.IssuedCertificate | None = None) -> pb.Revocation:
         name = name.encode()[:DESCRIPTION_BYTES_MAX].decode(errors="ignore")
-        found = self._table.get(REVOKED, key) or pb.Revocation(key=key, name=name, revoked_ms=self._now_ms)
+        found = self._table.get(REVOKED, key) or pb.Revocation(
+            key=key, name=name, revoked_ms=self._now_ms, earlier_than=earlier_than
+        )
         self._put(REVOKED, key, found)
         return found
 
@@ -308,7 +312,9 @@ class Change:
     def revoke_certificate(self, request: pb.RevokeCertificateRequest) -> dict[str, Any]:
         if len(request.name.encode()) > DESCRIPTION_BYTES_MAX or not request.name.isprintable():
             raise _invalid("name", f"may have {DESCRIPTION_BYTES_MAX} bytes of printable text")
-        return {"revocation": self._revoke(_checked_key(request.key), request.name)}
+        asked = revocation_of(request)
+        earlier_than = asked.earlier_than if request.earlier_than else None
+        return {"revocation": self._revoke(asked.key, request.name, earlier_than)}
 
     def unrevoke_certificate(self, request: pb.UnrevokeCertificateRequest) -> dict[str, Any]:
         found = self._table.get(REVOKED, _checked_key(request.key))
@@ -316,6 +322,24 @@ class Change:
             raise _invalid("key", f"{request.key} is not revoked; `holdfast certs revoked` shows all")
         self.rows[REVOKED + found.key] = b""
         return {"revocation": found}
+
+
+def revocation_of(request: pb.RevokeCertificateRequest) -> pb.Revocation:
+    """What a request shuts out. Raises INVALID."""
+    if not request.earlier_than:
+        return pb.Revocation(key=_checked_key(request.key))
+    if request.key:
+        raise _invalid("earlier_than", "stands in place of key: give one of them")
+    if (size := len(request.earlier_than)) > CERTIFICATE_BYTES_MAX:
+        raise _invalid("earlier_than", f"may have {CERTIFICATE_BYTES_MAX} bytes, has {size}")
+    try:
+        kept = fields_of(request.earlier_than)
+        issued = pb.IssuedCertificate(
+            key=kept.key, names=kept.names, valid_from_ms=1000 * int(kept.valid_from)
+        )
+    except ValueError:
+        raise _invalid("earlier_than", "must be a certificate in DER, not PEM") from None
+    return pb.Revocation(key=hashlib.sha256(request.earlier_than).hexdigest(), earlier_than=issued)
 
 
 def _checked_key(key: str) -> str:

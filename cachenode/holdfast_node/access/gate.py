@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.device_names import SignedToken, revocation_key, signed_bytes
+from holdfast._shared.network.revoked import Revoked
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import access_pb2 as pb
 
@@ -40,7 +41,7 @@ class Claim(NamedTuple):
     Attributes:
         sha256: of the token, or of the key that has signed it. None: another node has checked it.
         device: the one that a certificate or a signed token names.
-        keys: of its certificate and the CAs of that, joined by commas.
+        keys: `Certificate.keys` of its certificate, joined by commas.
     """
 
     name: str = ANONYMOUS
@@ -97,7 +98,7 @@ class Gate:
 
     Attributes:
         enabled: rights are on.
-        revoked: the keys of certificates that are shut out, also while rights are off.
+        revoked: the certificates that are shut out, also while rights are off.
         revoked_version: the latest version that may have added one of them; 0: none.
         is_active: operations need a look at the gate at all.
         heard_at: when the placement leader last confirmed the table, in monotonic seconds.
@@ -115,7 +116,7 @@ class Gate:
         self._has_settled = asyncio.Event()
         self.listeners: set[Callable[[], None]] = set()
         self.version_of: Callable[[bytes], int | None] = lambda _: None
-        self.revoked: frozenset[str] = frozenset()
+        self.revoked = Revoked()
         self.revoked_version = 0
         self._use(AccessTable())
         if table is not None:
@@ -129,8 +130,8 @@ class Gate:
     def _use(self, table: AccessTable) -> None:
         self.table = table
         self.enabled = table.enabled
-        before, self.revoked = self.revoked, table.revoked_keys()
-        if not self.revoked <= before:
+        before, self.revoked = self.revoked, table.revoked()
+        if not self.revoked.keys <= before.keys:
             self.revoked_version = table.version
         self.restore: Any = table.get(RESTORE)
         self._settings = {found.name: found for found in table.each(NAMESPACE)}
@@ -204,8 +205,8 @@ class Gate:
 
     def _checked(self, claim: Claim) -> Identity:
         found = self._by_token(claim) if claim.token_id else self._by_name(claim.name, claim.device)
-        if keys := self.revoked.intersection(claim.keys.split(",")):
-            problem = f"the certificate is revoked (key {min(keys)}): connect with another one"
+        if key := self.revoked.find(claim.keys.split(",")):
+            problem = f"the certificate is revoked (key {key}): connect with another one"
             return found._replace(grants=None, problem=problem, is_shut_out=True)
         return found if self.enabled else found._replace(grants=EVERYTHING)
 
@@ -214,7 +215,7 @@ class Gate:
         grants = found.grants
         # A caller that has the document of its own name is that device. An administrator must stay in.
         is_device = grants is not None and grants.is_device and not grants.is_admin
-        if is_device and revocation_key(device or name) in self.revoked:
+        if is_device and revocation_key(device or name) in self.revoked.keys:
             problem = f"device {device or name!r} is revoked: ask an administrator"
             return found._replace(grants=None, problem=problem)
         return found
@@ -256,7 +257,7 @@ class Gate:
         if not token.signs:
             return True
         keys = token.sha256.hex(), revocation_key(claim.device, token.id)
-        return bool(claim.device) and self.revoked.isdisjoint(keys)
+        return bool(claim.device) and self.revoked.keys.isdisjoint(keys)
 
     def _by_token(self, claim: Claim) -> Identity:
         token = self.table.get(TOKEN, claim.token_id)

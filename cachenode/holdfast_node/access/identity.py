@@ -15,6 +15,7 @@ from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.device_names import URI_START, USER_NAME, name_problem, named_in
+from holdfast._shared.network.revoked import Revoked, keys_of
 from holdfast._shared.network.x509 import Fields
 
 from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
@@ -29,7 +30,7 @@ class Certificate:
     """A verified certificate.
 
     Attributes:
-        keys: its own, then those of its CAs.
+        keys: its own, then those of its CAs, then its issue: see `keys_of`.
         common_name: the last one, as in etcd; empty if it has none.
         hosts: the DNS names and IP addresses among its alternative names.
         valid_until: when the first certificate of its chain expires.
@@ -90,7 +91,7 @@ class Trust(NamedTuple):
         if ca not in self.client_cas:
             why_no_user = "is signed by the CA of the nodes: clients need one of tls.client_ca_file"
         return Certificate(
-            keys=tuple(each.key for each in chain),
+            keys=keys_of(chain),
             common_name=common[-1] if common else "",
             hosts=(*dns, *addresses),
             valid_until=min(map(self.end_of, chain)),
@@ -117,11 +118,10 @@ class Trust(NamedTuple):
         return frozenset(found) or _NO_IDS
 
 
-def identify(certificate: Certificate, members: Mapping[int, str], revoked: Collection[str]) -> Holder:
-    """members: their advertised addresses, by id. revoked: keys."""
-    for key in certificate.keys:
-        if key in revoked:
-            return Holder(problem=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
+def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revoked) -> Holder:
+    """members: their advertised addresses, by id."""
+    if key := revoked.find(certificate.keys):
+        return Holder(problem=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
     if time.time() > certificate.valid_until:
         return Holder(problem="or its CA has expired: renew it", is_shut_out=True)
     if certificate.ids and not certificate.why_no_node:

@@ -18,6 +18,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.device_names import USER_NAME, name_problem
+from holdfast._shared.network.revoked import Revoked
 from holdfast.v1 import access_pb2 as pb
 from holdfast.v1 import backup_pb2
 
@@ -75,8 +76,8 @@ class AccessTable(NamedTuple):
     def enabled(self) -> bool:
         return ENABLED in self.rows
 
-    def revoked_keys(self) -> frozenset[str]:
-        return frozenset(key.removeprefix(REVOKED) for key in self.rows if key.startswith(REVOKED))
+    def revoked(self) -> Revoked:
+        return Revoked(self.each(REVOKED))
 
     def get(self, kind: str, name: str = "") -> Any:
         """The message of a row, or None."""

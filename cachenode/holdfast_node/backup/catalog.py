@@ -261,7 +261,7 @@ class CatalogCalls:
                     pass
         except WireError:
             raise invalid("catalog.access", "is damaged") from None
-        self._writer.check_unused(AccessTable(1, change.rows).revoked_keys())
+        self._writer.check_unused(AccessTable(1, change.rows).revoked())
         if catalog.access_enabled:  # until now, anybody could make a user
             others = leading.state.access.rows.keys() - change.rows.keys()
             others = {key for key in others if not key.startswith(t.REVOKED)}  # newer revocations stay

@@ -23,6 +23,7 @@ from weakref import WeakValueDictionary
 import grpc
 from holdfast._shared.network import failures, x509
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError, Pem
+from holdfast._shared.network.revoked import Revoked
 from holdfast._shared.network.settings import Tls
 from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_raft.transport.tls import Chain, TlsSession
@@ -70,7 +71,7 @@ class NodeCertificates:
         self.accepts_plaintext = tls.mode != "require"
         self.dials_tls = tls.mode != "allow"
         self.members: Mapping[int, str] = {}
-        self.revoked: frozenset[str] = frozenset()
+        self.revoked = Revoked()
         self._loaded: _Loaded  # replaced as a whole: a thread reloads it
         self._tried: tuple[Pem | None, str] = None, ""
         self._in_use: WeakValueDictionary[bytes, Certificate] = WeakValueDictionary()
@@ -166,7 +167,7 @@ class NodeCertificates:
     def warnings(self) -> list[str]:
         """What an operator should do something about."""
         unused = self.reload_problem and f"the new certificate files are not in use: {self.reload_problem}"
-        revoked = "" if self.revoked.isdisjoint(self.own.keys) else "the certificate is revoked: replace it"
+        revoked = self.revoked.find(self.own.keys) and "the certificate is revoked: replace it"
         return [text for text in (self._expiry_warning(), unused, revoked) if text]
 
     def _expiry_warning(self) -> str:

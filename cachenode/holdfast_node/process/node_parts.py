@@ -274,7 +274,10 @@ class NodeParts:
     def _review_callers(self) -> None:
         """Applies the members, their secrets and the revoked keys, also to open connections."""
         tls, members = self._tls, {node.id: node.address for node in self._core.addresses.nodes()}
-        has_changed = tls is not None and (tls.members, tls.revoked) != (members, self._gate.revoked)
+        has_changed = tls is not None and (tls.members, tls.revoked.keys) != (
+            members,
+            self._gate.revoked.keys,
+        )
         if tls is not None and has_changed:
             tls.members, tls.revoked = members, self._gate.revoked
             self._transport.check_certificates()

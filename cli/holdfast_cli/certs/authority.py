@@ -144,6 +144,11 @@ def read(file: Path) -> list[x509.Certificate]:
         raise CommandError(f"{file} has no certificate in PEM form (-----BEGIN CERTIFICATE-----)") from None
 
 
+def encoded(file: Path) -> bytes:
+    """The first certificate in a file, in DER."""
+    return read(file)[0].public_bytes(serialization.Encoding.DER)
+
+
 def describe(file: Path) -> list[dict[str, Any]]:
     """The JSON fields of each certificate in a file."""
     return [{"file": str(file), **_fields(certificate)} for certificate in read(file)]

@@ -91,6 +91,9 @@ $ holdfast certs revoke certs/billing.crt
 # The same by its key, from `certs show -o json` or the audit log
 $ holdfast certs revoke 7d865e959b2466918c9863afca942d0fb89d7c9ac0c99bafc3749504ded97730
 
+# After a renewal: shut out all earlier certificates of this name
+$ holdfast certs revoke --earlier certs/billing.crt
+
 # Shut out a device, whatever certificates and tokens it has
 $ holdfast certs revoke --device lamp-17
 """
@@ -227,7 +230,7 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
     with _opened(folder) as signer:
         named = [folder / f"{_checked(Path(name).name.removesuffix('.crt'))}.crt" for name in names]
         old = {file: authority.describe(file)[0] for file in named or _files_in(folder)}
-        revoked = revocations.revoked_among(options, {fields["key"] for fields in old.values()}, folder)
+        revoked = revocations.revoked_among(options, old.values(), folder)
         if refused := [str(file) for file, fields in old.items() if fields["key"] in revoked]:
             message = (
                 f"revoked, and so not renewed: {', '.join(refused)}. To let its holder in again, make a new"
@@ -258,9 +261,14 @@ def show(options: Options, files: tuple[Path, ...], folder: Path) -> None:
 
 @click.argument("certificate", metavar="[FILE|KEY]", required=False)
 @click.option("--device", metavar="NAME", help="All certificates and tokens of this device. Needs rights on.")
+@click.option(
+    "--earlier", is_flag=True, help="Not FILE, but all earlier certificates with its names, even lost ones."
+)
 @_folder_option
 @cluster_options
-def revoke(options: Options, certificate: str | None, device: str | None, folder: Path) -> None:
+def revoke(
+    options: Options, certificate: str | None, device: str | None, earlier: bool, folder: Path
+) -> None:
     """Shuts out every certificate with this public key, also on open connections.
 
     The present FILE of a name takes along the certificates that it has replaced. Any other FILE, or a KEY,
@@ -269,7 +277,11 @@ def revoke(options: Options, certificate: str | None, device: str | None, folder
     Refused while a node of the cluster uses the key, or you do.
     """
     request, named = _named(certificate, device)
-    if certificate is None:
+    if earlier:
+        if named is None:
+            raise click.UsageError("--earlier needs the FILE of the certificate that stays valid")
+        revocations.revoke_earlier(options, named, revocations.folder_of(named["file"], folder))
+    elif certificate is None:
         revoke_device(options, device or "")
     else:
         revocations.revoke(options, request, named, revocations.folder_of(certificate, folder))
@@ -292,8 +304,10 @@ def unrevoke(options: Options, certificate: str | None, device: str | None, fold
     """Undoes the revocation of one key, or of a device."""
     request = pb.UnrevokeCertificateRequest(key=_named(certificate, device)[0].key)
     what = f"the key {request.key}" if device is None else f"device {device!r}"
-    change(options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked")
-    records.note_unrevoked(revocations.folder_of(certificate or "", folder), request.key)
+    undone = change(
+        options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked"
+    )
+    revocations.forget(options, undone, revocations.folder_of(certificate or "", folder))
 
 
 def _named(text: str | None, device: str | None) -> tuple[pb.RevokeCertificateRequest, Fields | None]:

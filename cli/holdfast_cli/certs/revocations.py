@@ -1,21 +1,25 @@
 """Revokes a certificate with those that it has replaced, and finds the revoked ones before a renewal.
 
-A cluster revokes keys. Only the folder of the CA knows which keys a name has had: see records.py.
+A cluster revokes keys. The folder of the CA knows which keys a name has had (records.py), unless a release up
+to 0.3.0 has renewed it. `revoke_earlier` reaches those too.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
-from holdfast_cli.access.calls import changed, warn_of_nodes_behind
+from holdfast._shared.network.revoked import Revoked, keys_of
+from holdfast._shared.network.x509 import fields_of
+
+from holdfast_cli.access.calls import change, changed, warn_of_nodes_behind
 from holdfast_cli.access.devices import revocation_name
 from holdfast_cli.calls import ask
 from holdfast_cli.certs import authority, records
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.lazy import access_pb2 as pb
-from holdfast_cli.output import Fields, print_result
+from holdfast_cli.output import Fields, print_result, remark
 
 
 def folder_of(text: str, folder: Path) -> Path:
@@ -49,17 +53,54 @@ def revoke(
         and fields["key"] != request.key
         and fields["state"] != "expired"
     ]
-    revoked = _revoked_keys(options) if others else set()
+    revoked = _covered(_revocations(options), (fields for _, fields in others)) if others else set()
     earlier, left = [], []
     for file, fields in others:
         if fields["key"] not in revoked and file in present:
-            found |= {**_revoke_earlier(options, fields, request.key, folder), **_row_of(found)}
+            found |= {**_revoke_replaced(options, fields, request.key, folder), **_row_of(found)}
             earlier.append(fields["file"])
         elif fields["key"] not in revoked:
             left.append(fields["file"])
     found |= {"also_revoked": earlier, "still_valid": left}
     print_result(options, found, _summary(found, is_known=bool(own), folder=folder))
     warn_of_nodes_behind(options, found)
+    if named and named["kind"] != "ca" and (present or not own):
+        remark(
+            options,
+            "if it was renewed elsewhere, or by a release up to 0.3.0, also run"
+            f" `holdfast certs revoke --earlier {named['file']}`",
+        )
+
+
+def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
+    """Shuts out the certificates that had these names before this one, known or not."""
+    if named["kind"] == "ca":
+        raise CommandError(
+            f"{named['file']} is a CA: revoke an earlier one by its key, from `certs show -o json`"
+        )
+    name = named["device"] or named["name"]
+    request = pb.RevokeCertificateRequest(
+        earlier_than=authority.encoded(Path(named["file"])),
+        name=revocation_name(f"{name} before {named['valid_from']}"),
+        hosts=request_for(named).hosts,
+    )
+    done = f"the certificates of {name} from before {named['file']} are revoked, but not that one"
+    try:
+        change(options, lambda admin: admin.revoke_certificate(request), done)
+    except CommandError as problem:
+        if "key: must be" not in problem.message:  # an earlier release sees only the empty key
+            raise
+        raise CommandError("this needs feature level 5: see `holdfast cluster upgrade`") from None
+    _remember(folder, _covered(_revocations(options), (fields for _, fields in _certificates_in(folder))))
+
+
+def forget(options: Options, undone: Fields, folder: Path) -> None:
+    """Brings the folder's records in line with a revocation that was undone."""
+    records.note_unrevoked(folder, undone["key"])
+    if issued := undone.get("earlier_than"):
+        known = [each for _, each in _certificates_in(folder) if _keys(each)[-1].startswith(issued["names"])]
+        for key in {each["key"] for each in known} - _covered(_revocations(options), known):
+            records.note_unrevoked(folder, key)
 
 
 def _row_of(found: Fields) -> Fields:
@@ -88,7 +129,7 @@ def _revoke_one(options: Options, request: pb.RevokeCertificateRequest, folder: 
     return found
 
 
-def _revoke_earlier(options: Options, fields: Fields, later_key: str, folder: Path) -> Fields:
+def _revoke_replaced(options: Options, fields: Fields, later_key: str, folder: Path) -> Fields:
     try:
         return _revoke_one(options, request_for(fields), folder)
     except CommandError as problem:
@@ -119,18 +160,32 @@ def _holder(fields: Fields) -> tuple[object, ...]:
     return ("device", fields["device"]) if fields["device"] else (fields["name"], *fields["hosts"])
 
 
-def _revoked_keys(options: Options) -> set[str]:
+def _revocations(options: Options) -> Revoked:
     listed = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest()))
-    return {each.key for each in listed.revocations}
+    return Revoked(listed.revocations)
 
 
-def revoked_among(options: Options, keys: Collection[str], folder: Path) -> set[str]:
-    """By the folder, and by the cluster if one is named. A renewal must also work while that is down."""
+def _keys(fields: Fields) -> tuple[str, ...]:
+    return keys_of([fields_of(authority.encoded(Path(fields["file"])))])
+
+
+def _covered(revoked: Revoked, certificates: Iterable[Fields]) -> set[str]:
+    return {fields["key"] for fields in certificates if revoked and revoked.find(_keys(fields))}
+
+
+def revoked_among(options: Options, certificates: Collection[Fields], folder: Path) -> set[str]:
+    """Their keys, by the folder and by the cluster if one is named. That may be down for a renewal."""
     try:
         if "endpoints" in options.given or options.context is not None:
-            _remember(folder, _revoked_keys(options).intersection(keys))
+            _remember(folder, _covered(_revocations(options), certificates))
+        else:
+            remark(
+                options,
+                f"no cluster was asked, so only the revocations noted in {folder} count. For those made"
+                " elsewhere, or by a release up to 0.3.0, give --endpoints",
+            )
     except CommandError as problem:
         note(
             f"warning: only revocations made from {folder} count; the cluster did not tell: {problem.message}"
         )
-    return {key for key in keys if records.is_revoked(folder, key)}
+    return {each["key"] for each in certificates if records.is_revoked(folder, each["key"])}

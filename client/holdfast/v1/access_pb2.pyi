@@ -191,6 +191,7 @@ class Revocation(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     REVOKED_MS_FIELD_NUMBER: _builtins.int
+    EARLIER_THAN_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The SHA-256 of its SubjectPublicKeyInfo in DER, as 64 of [0-9a-f]. That of "/" and a device's name stands for
     all credentials of the device, while rights are on.
@@ -199,20 +200,57 @@ class Revocation(_message.Message):
     """For people. At most 128 bytes."""
     revoked_ms: _builtins.int
     """Ms since 1970."""
+    @_builtins.property
+    def earlier_than(self) -> Global___IssuedCertificate:
+        """If present, `key` only identifies this revocation. It refuses the certificates that have the names of this one and
+        another key, and did not become valid later.
+        """
+
     def __init__(
         self,
         *,
         key: _builtins.str = ...,
         name: _builtins.str = ...,
         revoked_ms: _builtins.int = ...,
+        earlier_than: Global___IssuedCertificate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["earlier_than", b"earlier_than"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "name", b"name", "revoked_ms", b"revoked_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_than", b"earlier_than", "key", b"key", "name", b"name", "revoked_ms", b"revoked_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Revocation: _TypeAlias = Revocation  # noqa: Y015
+
+@_typing.final
+class IssuedCertificate(_message.Message):
+    """What a revocation keeps of a certificate."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
+    VALID_FROM_MS_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    """As in Revocation."""
+    names: _builtins.str
+    """A hash of its subject and its alternative names."""
+    valid_from_ms: _builtins.int
+    """Ms since 1970."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.str = ...,
+        names: _builtins.str = ...,
+        valid_from_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "names", b"names", "valid_from_ms", b"valid_from_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IssuedCertificate: _TypeAlias = IssuedCertificate  # noqa: Y015
 
 @_typing.final
 class NamespaceAccess(_message.Message):
@@ -1050,9 +1088,14 @@ class RevokeCertificateRequest(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     HOSTS_FIELD_NUMBER: _builtins.int
+    EARLIER_THAN_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """As in Revocation."""
     name: _builtins.str
+    earlier_than: _builtins.bytes
+    """In place of `key`: a certificate in DER, of at most 16 KiB. It stays valid, and the earlier ones with the same subject
+    and alternative names are shut out. Needs feature level 5.
+    """
     @_builtins.property
     def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Those of the certificate, if known. Refused if a member at one of them is down, and its key is not known."""
@@ -1063,10 +1106,11 @@ class RevokeCertificateRequest(_message.Message):
         key: _builtins.str = ...,
         name: _builtins.str = ...,
         hosts: _abc.Iterable[_builtins.str] | None = ...,
+        earlier_than: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "key", b"key", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_than", b"earlier_than", "hosts", b"hosts", "key", b"key", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,6 +8,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
+from holdfast._shared.network.revoked import Revoked
 from holdfast.errors import Reason, error
 from holdfast.v1 import access_pb2 as pb
 
@@ -16,7 +17,12 @@ from holdfast_node.access.changes import Change
 from holdfast_node.access.gate import ANONYMOUS
 from holdfast_node.access.identity import covers
 from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
-from holdfast_node.feature_levels import ACCESS_LEVEL, DEVICE_CREDENTIALS_LEVEL, REVOCATION_LEVEL
+from holdfast_node.feature_levels import (
+    ACCESS_LEVEL,
+    DEVICE_CREDENTIALS_LEVEL,
+    EARLIER_CERTIFICATES_LEVEL,
+    REVOCATION_LEVEL,
+)
 from holdfast_node.node.access_sync import SPREAD_S, AccessSync
 from holdfast_node.placement.commands import ChangeAccess
 from holdfast_node.requests.call import Call
@@ -44,6 +50,8 @@ _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
 def _level_of(key: str, row: bytes) -> int:
     if key.startswith(TOKEN) and ((token := pb.ApiToken.FromString(row)).device or token.signs):
         return DEVICE_CREDENTIALS_LEVEL  # an older node would give it all rights of its user
+    if key.startswith(REVOKED) and pb.Revocation.FromString(row).HasField("earlier_than"):
+        return EARLIER_CERTIFICATES_LEVEL
     return REVOCATION_LEVEL if key.startswith(REVOKED) else ACCESS_LEVEL
 
 
@@ -80,16 +88,17 @@ class AccessWriter:
                 )
                 raise error(Reason.CONDITION_FAILED, message)
 
-    def check_unused(self, keys: Collection[str], hosts: Collection[str] = ()) -> None:
-        """Raises HoldfastError if a member uses one of the keys, or may. hosts: of their certificate."""
+    def check_unused(self, revoked: Revoked, hosts: Collection[str] = ()) -> None:
+        """Raises HoldfastError if a member would be shut out, or may. hosts: of the certificate."""
         nodes = self._nodes()
-        for key in keys:
-            if users := [node.id for node in nodes if key in node.keys]:
-                message = (
-                    f"the key {key} is in use by node{'s' * (len(users) > 1)} {', '.join(map(str, users))}:"
-                    " install a new certificate there and wait some seconds, or remove the node"
-                )
-                raise error(Reason.CONDITION_FAILED, message)
+        if users := [node for node in nodes if revoked.find(node.keys)]:
+            key = revoked.find(users[0].keys)
+            what = f"the key {key}" if key in users[0].keys else "an earlier certificate"
+            message = (
+                f"{what} is in use by node{'s' * (len(users) > 1)} {', '.join(str(n.id) for n in users)}:"
+                " install a new certificate there and wait some seconds, or remove the node"
+            )
+            raise error(Reason.CONDITION_FAILED, message)
         for node in nodes:
             if not node.keys and covers(hosts, node.address):
                 message = (
@@ -145,7 +154,7 @@ class AccessService:
             if name == "EnableAccess":
                 self._writer.check_nodes(need_tls=True)
             if name == "RevokeCertificate" and change.rows:
-                self._writer.check_unused([request.key], set(request.hosts))
+                self._writer.check_unused(Revoked([fields["revocation"]]), set(request.hosts))
             change.check(by_token=bool(leading.call.caller.claim.token_id))
             version = await self._writer.commit(leading, change.rows)
         behind = await self._writer.sync.spread(version, SPREAD_S)
@@ -155,7 +164,7 @@ class AccessService:
 
 async def _unless_own(handler: Handler, request: Any, call: Call) -> Any:
     """On the node that sees the caller's certificate. So an administrator always remains."""
-    if request.key in call.caller.keys and not call.caller.has_node_secret:
+    if Revoked([changes.revocation_of(request)]).find(call.caller.keys) and not call.caller.has_node_secret:
         message = "you are connected with this key: connect with another certificate to revoke it"
         raise error(Reason.CONDITION_FAILED, message)
     return await handler(request, call)

@@ -18,6 +18,7 @@ _BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]*)-----E
 # Tags and encoded OIDs of RFC 5280.
 _VERSION, _EXTENSIONS, _UTC_TIME = 0xA0, 0xA3, 0x17
 _KEY_USAGE, _EXTENDED_KEY_USAGE = bytes.fromhex("551d0f"), bytes.fromhex("551d25")
+_ALTERNATIVE_NAMES: Final = bytes.fromhex("551d11")
 _DIGITAL_SIGNATURE: Final = 0x80
 _SERVER_AND_CLIENT: Final = {bytes.fromhex("2b06010505070301"), bytes.fromhex("2b06010505070302")}
 
@@ -29,6 +30,7 @@ class Fields(NamedTuple):
         key: the SHA-256 of its public key (SubjectPublicKeyInfo), in hex.
         can_sign, has_both_usages: it permits digitalSignature; serverAuth and clientAuth. It does if it lacks
             the extension.
+        names: a hash of its subject and its alternative names, in hex. A renewal keeps it.
     """
 
     key: str
@@ -38,6 +40,7 @@ class Fields(NamedTuple):
     valid_until: float
     can_sign: bool
     has_both_usages: bool
+    names: str
 
 
 class _Value(NamedTuple):
@@ -62,7 +65,8 @@ def fields_of(der: bytes) -> Fields:
     except IndexError:
         raise ValueError("it ends too early") from None
     digest = hashlib.sha256(key.encoded).hexdigest()
-    return Fields(digest, subject.content, issuer.content, valid_from, valid_until, can_sign, has_both)
+    names = hashlib.sha256(subject.encoded + extensions.get(_ALTERNATIVE_NAMES, b"")).hexdigest()[:32]
+    return Fields(digest, subject.content, issuer.content, valid_from, valid_until, can_sign, has_both, names)
 
 
 def fields_in(pem: bytes) -> Iterator[tuple[bytes, Fields]]:

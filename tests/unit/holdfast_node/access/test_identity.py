@@ -9,6 +9,8 @@ from types import SimpleNamespace
 import pytest
 from cryptography.x509 import DNSName, RFC822Name, UniformResourceIdentifier
 from holdfast._shared.network.credentials import CredentialFiles
+from holdfast._shared.network.revoked import Revoked
+from holdfast.v1.access_pb2 import Revocation
 from holdfast_node.access import identity
 from holdfast_node.access.gate import ANONYMOUS, JOINING, NODE
 from holdfast_node.network.certificates import NodeCertificates, try_openssl
@@ -108,7 +110,7 @@ def test_a_certificate_ends_with_its_key_and_with_its_ca(company, monkeypatch):
     shown = company.shown(first)
 
     for certificate, key in ((again, shown.keys[0]), (shown, shown.keys[1])):
-        assert identity.identify(certificate, {}, {key}).is_shut_out
+        assert identity.identify(certificate, {}, Revoked([Revocation(key=key)])).is_shut_out
     monkeypatch.setattr(identity, "time", SimpleNamespace(time=lambda: time.time() + 6e6))
     assert [company.node.holder(each).is_shut_out for each in (shown, again)] == [True, False]
 

@@ -16,6 +16,8 @@ from cryptography import x509
 from holdfast._shared.network import credentials, failures
 from holdfast._shared.network.credentials import CredentialFiles
 from holdfast._shared.network.failures import explain
+from holdfast._shared.network.revoked import Revoked
+from holdfast.v1.access_pb2 import Revocation
 from holdfast_node.config import ConfigError
 from holdfast_node.network import certificates
 from holdfast_node.network.certificates import NodeCertificates
@@ -231,7 +233,7 @@ def test_an_open_link_ends_with_its_certificate(ca):
         one, two = node(1, first), node(2, second)
         async with running(one, two):
             await two.seen.until_told("connected")
-            second.revoked = frozenset(first.own.keys[:1])
+            second.revoked = Revoked([Revocation(key=first.own.keys[0])])
             await two.seen.until_told("disconnected")
             assert two.transport.last_hello(1) is None
 
