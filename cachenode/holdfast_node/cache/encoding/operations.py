@@ -113,7 +113,7 @@ def decode_operations(
         try:
             add(_plain(message, data, units) or _decode(message, data, units))
         except DecodeError as problem:
-            add(problem)
+            add(_bare(problem))
     return decoded
 
 
@@ -124,8 +124,14 @@ def decode_each(operations: Iterable[bytes], units: Units | None = None) -> list
         try:
             decoded.append(decode_operation(data, units))
         except DecodeError as problem:
-            decoded.append(problem)
+            decoded.append(_bare(problem))
     return decoded
+
+
+def _bare(problem: DecodeError) -> DecodeError:
+    """Its stack would keep the parsed operation in a cycle, until the garbage collector finds it."""
+    problem.__traceback__ = problem.__context__ = problem.__cause__ = None
+    return problem
 
 
 def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, Op]:

@@ -108,6 +108,7 @@ def test_a_flood_of_empty_rows_is_refused_before_it_is_parsed(is_nested: bool) -
 
 
 FLOODS = """
+import gc
 import sys
 from contextlib import suppress
 from holdfast._shared.protocol.wire import varint
@@ -136,12 +137,14 @@ floods = {
     "traces": (convert.frame_of, empties(12, 16)),
     "one transaction": (decoded, field(3, field(15, empties(2, 4)))),
     "four transactions": (decoded, field(3, field(15, empties(2, 1))) * 4),
+    "one after another": (lambda data: [decoded(data) for _ in range(6)], field(3, field(15, empties(2, 1)))),
     "refused transaction": (messages.sequences_of, [field(15, empties(2, 16))]),
     "packed numbers": (messages.sequences_of, [field(17, field(3, bytes(16_000_000)))]),
     "token": (lambda data: messages.token_of(data, "c"), empties(2, 4)),
     "records": (parsed(backup_pb2.WriteRecordsRequest), field(4, empties(1, 16))),
     "catalog": (parsed(backup_pb2.EndRestoreRequest), field(2, empties(3, 4))),
 }
+gc.disable()  # it does not count the memory of protobuf, so it may come too late
 for name, (take, data) in floods.items():
     with open("/proc/self/clear_refs", "w") as peak:
         peak.write("5")
