@@ -124,7 +124,7 @@ def namespace_text(namespace: str) -> str:
 
 
 def json_fields(message: Any, names: str = "") -> Fields:
-    """The fields of a message as JSON. An enum is a word, and absent bytes are null.
+    """The fields of a message as JSON. An enum is a word, and absent bytes and `optional` messages are null.
 
     Args:
         message: any protobuf message.
@@ -140,7 +140,10 @@ def json_fields(message: Any, names: str = "") -> Fields:
         name = written.removesuffix("?")
         field, value = known[name], getattr(message, name)
         is_set = message.HasField(name) if field.has_presence else bool(value)
-        if not is_set and (written != name or (field.has_presence and isinstance(value, bytes))):
+        is_optional_part = field.message_type is not None and f"_{name}" in message.DESCRIPTOR.oneofs_by_name
+        if not is_set and (
+            written != name or is_optional_part or (field.has_presence and isinstance(value, bytes))
+        ):
             found[name] = None
         elif isinstance(value, bytes):
             found |= bytes_field(name, value)

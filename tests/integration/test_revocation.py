@@ -81,7 +81,8 @@ def test_a_revoked_key_is_shut_out_everywhere_while_rights_are_off(cluster):
             is_refused(
                 CacheStub(channel).Put, PUT, f"UNAUTHENTICATED: the certificate is revoked (key {key})"
             )
-        assert [(row["key"], row["name"]) for row in cluster.run("certs revoked")] == [(key, "thief")]
+        listed = cluster.run("certs revoked")
+        assert [(row["key"], row["name"], row["earlier_than"]) for row in listed] == [(key, "thief", None)]
         eventually(lambda: key in (line.get("certificate") for line in cluster.audit()), "it is recorded")
 
         with node.channel() as channel:

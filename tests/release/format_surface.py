@@ -18,6 +18,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.AccessUpdate asked_us": 5,
     "messages holdfast_node.v1.AccessUpdate age_ms": 5,
     "messages holdfast_node.v1.RawStreamRequest forwarded_with": 5,
+    "messages holdfast_node.v1.RawWatchResponse access_version": 5,
 }
 """What was added since the latest release -> the level from which nodes store or send it.
 

@@ -97,6 +97,7 @@ class RawWatchResponse(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     PROBE_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    ACCESS_VERSION_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
     point: _builtins.bytes
     started: _builtins.bool
@@ -105,6 +106,7 @@ class RawWatchResponse(_message.Message):
     feature_level: _builtins.int
     probe: _builtins.int
     age_ms: _builtins.int
+    access_version: _builtins.int
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -122,10 +124,11 @@ class RawWatchResponse(_message.Message):
         feature_level: _builtins.int = ...,
         probe: _builtins.int = ...,
         age_ms: _builtins.int = ...,
+        access_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

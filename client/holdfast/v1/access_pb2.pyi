@@ -214,11 +214,13 @@ class Revocation(_message.Message):
         revoked_ms: _builtins.int = ...,
         earlier_than: Global___IssuedCertificate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["earlier_than", b"earlier_than"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_than", b"earlier_than", "key", b"key", "name", b"name", "revoked_ms", b"revoked_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than", "earlier_than", b"earlier_than", "key", b"key", "name", b"name", "revoked_ms", b"revoked_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__earlier_than: _TypeAlias = _typing.Literal["earlier_than"]  # noqa: Y015
+    _WhichOneofArgType__earlier_than: _TypeAlias = _typing.Literal["_earlier_than", b"_earlier_than"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__earlier_than) -> _WhichOneofReturnType__earlier_than | None: ...
 
 Global___Revocation: _TypeAlias = Revocation  # noqa: Y015
 
