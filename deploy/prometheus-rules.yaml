@@ -182,8 +182,16 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: docs/operations/runbooks.md#holdfastdiskfull
-          summary: "The disk of {{ $labels.instance }} of cluster {{ $labels.cluster }} is full: the node refuses writes and leads nothing"
-          action: "Free space; the node goes on by itself."
+          summary: "The disk of {{ $labels.instance }} of cluster {{ $labels.cluster }} is full: the node refuses writes that add keys"
+          action: "Delete keys or a namespace, or free space; the node goes on by itself."
+      - alert: HoldfastDiskLow
+        expr: holdfast_disk_needed_bytes / holdfast_disk_limit_bytes > 0.8 unless holdfast_wal_disk_full == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastdisklow
+          summary: "{{ $labels.instance }} of cluster {{ $labels.cluster }} needs over 80 % of its disk space"
+          action: "Enlarge the disk, delete keys or add nodes."
       - alert: HoldfastShardNearlyFull
         # A shard that evicts is meant to be full.
         expr: >-

@@ -6,12 +6,13 @@ e2fsprogs, btrfs-progs). Tests without these are skipped.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import resource
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import holdfast
@@ -19,7 +20,14 @@ import pytest
 from holdfast.errors import Reason
 
 from tests.integration.command_line import Holdfast
-from tests.integration.process_cluster import NodeProcess, eventually, running, with_client
+from tests.integration.process_cluster import (
+    NodeProcess,
+    ProcessCluster,
+    eventually,
+    running,
+    verified,
+    with_client,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -54,10 +62,12 @@ def small_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]
     try:
         yield place
     finally:
-        unmount = ["umount", str(place)]
-        eventually(
-            lambda: subprocess.run(unmount, check=False).returncode == 0, "the disk unmounted", within=20
-        )
+        _unmount(place)
+
+
+def _unmount(place: Path) -> None:
+    unmount = ["umount", str(place)]
+    eventually(lambda: subprocess.run(unmount, check=False).returncode == 0, "the disk unmounted", within=20)
 
 
 def fill(disk: Path) -> Path:
@@ -154,3 +164,72 @@ def test_a_failed_write_to_the_log_does_not_end_the_node(tmp_path: Path) -> None
         resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
         eventually(node.is_ready, "the node ready by itself")
         with_client(cluster, write_on)
+
+
+@pytest.fixture
+def three_disks(tmp_path: Path) -> Iterator[ProcessCluster]:
+    """Three nodes with their default settings, each on a volume of 80 MiB. `default` never evicts."""
+    cluster = ProcessCluster(tmp_path)
+    with ExitStack() as stack:
+        for node in cluster.nodes.values():
+            node.config.write_text(f'{node.config.read_text()}eviction = "noevict"\n')
+            (data := node.config.with_name("data")).mkdir()
+            _mount("mount", "-t", "tmpfs", "-o", "size=80m", "tmpfs", str(data))
+            stack.callback(_unmount, data)
+        stack.callback(cluster.close)
+        cluster.start(init=True)
+        yield cluster
+
+
+def value_of(key: int) -> bytes:
+    return hashlib.shake_128(bytes(key)).digest(VALUE)
+
+
+def refusal_of_put(client: holdfast.BlockingClient, key: int) -> Reason | None:
+    try:
+        client.put(str(key), value_of(key))
+    except holdfast.HoldfastError as error:
+        return error.reason
+    return None
+
+
+def test_three_full_disks_are_freed_by_deleting_keys(three_disks: ProcessCluster) -> None:
+    """Keys fill them, and other files take the rest while the nodes are down. No write is lost."""
+    cluster, command = three_disks, Holdfast(three_disks.endpoints)
+    with holdfast.connect_blocking(cluster.endpoints, timeout_s=60) as client:
+        count = next(key for key in range(WRITES_MAX) if refusal_of_put(client, key))
+        assert refusal_of_put(client, count) is Reason.OUT_OF_SPACE
+        assert not any(refusal_of_put(client, key) for key in range(count))
+        health = command("cluster", "health")
+        assert (health.status, "no disk space for more keys" in health.out) == (1, True)
+        assert "holdfast_wal_disk_full 1" in cluster.leader().ask("/metrics")[1]
+
+        verified(cluster)
+        for node in cluster.nodes.values():
+            data = node.config.with_name("data")
+            eventually(lambda data=data: len([*data.glob("reserve/*")]) * MIB > count * VALUE, "a reserve")
+        cluster.close()
+        for node in cluster.nodes.values():
+            fill(node.config.with_name("data"))
+            node.start()
+        for node in cluster.nodes.values():
+            eventually(lambda node=node: is_up(node), "a start on a full disk")
+        cluster.leader()
+
+        for key in range(count // 4, count):
+            client.delete(str(key))
+        eventually(lambda: refusal_of_put(client, count) is None, "room for a new key")
+
+        found = {key: each.value for key in range(count + 1) if (each := client.get(str(key)))}
+        assert found.keys() == {*range(count // 4), count}
+        assert all(value == value_of(key) for key, value in found.items())
+    cluster.wait_ready()
+    verified(cluster)
+
+
+def test_a_cache_evicts_to_fit_its_disks(three_disks: ProcessCluster) -> None:
+    """It takes more than they could hold, and refuses nothing."""
+    assert Holdfast(three_disks.endpoints)("namespace", "create", "cache").status == 0
+    with holdfast.connect_blocking(three_disks.endpoints, namespace="cache", timeout_s=60) as client:
+        assert {refusal_of_put(client, key) for key in range(WRITES_MAX)} == {None}
+    verified(three_disks)

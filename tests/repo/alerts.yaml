@@ -247,6 +247,23 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastClockOff", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastLoopStalls", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
 
+  - name: a disk that runs low, one with room, and one that is full
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_disk_needed_bytes{cluster="blue", instance="n1"}', values: "81x12"}
+      - {series: 'holdfast_disk_limit_bytes{cluster="blue", instance="n1"}', values: "100x12"}
+      - {series: 'holdfast_disk_needed_bytes{cluster="blue", instance="n2"}', values: "79x12"}
+      - {series: 'holdfast_disk_limit_bytes{cluster="blue", instance="n2"}', values: "100x12"}
+      - {series: 'holdfast_disk_needed_bytes{cluster="blue", instance="n3"}', values: "100x12"}
+      - {series: 'holdfast_disk_limit_bytes{cluster="blue", instance="n3"}', values: "100x12"}
+      - {series: 'holdfast_wal_disk_full{cluster="blue", instance="n3"}', values: "1x12"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastDiskLow", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastDiskFull", alertstate="firing", severity="critical", cluster="blue", instance="n3"}', value: 1}
+
   - name: a second cluster of the same name
     interval: 15s
     input_series:

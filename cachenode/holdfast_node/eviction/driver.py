@@ -144,10 +144,8 @@ class EvictionDriver:
 
     def propose_samples(self, now: float) -> float:
         """Proposes the samples for CLOCK, if they are due. Returns when eviction needs its next turn."""
-        if (
-            self._samples and self._group.refusal_of_growth() is not None
-        ):  # the rest of the WAL is for deletes
-            self._samples.clear()
+        if self._samples and self._group.refusal_of_growth() is not None:
+            self._samples.clear()  # the rest of the WAL is for deletes
         if self._samples and now >= self._touch_at:
             samples = list(self._samples)
             if self._tasks.propose(_TOUCH, lambda stamp_ms: encode_touch(stamp_ms, samples), now):

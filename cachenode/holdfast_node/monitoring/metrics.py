@@ -252,7 +252,7 @@ METRICS: tuple[Described, ...] = (
         "holdfast_wal_disk_full",
         "gauge",
         (),
-        "1 while writes are refused because the data disk is full.",
+        "1 while writes are refused because the data disk is full, or has no space for more keys.",
     ),
     Described(
         "holdfast_disk_fault",

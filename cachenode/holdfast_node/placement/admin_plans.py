@@ -19,6 +19,7 @@ from holdfast_node.placement.namespaces import cut_problem
 from holdfast_node.placement.nodes import unknown_node
 from holdfast_node.placement.plan import Kind, Part, Shape
 from holdfast_node.placement.plans import merge_problem, shape_problem, source_problem
+from holdfast_node.placement.policies.disk_space import disk_problem
 from holdfast_node.placement.policies.reported_loads import Loads, ShardLoad
 
 
@@ -183,13 +184,16 @@ class AdminPlanner:
         if node is None:
             return unknown_node(self._content, number, field)
         load = self._loads.node(number)
+        size = self._loads.shards.get(row.group, ShardLoad()).bytes_with_queues
         why = node.why_no_replica(self._now_ms)
         if not why and load.down_ms is None:
             why = "has sent no report yet: try again in a moment"
         elif not why and load.down_ms:
             why = f"has been down for {load.down_ms} ms: start it, or choose another node"
-        elif not why and (load.disk_full or (load.memory.disk and load.memory.disk.is_full)):
+        elif not why and load.disk_full:
             why = "has a full disk, or one that hangs: repair that, or choose another node"
+        elif not why and size and load.memory.disk and not load.memory.disk.takes(size):
+            why = "has too little disk space for the shard: enlarge its disk, or choose another node"
         elif not why and load.memory.is_full:
             why = "has no memory for more keys: give it more, or choose another node"
         return Refusal(Reason.CONDITION_FAILED, f"node {number} {why}", field) if why else None
@@ -236,7 +240,12 @@ class AdminPlanner:
 
     def _checked(self, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]) -> Shape | Refusal:
         shape = Shape(kind, sources, parts, self._content.epoch)
-        return shape_problem(self._content, shape, self._now_ms) or shape
+        if problem := shape_problem(self._content, shape, self._now_ms):
+            return problem
+        if why := disk_problem(self._content, self._loads, shape):
+            advice = "wait for other plans and for nodes that are down, delete keys, or enlarge the disk"
+            return Refusal(Reason.CONDITION_FAILED, f"{why}: {advice}", "group")
+        return shape
 
 
 def _position(cut: bytes) -> str:

@@ -95,16 +95,17 @@ class DiskReport(NamedTuple):
     history_bytes_max: int = 0
     is_out: bool = False
     kept_bytes: int = 0
+    spare_bytes: int = 0
 
-    def has_room(self, more_bytes: int) -> bool:
-        """Whether so much more fits, if its caches make room."""
-        return not self.is_out and self.kept_bytes + more_bytes <= self.keys_bytes_max
+    def takes(self, size_bytes: int, coming_bytes: int = 0) -> bool:
+        """Whether one more replica and its next snapshot fit beside those that come, if caches make room."""
+        return not self.is_out and self.kept_bytes + coming_bytes + 2 * size_bytes <= self.keys_bytes_max
 
     def shortage(self, node: int) -> str:
         """What to say when the node has no room for more keys."""
         return (
-            f"node {node} has no disk space for more keys: delete keys or a namespace, free space on its disk or"
-            " enlarge it, or add nodes"
+            f"node {node} has no disk space for more keys: delete keys or a namespace, enlarge its disk, or"
+            " add nodes"
         )
 
 

@@ -40,7 +40,7 @@ class CeilingStore(Protocol):
 
 
 class DiskKeeper:
-    """See the module docstring. reports: of this node and those that bound a shard here, at the last check."""
+    """See the module docstring. reports: of this node and those that share a shard with it."""
 
     def __init__(self, core: NodeCore, store: CeilingStore, wal: WalOptions) -> None:
         self.reports: dict[int, DiskReport] = {}
@@ -51,15 +51,21 @@ class DiskKeeper:
         self._stored = store.saved_disk_limits()
         self._heard = {node: _of_silent(most) for node, most in self._stored.items()}
         self._room.image_bytes = self._image_bytes
+        self._room.is_ending = self._is_sealed
+
+    def _state_of(self, group: int) -> State | None:
+        replicas = self._core.local_replicas
+        owner = replicas.copies[group].machine if group in replicas.copies else replicas.replicas.get(group)
+        state = owner.state if isinstance(owner, Shard | LearnerStateMachine) else None
+        return state if isinstance(state, State) else None
 
     def _image_bytes(self, group: int) -> int | None:
-        replicas = self._core.local_replicas
-        state: object = replicas.shards[group].state if group in replicas.shards else None
-        if group in replicas.copies and isinstance(
-            machine := replicas.copies[group].machine, LearnerStateMachine
-        ):
-            state = machine.state
-        return state.disk_bytes + state.history_disk_bytes if isinstance(state, State) else None
+        state = self._state_of(group)
+        return None if state is None else state.disk_bytes + state.history_disk_bytes
+
+    def _is_sealed(self, group: int) -> bool:
+        state = self._state_of(group)
+        return state is not None and state.sealed is not None
 
     def receive(self, node: int, report: DiskReport | None) -> None:
         """Takes the latest report of a node. None: its program makes none."""
@@ -112,6 +118,7 @@ class DiskKeeper:
             history_bytes_max=fair_bound(ceiling // division.HISTORIES, histories),
             is_out=has_failed or capacity <= min(keys_bytes, (1 - TOLERANCE) * ceiling),
             kept_bytes=division.kept_size(replicas),
+            spare_bytes=max(0, ceiling - keys_bytes),
         )
 
     def _of_peer(self, node: int, shared: Sequence[Footprint], *, is_silent: bool) -> DiskReport:

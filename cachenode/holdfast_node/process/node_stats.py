@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.text import size_text
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
@@ -40,7 +41,7 @@ from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.node import NodeCore
 from holdfast_node.node.replica import is_catching_up
-from holdfast_node.placement.node_messages import NodeMetadata
+from holdfast_node.placement.node_messages import DiskReport, NodeMetadata
 from holdfast_node.placement.replica import PlacementReplica
 from holdfast_node.quotas.tenants.tenants import Tenants
 from holdfast_node.rpc.placement.node_view import NodeView
@@ -134,8 +135,7 @@ class NodeStats:
         return [*self.other_cluster.problems(), *self.differences.problems()]
 
     def own_problems(self) -> Mapping[str, str]:
-        shortage = self._driver.disk_shortage()
-        found = {"disk-full": [shortage] if shortage else [], **self._warnings()}
+        found = {"disk-full": self._disk_shortages(), **self._warnings()}
         found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
         return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
 
@@ -157,17 +157,23 @@ class NodeStats:
             "disk-low": self._disk_warnings(),
         }
 
+    def _disk_shortages(self) -> list[str]:
+        """Why writes are refused. A node that only has no room for more keys is still ready."""
+        disk = self._core.agent.memory.disk
+        if self._driver.room.is_full:
+            return [self._driver.disk_shortage()]
+        is_full = disk is not None and (disk.is_full or disk.is_out)
+        return [self._disk_text("has no disk space for more keys", disk)] if disk and is_full else []
+
     def _disk_warnings(self) -> list[str]:
-        disk, node = self._core.agent.memory.disk, self._config.node
-        if (
-            disk is None
-            or self._driver.room.is_full
-            or disk.needed_bytes <= DISK_SHARE_MAX * disk.limit_bytes
-        ):
+        disk = self._core.agent.memory.disk
+        if disk is None or disk.needed_bytes <= DISK_SHARE_MAX * disk.limit_bytes or self._disk_shortages():
             return []
-        state = "has no disk space for more keys" if disk.is_full or disk.is_out else "has little disk space"
-        needs = f"its keys and its log need {disk.needed_bytes >> 20} MiB in {self._config.data_dir}"
-        return [f"node {node} {state}: {needs}, and it has {disk.limit_bytes >> 20} MiB"]
+        return [self._disk_text("has little disk space", disk)]
+
+    def _disk_text(self, state: str, disk: DiskReport) -> str:
+        needs = f"its snapshots and its WAL need {size_text(disk.needed_bytes)} in {self._config.data_dir}"
+        return f"node {self._config.node} {state}: {needs}, and it has {size_text(disk.limit_bytes)}"
 
     def _memory_warnings(self) -> list[str]:
         own = self._core.agent.memory
@@ -253,6 +259,7 @@ class NodeStats:
                 *(text for texts in self._warnings().values() for text in texts),
                 *self.other_cluster.problems(),
                 *self._memory_warnings(),
+                *(() if driver.room.is_full else self._disk_shortages()),
             ),
             knows_rights=self._gate.is_known.is_set(),
             doubts_rights=self._gate.awaits_leader,
@@ -320,7 +327,7 @@ class NodeStats:
 
     def node_figures(self) -> Mapping[str, float]:
         figures = {
-            "wal_disk_full": float(self._driver.disk_is_full()),
+            "wal_disk_full": float(bool(self._disk_shortages())),
             "disk_fault": float(bool(self._driver.disk.fault)),
             "backup_timestamp_seconds": self.backups.whole,
             "backup_partial_timestamp_seconds": self.backups.partial,

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from holdfast_raft.node.disk_room import SEGMENTS_LEAST
 from holdfast_raft.wal.wal import WalOptions
 
 from holdfast_node.limits import KEPT_SHARE
@@ -24,7 +25,7 @@ _KEYS_SHARE: Final = HISTORIES / (HISTORIES + 2)  # a history, too, may be store
 
 def wal_bytes(limit_bytes: int, wal: WalOptions) -> int:
     """The part of so much space that is left to the WAL."""
-    return max(4 * wal.segment_bytes, min(wal.total_bytes_max, limit_bytes // 4))
+    return max(SEGMENTS_LEAST * wal.segment_bytes, min(wal.total_bytes_max, limit_bytes // 4))
 
 
 def capacity(limit_bytes: int, wal: WalOptions) -> int:
@@ -40,7 +41,7 @@ def needed_bytes(keys_bytes: int, limit_bytes: int, wal: WalOptions) -> int:
 def ceiling(before_bytes: int, capacity_bytes: int, elapsed_s: float, *, has_failed: bool) -> int:
     """The room for keys by which a node bounds its shards, also on other nodes.
 
-    It follows the capacity down slowly, or one large file on one follower would empty the caches on all nodes.
+    It follows the capacity down slowly, or one large file on one follower would empty the caches everywhere.
     It stays if other files have taken most of a disk, and the node has dropped out for it (`has_failed`).
     """
     if has_failed and 2 * capacity_bytes < before_bytes:

@@ -30,7 +30,7 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import Token, TokenEntry
 from holdfast.types import EventKind, Item, Level
 from holdfast_raft.consensus.proposals import ProposalDone
-from holdfast_raft.errors import Busy
+from holdfast_raft.errors import Busy, DiskFull
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.state_machine import Builder, UnknownEntry
 from holdfast_raft.status import GroupStatus
@@ -235,11 +235,11 @@ class Shard:
                 self.request_turn()
 
     def refusal_of_growth(self) -> HoldfastError | None:
-        """Why the disks take only writes that add nothing. None: they take all."""
-        if (own := self.group.refusal_of_growth()) is not None:
-            return from_raft(own, self.entry)
-        why = self.memory_bound.why_no_growth
-        return error(Reason.DISK_FULL, why) if why else None
+        """Why the disks take only writes that add nothing. BUSY: for a moment. None: they take all."""
+        own, why = self.group.refusal_of_growth(), self.memory_bound.why_no_growth
+        if why and not isinstance(own, DiskFull):
+            return error(Reason.DISK_FULL, why)
+        return None if own is None else from_raft(own, self.entry)
 
     def drop_state(self) -> None:
         """Frees the state at once, to make room for the one that is installed in the same turn."""

@@ -11,8 +11,8 @@
 Invariants:
 - Every frame's `done` is called exactly once, by its deadline, with outcomes, *refused* or *unknown*.
 - Frames are proposed in the order in which they arrived, and so are the operations within a frame. Only
-  while the queue is held, for a slice or for memory, frames of deletes and renewals go first. They never
-  pass a frame of their own session that names one of their keys.
+  while the queue is held, for a slice or for a snapshot, frames of deletes and renewals go first. They
+  never pass a frame of their own session that names one of their keys.
 - A frame is *refused* only if no part of it was proposed. If it took several entries, each operation has its
   own outcome.
 - On a full disk only deletes and renewals are proposed.
@@ -270,15 +270,13 @@ class Writes:
         entry = _Entry([], [], [])
         size = weight = 0
         queue = self._queue
-        may_hold = self._shard.slices.units or self._shard.memory_bound.is_paused
         no_disk = self._shard.refusal_of_growth()
+        is_paused = self._shard.memory_bound.is_paused if no_disk is None else no_disk.reason is Reason.BUSY
+        may_hold = self._shard.slices.units or is_paused
         while queue:
             write = queue[0]
-            if write.settled:
-                self._take_first()
-                continue
-            if no_disk is not None and not _is_upkeep(write.ops):
-                self._refuse_growth(no_disk)
+            if write.settled or (no_disk is not None and not is_paused and not _is_upkeep(write.ops)):
+                self._skip_first(no_disk)
                 continue
             if self._shard.memory_bound.why and self._finds_no_memory(write):
                 if entry.parts or self._proposed_at:  # they may make room
@@ -287,7 +285,7 @@ class Writes:
                     self._take_first()
                     self._settle(write, self._shard.memory_bound.refusal(), self._group.applied_index)
                     continue
-            if may_hold and not self._admits(write):
+            if may_hold and not self._admits(write, is_paused=is_paused):
                 if self._hold():
                     continue
                 break
@@ -307,13 +305,18 @@ class Writes:
             write.proposed = len(write.ops)
         return entry
 
-    def _refuse_growth(self, why: HoldfastError) -> None:
-        """Refuses the first frame. Its deletes and renewals go on, if the rest names none of their keys."""
+    def _skip_first(self, no_disk: HoldfastError | None) -> None:
+        """The first frame is overdue, or would add to a full disk."""
         write = self._queue[0]
+        self._take_first()
+        if no_disk is not None and not write.settled:
+            self._refuse_growth(write, no_disk)
+
+    def _refuse_growth(self, write: Write, why: HoldfastError) -> None:
+        """Its deletes and renewals return to the queue, if the rest of the frame names none of their keys."""
         ops, done = write.ops, write.done
         stays = [_is_upkeep((op,)) for op in ops]
         upkeep, refused = list(compress(ops, stays)), [op for op in ops if not _is_upkeep((op,))]
-        self._take_first()
         if write.proposed or not upkeep or not _is_independent(upkeep, [refused]):
             self._refuse_rest(write, why)
             return
@@ -324,6 +327,7 @@ class Writes:
 
         write.ops, write.op_bytes, write.done = upkeep, list(compress(write.op_bytes, stays)), answer
         write.size = sum(map(len, write.op_bytes)) + RUN_BYTES + len(write.author)
+        write.weight = sum(map(Op.weight, upkeep))
         self._queue.appendleft(write)
         self.queue_bytes += write.size
         self.queue_operations += len(upkeep)
@@ -354,11 +358,11 @@ class Writes:
         queue.extendleft(reversed(first))
         return bool(first)
 
-    def _admits(self, write: Write) -> bool:
-        """False: the frame waits for memory, or for a larger slice of its namespace's limits."""
+    def _admits(self, write: Write, *, is_paused: bool) -> bool:
+        """False: the frame waits for a snapshot, or for a larger slice of its namespace's limits."""
         if write.is_admitted or write.proposed:
             return True
-        if self._shard.memory_bound.is_paused:
+        if is_paused:
             return _is_upkeep(write.ops)
         if self._shard.slices.units:
             release = self._shard.slices.admit(write.ops)

@@ -292,6 +292,7 @@ class DiskReport(_message.Message):
     HISTORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
     IS_OUT_FIELD_NUMBER: _builtins.int
     KEPT_BYTES_FIELD_NUMBER: _builtins.int
+    SPARE_BYTES_FIELD_NUMBER: _builtins.int
     limit_bytes: _builtins.int
     """The space that the node has, which is its files and what is free; and how much of it its keys and its WAL need."""
     needed_bytes: _builtins.int
@@ -303,7 +304,8 @@ class DiskReport(_message.Message):
     is_out: _builtins.bool
     """It has less space than these figures assume, and must not be counted on for entries that add to a state."""
     kept_bytes: _builtins.int
-    """The part of keys_bytes_max that is taken by what cannot be evicted."""
+    """The part of keys_bytes_max that is taken by what cannot be evicted, and the part that nothing takes."""
+    spare_bytes: _builtins.int
     def __init__(
         self,
         *,
@@ -315,10 +317,11 @@ class DiskReport(_message.Message):
         history_bytes_max: _builtins.int = ...,
         is_out: _builtins.bool = ...,
         kept_bytes: _builtins.int = ...,
+        spare_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes_max", b"cache_bytes_max", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "is_out", b"is_out", "kept_bytes", b"kept_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "needed_bytes", b"needed_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes_max", b"cache_bytes_max", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "is_out", b"is_out", "kept_bytes", b"kept_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "needed_bytes", b"needed_bytes", "spare_bytes", b"spare_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -119,7 +119,7 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     REASON_OUT_OF_SPACE: _Reason.ValueType  # 12
     """The namespace has reached a limit or its budget and never evicts, or the write alone exceeds them."""
     REASON_DISK_FULL: _Reason.ValueType  # 13
-    """The node's disk is full. It accepts no writes until space is freed."""
+    """The node's disk is full. It accepts only deletes and renewals until space is freed."""
     REASON_DEADLINE: _Reason.ValueType  # 14
     """The deadline passed before there was an answer."""
     REASON_STOPPED: _Reason.ValueType  # 15
@@ -186,7 +186,7 @@ stored for this retry. Its outcome is UNSPECIFIED.
 REASON_OUT_OF_SPACE: Reason.ValueType  # 12
 """The namespace has reached a limit or its budget and never evicts, or the write alone exceeds them."""
 REASON_DISK_FULL: Reason.ValueType  # 13
-"""The node's disk is full. It accepts no writes until space is freed."""
+"""The node's disk is full. It accepts only deletes and renewals until space is freed."""
 REASON_DEADLINE: Reason.ValueType  # 14
 """The deadline passed before there was an answer."""
 REASON_STOPPED: Reason.ValueType  # 15

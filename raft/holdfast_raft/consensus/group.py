@@ -79,7 +79,7 @@ class Group:
     Attributes:
         leadership: what this replica knows of its followers; None while it does not lead.
         is_leader: it leads and has applied every entry of earlier terms.
-        is_vital: set by the owner for a group whose entries end other groups: they may use the last of the WAL.
+        is_vital: its entries can end other groups, so they may use the last of the WAL. The owner sets it.
         refusal_of_growth: see `DiskRoom.refusal`. `propose` cannot tell such entries from others.
         stopped: why the replica has stopped; empty while it runs.
         asleep: what stands for its heartbeats while it sleeps (node/sleep.py); None: it is awake.
@@ -227,9 +227,7 @@ class Group:
             refusal = NotLeader(self.leader)
         elif size_bytes > ENTRY_BYTES_MAX:
             refusal = TooLarge(f"the entry has {size_bytes} bytes; the limit is {ENTRY_BYTES_MAX}")
-        elif self._node.wal_is_short() and not self._node.entries_fit(
-            size_bytes + 64, is_vital=self.is_vital
-        ):
+        elif self._node.wal_is_short() and not self._fits_wal(size_bytes):
             refusal = self.refusal_of_growth()
             self._is_machine_waiting = True  # no event tells it that there is room again, so it needs ticks
         elif self._node.disk.refusal:
@@ -242,6 +240,9 @@ class Group:
         elif not self.can_propose():
             refusal = Busy("too many proposals are waiting", 20)
         return refusal
+
+    def _fits_wal(self, size_bytes: int) -> bool:
+        return self._node.entries_fit(size_bytes + 64, is_vital=self.is_vital)
 
     def wait_applied(self, index: int, deadline: float, done: AppliedDone) -> None:
         """Calls done(None) once `index` is applied here, done(error) at the deadline or when stopped."""

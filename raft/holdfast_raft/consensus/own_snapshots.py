@@ -119,7 +119,7 @@ class OwnSnapshots:
         if self._taking is not taking or not taking.wants_turn:
             return
         ended = self._node.clock.monotonic()
-        rest = (ended - started) * self._node.log_limits.snapshot_rest
+        rest = 0 if self._node.room.is_tight else (ended - started) * self._node.log_limits.snapshot_rest
         self._resting_until = ended + rest
         if rest:
             self._node.call_later(rest, lambda: self._node.mark(self._group))

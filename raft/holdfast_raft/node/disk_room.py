@@ -35,8 +35,8 @@ logger = logging.getLogger(__name__)
 
 ROOMY_BYTES = 8 << 30
 """With so much free space besides the need, no reserve is held: there is time to take it."""
-SEGMENTS_LEAST = 3
-"""The one that is written, its spare, and the one before it until snapshots have freed it."""
+SEGMENTS_LEAST = 4
+"""Two for the WAL. The states may grow by one before the next check, and are stored twice."""
 RELIEF_WITHIN = 10.0
 """A WAL that is short for this many seconds while no snapshot is written counts as a full disk."""
 RETRY_AFTER, RETRY_AFTER_MAX = 1.0, 30.0
@@ -64,6 +64,7 @@ class DiskRoom:
         limit_bytes: the space that this node has: its files, and what is free.
         is_tight: the WAL is about to be short.
         image_bytes: the most that a snapshot of a group would take now. None: the owner does not know.
+        is_ending: whether a group is about to be removed, so that its space is lacking only for a while.
     """
 
     def __init__(
@@ -77,6 +78,7 @@ class DiskRoom:
         """Measures the disk, which blocks. retain_soon: requests a round of log_retention.py."""
         self.is_tight = False
         self.image_bytes: Callable[[int], int | None] = lambda _group: None
+        self.is_ending: Callable[[int], bool] = lambda _group: False
         self._node = node
         self._disk = node.store.disk
         self._wal = wal
@@ -89,12 +91,13 @@ class DiskRoom:
         self._sizes: dict[int, _Sizes] = {}
         self._sized_at = 0, 0
         self._need = 0
+        self._least = 0  # the space in which the states can go on for good
         self._claims: dict[int, int] = {}  # bytes of the snapshots that are being written, by group
         self._waiting: set[int] = set()
         self._failures: dict[int, _Failure] = {}
         self._lacking = 0  # bytes without which no snapshot can end the shortage
         self._relieved_at = node.clock.monotonic()
-        self._is_measuring = False
+        self._is_measuring = self._owes_turns = False
         self._problem = ""  # of the last job
         self._is_roomy = False
         self.limit_bytes = 0
@@ -116,11 +119,12 @@ class DiskRoom:
         return explain_full(describe_path(self._disk, ""), self._lacking)
 
     def refusal(self) -> RaftError | None:
-        """Why no entry may be proposed that adds to a state. None: it may."""
+        """Why no entry may be proposed that adds to a state. None: it may. After Busy, a turn follows."""
         if not self._wal.is_short:
             return None
         if self.is_full:
             return DiskFull(f"node {self._node.me} refuses writes: {self.shortage}")
+        self._owes_turns = True
         return Busy(
             f"node {self._node.me} has little disk space, and is writing snapshots to free it", BUSY_MS
         )
@@ -198,19 +202,24 @@ class DiskRoom:
         wal.limit(may_grow=slack >= 0)
         if slack >= 0 or self._claims:
             self._relieved_at = now
-        sizes = [each.next for each in self._sizes.values()]
-        least = SEGMENTS_LEAST * self._segment_bytes + sum(sizes) + max(sizes, default=0)
         is_stuck = slack < 0 and (self._lacking > 0 or now > self._relieved_at + RELIEF_WITHIN)
-        self._lacking = max(0, least - self.limit_bytes, -slack if is_stuck else 0)
+        self._lacking = max(0, self._least - self.limit_bytes, -slack if is_stuck else 0)
         if self._lacking:
             wal.limit(may_grow=False, may_have_spare=slack >= 0)
         self._hold(min(self._need, unused - (spare if wal.segment_count == 1 else 0)) - claimed)
+        if self._owes_turns and (self.is_full or not wal.is_short):
+            self._owes_turns = False
+            for group in self._groups.values():
+                if group.is_leader:
+                    self._node.mark(group)
 
     def _take_sizes(self) -> None:
         self._sizes = {group: self._sizes_of(group) for group in (*self._groups, *self._copies)}
         growth = sum(max(0, now - last) for last, now in self._sizes.values())
         piece = self._reserve.piece_bytes  # one more, for folders and the ends of blocks
         self._need = (growth + max(map(min, self._sizes.values()), default=0)) // piece * piece + 2 * piece
+        staying = [each.next for group, each in self._sizes.items() if not self.is_ending(group)]
+        self._least = SEGMENTS_LEAST * self._segment_bytes + sum(staying) + max(staying, default=0)
 
     def _sizes_of(self, group: int) -> _Sizes:
         try:
@@ -262,7 +271,7 @@ class DiskRoom:
         self._node.files(job, ended)
 
     def _measure(self, stored_bytes: int | None) -> None:
-        """Runs on the file thread. stored_bytes: about what the files take, which is enough on a roomy disk."""
+        """Runs on the file thread. stored_bytes: about what the files take; enough on a roomy disk."""
         free = self._disk.free_bytes()
         self._is_roomy = free >= ROOMY_BYTES + 2 * self._need
         if self._is_roomy and stored_bytes is not None:

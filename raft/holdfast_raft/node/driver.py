@@ -138,12 +138,14 @@ class Driver:
         self.room = DiskRoom(self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log))
         self._retention = LogRetention(wal, self.room, with_closed, copies, clock, self.disk.on_wal_thread)
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post, self.is_connected)
-        now = clock.monotonic()
+        self._plan_first_tick(clock.monotonic())
+        transport.attach(self)
+
+    def _plan_first_tick(self, now: float) -> None:
         self._next_tick = now
         self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns
         self._tick_put_off = False  # because a turn was late
         self._next_retention = now + RETENTION_EVERY
-        transport.attach(self)
 
     # ---- groups --------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ Invariants:
 - Open plans and proposals together stay within plans_max. A plan for the placement group does not count,
   because all others depend on it.
 - A node gets another copy only while its incoming copies would take no more than a second at the configured
-  rate, and only if it has the memory.
+  rate, and only if it has the memory and the disk space.
 What is a useful change: the policies' modules.
 """
 
@@ -21,6 +21,7 @@ from holdfast_node.limits import KEPT_SHARE, KEY_MEMORY_BYTES
 from holdfast_node.placement.cluster import Node, PlannerRule, ShardRow
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
+from holdfast_node.placement.policies.disk_space import disk_problem
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, Loads, Memory, ShardLoad, Trial
 
 SHARD_BYTES = 64 * 1024
@@ -155,9 +156,10 @@ class ProjectedCluster:
         shard = self._shard(group)
         wanted = _led_by(shard.leader, tuple(replicas))
         row = shard.row
+        if not self._propose(policy, why, Kind.MOVE, (group,), (Part(row.start, row.end, wanted),)):
+            return
         for node in set(wanted) - set(row.replicas):
             self.incoming.setdefault(node, []).append(shard.size)
-        self._propose(policy, why, Kind.MOVE, (group,), (Part(row.start, row.end, wanted),))
         self._moved(group, wanted)
 
     def split(self, policy: PlannerRule, group: int, key: bytes, right_leader: int, why: str) -> None:
@@ -186,14 +188,20 @@ class ProjectedCluster:
 
     def _propose(
         self, policy: PlannerRule, why: str, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]
-    ) -> None:
+    ) -> bool:
+        """False: a node lacks the disk space. No other policy tries these shards in this round."""
         is_placement = sources == (self.content.placement.group,)
         assert self.slots > 0 or is_placement, "policies check is_full first"
-        self.slots -= 1
         for group in sources:
             self._put(self._shard(group)._replace(is_taken=True))
         shape = Shape(kind, sources, parts, self.content.epoch)
+        earlier = [each.shape for each in self.proposals if each.shape]
+        if problem := disk_problem(self.content, self.loads, shape, earlier):
+            self.explain_idle(policy, problem)
+            return False
+        self.slots -= 1
         self.proposals.append(Proposal(policy, why, shape))
+        return True
 
     def explain_idle(self, policy: PlannerRule, why: str) -> None:
         """Records why a policy does nothing more."""
@@ -233,9 +241,7 @@ class ProjectedCluster:
     def fits(self, node: int, shard: ProjectedShard) -> bool:
         """Whether the node has memory and disk for a replica of the shard, if its caches make room."""
         memory = self.loads.node(node).memory
-        if memory.disk is not None and not memory.disk.has_room(
-            sum(self.incoming.get(node, ())) + 2 * shard.size
-        ):
+        if memory.disk is not None and not memory.disk.takes(shard.size, sum(self.incoming.get(node, ()))):
             return False
         wanted = memory.kept_bytes + self._coming_memory[node] + shard.memory_bytes
         return not memory.limit_bytes or wanted <= KEPT_SHARE * memory.keys_bytes_max

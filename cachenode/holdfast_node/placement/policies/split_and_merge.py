@@ -80,7 +80,7 @@ def _memory_sizes(cluster: ProjectedCluster, shard: ProjectedShard) -> list[int]
 
 
 def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: ProjectedShard) -> bool:
-    """Whether a node of the shard has no memory or disk space for its split. Explains it if so.
+    """Whether a node of the shard has no memory for its split. Explains it if so.
 
     Until a source is removed it keeps the values that its targets replace, and a restart loads both.
     """
@@ -93,13 +93,6 @@ def lacks_memory(cluster: ProjectedCluster, policy: PlannerRule, shard: Projecte
         room = max(0, memory.keys_bytes_max - memory.keys_bytes) + RESERVE_SHARE * memory.limit_bytes
         if memory.limit_bytes and sum(each.memory_bytes for each in twice if node in each.replicas) > room:
             cluster.explain_idle(policy, f"node {node} has no memory to split shard {shard.row.group} now")
-            return True
-        if memory.disk and not memory.disk.has_room(
-            sum(each.size for each in twice if node in each.replicas)
-        ):
-            cluster.explain_idle(
-                policy, f"node {node} has no disk space to split shard {shard.row.group} now"
-            )
             return True
     return False
 

@@ -23,8 +23,8 @@ _CRITICAL: Final = {
     "no-quorum": "`holdfast shard show {group}` names its other nodes. Check them, and the network to them.",
     "no-leader": "An election takes a few seconds. If it takes longer, see `holdfast shard show {group}`.",
     "disk-full": (
-        "Delete keys or a namespace, or free space, but delete no file in the data directory. The node continues"
-        " by itself."
+        "Delete keys or a namespace, or free space, but delete no file in the data directory. The node"
+        " continues by itself."
     ),
     "no-redundancy": (
         "Stop no node. `holdfast plan explain` shows what the planner waits for, such as more nodes. If so"

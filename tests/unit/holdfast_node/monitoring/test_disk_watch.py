@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import shutil
-import time
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -90,14 +91,21 @@ def test_a_node_ends_if_its_directory_does_not_return(check, monkeypatch):
     assert watched(check, Disk(DirectoryLostError("it is gone")))[-1].startswith("end: ")
 
 
-def test_a_blocked_loop_is_logged_with_its_place(tmp_path, monkeypatch, caplog):
+def test_a_blocked_loop_is_logged_with_its_place(tmp_path, monkeypatch):
     monkeypatch.setattr(disk_watch, "CHECK_S", 0.01)
     monkeypatch.setattr(disk_watch, "STALLED_AFTER", 0.2)
 
     def hanging_write() -> None:
-        end = time.monotonic() + 30
-        while not caplog.records and time.monotonic() < end:
-            time.sleep(0.01)
+        assert until_logged.acquire(timeout=60)
+
+    def release(record: logging.LogRecord) -> bool:
+        lines.append(record.getMessage())
+        until_logged.release()
+        return False
+
+    until_logged, lines = threading.Lock(), []
+    until_logged.acquire()
+    monkeypatch.setattr(disk_watch.log, "filters", [release])
 
     async def run() -> None:
         task = asyncio.create_task(disk_watch.watch_loop(tmp_path))
@@ -107,4 +115,4 @@ def test_a_blocked_loop_is_logged_with_its_place(tmp_path, monkeypatch, caplog):
 
     asyncio.run(run())
 
-    assert "hanging_write" in caplog.text
+    assert "hanging_write" in lines[0]

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import decode_entry, encode_seal, encode_unseal
 from holdfast_node.cache.encoding.operations import decode_operation
@@ -444,3 +445,37 @@ def test_writes_are_accepted_after_an_unseal() -> None:
     replica.group.follow(encode_unseal(WALL_MS, 7))
 
     assert replica.put(b"a").revision == 1
+
+
+def delete(key: bytes) -> pb.Operation:
+    return pb.Operation(sequence=2, not_after_ms=WALL_MS + 10_000, key=key, delete=pb.Delete())
+
+
+def test_puts_wait_for_the_snapshot_that_frees_the_wal() -> None:
+    """Deletes pass them."""
+    replica = Replica1()
+    replica.group.refusing_growth = Busy("a snapshot is being written", 50)
+    waiting = replica.write(put(b"a"), put(b"b", sequence=2))
+    replica.write(delete(b"c"), session=b"2" * 16)
+    replica.turn()
+    assert (proposed(replica), waiting) == ([[1]], [])
+
+    replica.group.refusing_growth = None
+    replica.turn()
+
+    assert proposed(replica) == [[1], [2]]
+
+
+def test_a_full_disk_takes_only_the_deletes_of_a_frame() -> None:
+    """Callers share frames, so the puts of one must not keep another from making room."""
+    replica = Replica1()
+    replica.group.refusing_growth = DiskFull("no room")
+    mixed = replica.write(put(b"a"), delete(b"b"), put(b"c"))
+    dependent = replica.write(put(b"d"), delete(b"d"), session=b"2" * 16)
+    replica.turn()
+    assert proposed(replica) == [[1]]
+    replica.group.committed()
+
+    [(outcomes, _)] = mixed
+    assert [isinstance(each, HoldfastError) for each in outcomes] == [True, False, True]
+    assert (error_of(dependent).reason, error_of(dependent).outcome) == (Reason.DISK_FULL, Outcome.REFUSED)

@@ -281,6 +281,7 @@ def test_a_defect_in_a_state_machine_stops_only_its_replica() -> None:
 
     leader.machines[2].turn = failing  # type: ignore[method-assign]
     cluster.propose(leader, b"v", group=2)
+    leader.driver.mark(leader.group(2))
     cluster.world.run_for(0.1)
 
     assert "planted" in leader.group(2).stopped
@@ -429,12 +430,14 @@ def test_a_machine_that_a_full_disk_has_refused_gets_turns_until_there_is_room(i
 
     assert node.driver is not None
     node.machines[2].turn = propose_first
-    node.driver.disk_is_full = lambda: True
+    node.driver.wal_is_short = lambda: True
+    node.driver.entries_fit = lambda _size, is_vital: False
+    node.group().refusal_of_growth = lambda: DiskFull("planted")
     node.driver.mark(node.group())
     cluster.world.run_for(0.3)
     assert isinstance(outcomes[0], DiskFull)
 
-    del node.driver.disk_is_full
+    del node.driver.wal_is_short
 
     assert cluster.world.run_until(lambda: node.tape() == [b"first"], 2)
 
