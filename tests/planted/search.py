@@ -2,6 +2,7 @@
 
     python -m tests.planted.search                 all bugs; fails if one is not found
     python -m tests.planted.search --recorded      replays each bug at its recorded seed: about a minute
+    python -m tests.planted.search --recorded --write     the same, and replaces the seeds that find nothing
     python -m tests.planted.search --searches 5 --write   several searches per bug, and records the results
 
 Each run is a separate process (`tests.planted`), because a bug must be planted before the product is
@@ -52,12 +53,17 @@ class Found(NamedTuple):
     needed: list[int]
 
 
-def search(name: str, seeds: int, searches: int) -> Found | None:
-    """Runs several searches, each with its own seeds. None: no search found the bug."""
+def search(name: str, seeds: int, searches: int, like: Found | None = None) -> Found | None:
+    """Runs several searches, each with its own seeds. None: no search found the bug.
+
+    like: only in its profile and with its number of replicas, which needs fewer seeds.
+    """
+    only = ["--profile", SEARCHED_IN[name]] if name in SEARCHED_IN else []
+    if like is not None:
+        only = ["--profile", like.profile, "--replicas", f"{like.replicas}"]
     first: dict[str, Any] | None = None
     needed = []
     for start in range(0, searches * APART, APART):
-        only = ["--profile", SEARCHED_IN[name]] if name in SEARCHED_IN else []
         ran = _planted(name, "find", "--seeds", f"{start}:{start + seeds}", *only)
         found = json.loads(ran.stdout) if ran.returncode == 0 else None
         if found is None and ran.returncode != 1:
@@ -120,7 +126,7 @@ def write_down(known: dict[str, Found]) -> None:
 @click.option("--seeds", default=5000, show_default=True, help="Maximum number of seeds in each search.")
 @click.option("--searches", default=1, show_default=True, help="Number of searches for each bug.")
 @click.option("--jobs", default=2, show_default=True, help="Number of processes.")
-@click.option("--recorded", "only_recorded", is_flag=True, help="Only replay the recorded seeds.")
+@click.option("--recorded", "only_recorded", is_flag=True, help="Replay the recorded seeds.")
 @click.option("--write", is_flag=True, help="Write the results to recorded.json.")
 def main(
     names: tuple[str, ...], seeds: int, searches: int, jobs: int, only_recorded: bool, write: bool
@@ -134,9 +140,10 @@ def main(
     def one(name: str) -> str:
         if only_recorded:
             problem = again(name, known[name]) if name in known else "it is not recorded"
-            missed.extend([name] if problem else [])
-            return problem or f"found at seed {known[name].seed}: {known[name].invariant}"
-        found = search(name, seeds, searches)
+            if not (problem and write):
+                missed.extend([name] if problem else [])
+                return problem or f"found at seed {known[name].seed}: {known[name].invariant}"
+        found = search(name, seeds, searches, known.get(name) if only_recorded else None)
         if found is None or not all(found.needed):
             missed.append(name)
         if found is None:
