@@ -27,7 +27,6 @@ from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
-from tests.planted.time_bugs import TIME_BUGS
 
 ROOT = Path(__file__).parents[2]
 INVALID = 1
@@ -80,6 +79,8 @@ AGES = Mix("register", "delay,pause-follower,partition-one-way,partition-halves"
 SESSIONS = Mix("session", "pause-follower,delay,partition-one-way,partition-halves", (*TWO, *QUICK))
 RETRIES = Mix("counter", "reset,half-open,partition-clients,transfer-leader", (*TWO, *QUICK, *DEEP))
 CLOCKS = Mix("ttl", "clock-jump,clock-drift,isolate-leader,transfer-leader", (*TWO, *QUICK))
+FEW = ("--rate", "40", "--clients", "3")
+"""Steady writes hide a replica that has a wrong idea of the time."""
 RESHAPES = Mix("register", "reshape,isolate-leader,pause-follower", (*SPARE, *TWO, *QUICK, *WIDE))
 RESHAPES_LATE = Mix(
     "register", "reshape,delay,partition-bridge,partition-one-way", (*SPARE, *TWO, *QUICK, *WIDE)
@@ -115,6 +116,10 @@ MEET: list[tuple[Mix, str]] = [
     (SESSIONS, "session-token-ignored"),
     (RETRIES, "dedupe-off dedupe-by-frame mark-ignored session-forgotten-early"),
     (CLOCKS, "expiry-by-local-clock clocks-against-own"),
+    (Mix("ttl", "lead-again", (*QUICK, *FEW)), "early-after-pause"),
+    (Mix("ttl", "delay,transfer-leader", (*TWO, *QUICK, *FEW)), "early-after-late-replies"),
+    (Mix("ttl", "slow-disks", (*QUICK, *FEW)), "late-while-expiry-waits"),
+    (Mix("ttl", "reshape,slow-disks", (*TWO, *QUICK, *FEW)), "late-after-merge"),
     (RESHAPES, " ".join(bug.name for bug in RESHAPE_BUGS)),
     (RESHAPES_LATE, "reads-ignore-seal"),
     (SENDERS, "copy-follows-uncommitted"),
@@ -139,7 +144,7 @@ INVISIBLE = {
     "eviction-by-local-recency": "a node evicts only near its memory budget, and the workloads stay below it",
     **{bug.name: "the workloads stay below the budget and the limits" for bug in EVICTION_BUGS},
     **{bug.name: "these workloads have no consumers" for bug in QUEUE_BUGS},
-    **{bug.name: "these workloads do not judge real time" for bug in TIME_BUGS},
+    "late-behind-other-keys": "one entry removes all keys of the workload that expire together",
     "empty-replica-votes": "nodes without a replica get no vote requests; one that lost its disk is new",
     "tail-acked-unsynced": "in the harness, every end of a process that can lose power is a loss of power",
     "snapshot-name-unsynced": "in the harness, every end of a process that can lose power is a loss of power",
