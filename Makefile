@@ -87,7 +87,7 @@ chaos-fleet: setup #: device documents under the same faults and moves, on four 
 	$(PY) -m holdfast_chaos run --workload fleet --nodes 4 $(SERVICE_CHAOS)
 chaos-time: setup #: short times to live and locks of 1 s under every fault that leaves clocks right: CHAOS_SECONDS=600
 	$(PY) -m holdfast_chaos run --scenario time --time $(or $(CHAOS_SECONDS),600) --rate 40 --rate-min 5 --clients 3 \
-	  $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+	  --p99-ms 60000 --recovery-ms 10000 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-unary: setup #: unary calls of stubs under kills, pauses, splits and merges: WORKLOAD=register, CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --unary --workload $(or $(WORKLOAD),register) --hands 8 $(SERVICE_CHAOS)
 chaos-recover: setup #: destroy a majority under load and recover, once for each seed: SEEDS=50, OUT=a folder to continue in

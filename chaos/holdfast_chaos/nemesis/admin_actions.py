@@ -39,13 +39,13 @@ class Move(NamedTuple):
 
 async def transfer_leader(fault: FaultContext) -> None:
     """Transfers the leadership of random groups, again and again."""
-    while fault.remaining_s > 0:
+    while fault.should_continue:
         leaders = await fault.cluster.admin.leaders()
         group, leading = fault.rng.choice(sorted(leaders.items())) if leaders else (0, 0)
         answer = await transfer_leadership(fault, group, leading)
         if answer:
             fault.prove(f"group {group} changed its leader from node {leading} to node {answer}")
-        await asyncio.sleep(min(PAUSE_S, fault.remaining_s))
+        await asyncio.sleep(PAUSE_S)
 
 
 async def transfer_leadership(fault: FaultContext, group: int, leading: int, to_node: int = 0) -> int:

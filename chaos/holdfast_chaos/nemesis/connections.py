@@ -34,12 +34,12 @@ async def delay(fault: FaultContext) -> None:
 
 async def reset(fault: FaultContext) -> None:
     """Resets the connections to one node after another, also those of clients."""
-    while fault.remaining_s > 0:
+    while fault.should_continue:
         for number in fault.pick_healthy(1):
             count = fault.cluster.proxies[number].reset()
             if count:
                 fault.prove(f"{count} connections to node {number} were reset")
-        await asyncio.sleep(min(RESET_EVERY_S, fault.remaining_s))
+        await asyncio.sleep(RESET_EVERY_S)
 
 
 async def half_open(fault: FaultContext) -> None:
@@ -48,7 +48,7 @@ async def half_open(fault: FaultContext) -> None:
     proxy = fault.cluster.proxies[number]
     left = set(proxy.connections)
     try:
-        while not (count := proxy.forget_far_ends()) and fault.remaining_s > 0:
+        while not (count := proxy.forget_far_ends()) and fault.should_continue:
             await asyncio.sleep(0.05)  # another fault closed them; they will be opened again
             left |= proxy.connections
         if count:

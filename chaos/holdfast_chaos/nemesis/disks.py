@@ -178,7 +178,7 @@ async def _failing_call(
 async def disk_full(fault: FaultContext) -> None:
     """One node's disk is full, while enough data is written that it needs a new file."""
     node = fault.cluster.nodes[await compaction.pick_ballast_node(fault)]
-    before = await _fired(node, "full")
+    before, measured = await _fired(node, "full"), await _fired(node, "no space")
     await _command(node, "full", **{"is": True})
     try:
         for _ in range(FULL_WRITES_MAX):  # until the current segment is full
@@ -188,6 +188,8 @@ async def disk_full(fault: FaultContext) -> None:
         count = await _fired(node, "full") - before
         if count > 0:
             fault.prove(f"node {node.number} could not create {count} files")
+        elif await _fired(node, "no space") > measured:
+            fault.prove(f"node {node.number} found no free space, and tried to create no file")
         await fault.wait_until_end()
     finally:
         await _healed(node)

@@ -61,7 +61,8 @@ async def cut(fault: FaultContext, pairs: Pairs) -> None:
     links.cut(pairs)
     try:
         await fault.wait_until_end()
-        held = links.held - before
+        while not (held := links.held - before) and fault.should_continue:  # noqa: ASYNC110 - only a count
+            await asyncio.sleep(0.05)
         if held:
             fault.prove(f"{held} bytes had to wait, on {_shown(pairs)}")
     finally:

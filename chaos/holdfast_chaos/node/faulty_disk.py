@@ -122,7 +122,10 @@ class FaultyDisk:
         self.after("sync_dir", folder)
 
     def free_bytes(self) -> int:
-        return 0 if self.faults.is_full else self.under.free_bytes()
+        if self.faults.is_full:
+            self.faults.fired["no space"] += 1
+            return 0
+        return self.under.free_bytes()
 
     def used_bytes(self) -> int:
         return self.under.used_bytes()

@@ -62,7 +62,7 @@ def test_a_full_disk_creates_no_files(tmp_path: Path) -> None:
         disk.create("wal/b", 8)
     file.write_at(0, [b"x"])
     assert disk.free_bytes() == 0
-    assert disk.faults.fired == {"full": 1}
+    assert disk.faults.fired == {"full": 1, "no space": 1}
 
 
 def test_a_slow_disk_delays_each_sync(tmp_path: Path) -> None:
