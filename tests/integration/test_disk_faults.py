@@ -63,6 +63,7 @@ def check_out_of_service(cluster: ProcessCluster, node: NodeProcess, why: str) -
 
 
 def test_a_node_whose_disk_hangs_steps_aside_recovers_and_can_be_stopped(tmp_path):
+    """Log, readiness, metric and health name the cause, while the others take writes."""
     with running(tmp_path, module="holdfast_chaos.node") as cluster:
         node = leader_of_all(cluster)
         tell(node, "slow", seconds="inf")
@@ -79,6 +80,7 @@ def test_a_node_whose_disk_hangs_steps_aside_recovers_and_can_be_stopped(tmp_pat
 
 
 def test_a_node_whose_directory_is_replaced_steps_aside_and_ends_when_it_is_back(tmp_path):
+    """It writes nothing into the new directory, and starts again on its own."""
     with running(tmp_path) as cluster:
         node = leader_of_all(cluster)
         data = node.config.with_name("data")

@@ -213,8 +213,9 @@ def test_three_full_disks_are_freed_by_deleting_keys(three_disks: ProcessCluster
             fill(node.config.with_name("data"))
             node.start()
         for node in cluster.nodes.values():
-            eventually(lambda node=node: is_up(node), "a start on a full disk")
-        cluster.leader()
+            eventually(
+                lambda node=node: Holdfast(node.address)("get", "0", "-o", "json").status == 0, "a read"
+            )
 
         for key in range(count // 4, count):
             client.delete(str(key))

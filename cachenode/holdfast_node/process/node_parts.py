@@ -141,7 +141,6 @@ class NodeParts:
         self._is_open = False  # whether the gRPC port is open
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(stored)
-        directory.disk = self._driver.disk
         self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
@@ -328,6 +327,7 @@ class NodeParts:
                 self.config.heartbeat_ms / 1000,
             ),
         )
+        self._directory.disk = driver.disk
         driver.on_sync = self._traffic.wal_sync_seconds.add
         driver.on_stall = self._traffic.loop_stall_seconds.add
         self._stack.callback(driver.close)

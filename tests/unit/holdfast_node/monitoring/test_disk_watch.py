@@ -46,6 +46,7 @@ def replace(folder: Path) -> None:
     ],
 )
 def test_a_loss_is_named(check, damage, text):
+    """The message says what is gone or replaced."""
     damage(check.path)
 
     with pytest.raises(DirectoryLostError, match=text):
@@ -73,6 +74,7 @@ def watched(check: DirectoryCheck, disk: Disk) -> list[str]:
 
 
 def test_a_read_only_directory_is_used_again_and_a_lost_one_never(check, monkeypatch):
+    """Anything may have happened to a directory that was away."""
     monkeypatch.setattr(disk_watch, "CHECK_S", 0)
     lost = DirectoryLostError("it is gone")
 
@@ -85,6 +87,7 @@ def test_a_read_only_directory_is_used_again_and_a_lost_one_never(check, monkeyp
 
 
 def test_a_node_ends_if_its_directory_does_not_return(check, monkeypatch):
+    """The planner replaces only the replicas of a node that is down."""
     monkeypatch.setattr(disk_watch, "CHECK_S", 0)
     monkeypatch.setattr(disk_watch, "END_AFTER_S", 0)
 
@@ -92,6 +95,7 @@ def test_a_node_ends_if_its_directory_does_not_return(check, monkeypatch):
 
 
 def test_a_blocked_loop_is_logged_with_its_place(tmp_path, monkeypatch):
+    """The line names the function that waits."""
     monkeypatch.setattr(disk_watch, "CHECK_S", 0.01)
     monkeypatch.setattr(disk_watch, "STALLED_AFTER", 0.2)
 

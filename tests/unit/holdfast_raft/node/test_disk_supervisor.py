@@ -46,6 +46,7 @@ def write_for(cluster: Cluster, seconds: float, data: bytes = b"x", every: float
 
 @pytest.mark.parametrize("threads", [BOTH, ("wal",), ("files",)])
 def test_a_leader_whose_disk_hangs_hands_over_reports_it_and_recovers(threads, caplog):
+    """Whichever of its threads waits for the disk."""
     cluster, first = led()
     hang(first, 15, threads)
 
@@ -62,6 +63,7 @@ def test_a_leader_whose_disk_hangs_hands_over_reports_it_and_recovers(threads, c
 
 
 def test_an_idle_node_notices_too():
+    """It needs no client's write for that."""
     cluster, first = led()
     hang(first, 60)
 
@@ -72,6 +74,7 @@ def test_an_idle_node_notices_too():
 
 
 def test_a_node_declines_leaderships_until_its_disk_has_been_prompt_for_a_while():
+    """Otherwise the planner would hand them back at once."""
     cluster, leader = led()
     other, term = cluster.others(leader)[0], leader.group().term
     hang(other, 3)
@@ -101,6 +104,7 @@ def test_a_node_with_a_slow_disk_lets_another_win_the_election(slow):
 
 @pytest.mark.parametrize("lagging", [0, 1])
 def test_an_offer_that_is_declined_goes_to_the_next_member_at_once(lagging):
+    """It does not wait for the next round of offers."""
     cluster, leader = led()
     others = cluster.others(leader)
     hang(others[lagging], 3)
@@ -113,6 +117,7 @@ def test_an_offer_that_is_declined_goes_to_the_next_member_at_once(lagging):
 
 
 def test_a_follower_whose_disk_lags_sends_linearizable_reads_to_the_leader():
+    """They would wait for entries that it cannot take."""
     cluster, leader = led()
     follower = cluster.others(leader)[0]
     hang(follower, 60)
@@ -125,6 +130,7 @@ def test_a_follower_whose_disk_lags_sends_linearizable_reads_to_the_leader():
 
 
 def test_a_leader_keeps_a_group_that_has_no_majority_without_it():
+    """No other member could win an election."""
     cluster, leader = led()
     cluster.others(leader)[0].kill()
     term = leader.group().term
@@ -136,6 +142,7 @@ def test_a_leader_keeps_a_group_that_has_no_majority_without_it():
 
 @pytest.mark.parametrize(("nodes", "seconds"), [(3, 2.7), (3, 5), (3, 12), (1, 5), (1, 12)])
 def test_disks_that_are_all_slow_keep_their_leader_and_take_writes(nodes, seconds):
+    """A cluster with slow disks is only slow."""
     cluster, leader = led(nodes)
     term = leader.group().term
     for node in cluster.nodes.values():
@@ -148,6 +155,7 @@ def test_disks_that_are_all_slow_keep_their_leader_and_take_writes(nodes, second
 
 @pytest.mark.parametrize("seconds", [1, 5])
 def test_disks_that_are_all_slower_than_the_election_timeout_elect_a_leader(seconds):
+    """A candidate waits until its term is durable."""
     cluster, leader = led()
     for node in cluster.nodes.values():
         slow_down(node, seconds)
@@ -159,6 +167,7 @@ def test_disks_that_are_all_slower_than_the_election_timeout_elect_a_leader(seco
 
 
 def test_a_single_node_refuses_writes_with_the_cause_once_too_many_wait(monkeypatch):
+    """So its memory stays bounded."""
     monkeypatch.setattr(disk_supervisor, "BUFFERED_BYTES_MAX", 10_000)
     cluster, node = led(nodes=1)
     hang(node, 10)
@@ -206,6 +215,7 @@ def test_the_loop_makes_no_call_on_the_disk_for_a_write():
 
 
 def test_a_pause_of_the_process_does_not_count_against_the_disk():
+    """The job may have ended long ago."""
     cluster, node = led(nodes=1)
     cluster.propose(node, b"x")
     assert cluster.world.run_until(lambda: disk(node)._syncs._under_way > 0, 1)
@@ -222,6 +232,7 @@ def test_a_pause_of_the_process_does_not_count_against_the_disk():
 
 
 def test_a_suspended_disk_is_not_written_and_confirms_nothing():
+    """Its directory may be another one by now."""
     cluster, leader = led()
     suspended, dead = cluster.others(leader)
     dead.kill()
