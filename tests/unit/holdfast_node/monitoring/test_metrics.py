@@ -22,7 +22,7 @@ class Facts:
         zeros += ["replicas_stopped", "shards_short_of_replicas", "memory_limit_bytes", "memory_used_bytes"]
         zeros += ["tls_expiry_timestamp_seconds", "tls_reload_failed"]
         zeros += ["auth_enabled", "auth_stale", "audit_failing", "audit_dropped_records"]
-        zeros += ["other_cluster_nodes"]
+        zeros += ["other_cluster_nodes", "disk_limit_bytes", "disk_needed_bytes"]
         zeros += ["memory_resident_bytes", "memory_keys_bytes", "memory_keys_limit_bytes", "memory_full"]
         zeros += [f"placement_{name}" for name in ("leading", "quorum", "replicas", "replicas_connected")]
         return {**dict.fromkeys(zeros, 0), "clock_offset_seconds": -0.25}
