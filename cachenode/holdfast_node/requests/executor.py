@@ -103,12 +103,16 @@ class Batch:
         self.tag = tag
         self.earlier: dict[Shard, Write] | None = None
         self.spans: dict[int, list[Span]] | None = None  # of traced operations, by sequence
-        self._decoded_token: Token | None = None
+        self._decoded_token: Token | HoldfastError | None = None
 
-    def decoded_token(self, context: NodeContext) -> Token:
-        """Decodes it once for all shards, since it has an entry for each. Raises BAD_TOKEN."""
+    def decoded_token(self, context: NodeContext) -> Token | HoldfastError:
+        """Decodes it once for all shards, since it has an entry for each. The error is BAD_TOKEN."""
         if self._decoded_token is None:
-            self._decoded_token = messages.token_of(self.token, context.cluster_id, context.incarnation)
+            try:
+                self._decoded_token = messages.token_of(self.token, context.cluster_id, context.incarnation)
+            except HoldfastError as problem:
+                problem.__traceback__ = problem.__context__ = None  # they would keep it parsed, in a cycle
+                self._decoded_token = problem
         return self._decoded_token
 
     def refuse(self, ops: Sequence[Op], problem: HoldfastError) -> None:
@@ -394,13 +398,10 @@ class Executor:
             batch.reply(Reply(batch, shard, ops, answer, (read_at, self._context.now(), None, None)))
 
         level, bound_ms, or_linearizable = how
-        token = None
-        if level == _SESSION:
-            try:
-                token = batch.decoded_token(self._context)
-            except HoldfastError as problem:
-                batch.refuse(ops, problem)
-                return
+        token = batch.decoded_token(self._context) if level == _SESSION else None
+        if isinstance(token, HoldfastError):
+            batch.refuse(ops, token)
+            return
         shard.read(_LEVELS[level], bound_ms, or_linearizable, ops, token, batch.deadline, done, after, done)
 
     def _late_refusal(self, batch: Batch, ops: list[Op]) -> HoldfastError | None:
