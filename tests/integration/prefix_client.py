@@ -6,6 +6,7 @@ from collections import defaultdict
 
 import grpc
 import pytest
+from holdfast.keys import KeyRange
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import WatchStub
 
@@ -20,7 +21,8 @@ class PrefixClient:
         self.point = b""
         self.table = {}
         self.changes = defaultdict(list)
-        self.resets = 0
+        self.hashes = {}
+        self.resets = self.snapshot_keys = 0
         self.is_caught_up = False
         self.call = None
 
@@ -37,22 +39,36 @@ class PrefixClient:
             self.call.cancel()
 
     def take(self):
-        response = next(self.call)
+        return self.apply(next(self.call))
+
+    def apply(self, response):
         if response.start_over:
             self.table, self.resets, self.is_caught_up = {}, self.resets + 1, False
+        for places in response.forget:
+            gone = KeyRange(places.start, places.end)
+            self.table = {
+                key: value for key, value in self.table.items() if self.hashes[key] + key not in gone
+            }
+            self.is_caught_up = False
         for event in response.events:
-            value = event.value if event.HasField("value") else None
-            if event.kind != pb.Event.KIND_SNAPSHOT:
-                self.changes[event.key].append(value)
-            if value is None:
-                self.table.pop(event.key, None)
-            else:
-                self.table[event.key] = value
+            self.apply_event(event)
         assert not (response.caught_up and self.is_caught_up), "the mark comes once"
         assert response.point, "every response has a point"
         self.is_caught_up |= response.caught_up
         self.point = response.point
         return response
+
+    def apply_event(self, event):
+        value = event.value if event.HasField("value") else None
+        self.hashes[event.key] = event.hash
+        if event.kind == pb.Event.KIND_SNAPSHOT:
+            self.snapshot_keys += 1
+        else:
+            self.changes[event.key].append(value)
+        if value is None:
+            self.table.pop(event.key, None)
+        else:
+            self.table[event.key] = value
 
     def until(self, is_reached):
         while not is_reached():

@@ -16,6 +16,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
 
 from bench import exposition
+from tests.integration.http_channel import HttpChannel
 from tests.integration.placement_calls import Placement
 from tests.integration.prefix_client import PrefixClient
 from tests.integration.process_cluster import eventually, running
@@ -28,7 +29,9 @@ LARGE = 500_000
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("prefix"), nodes=4) as started:
+    with running(
+        tmp_path_factory.mktemp("prefix"), nodes=4, environment={"HOLDFAST_WEB_MODE": "on"}
+    ) as started:
         yield started
 
 
@@ -166,35 +169,66 @@ def test_each_change_arrives_once_through_a_split_a_move_a_merge_and_a_kill(
         away.until(lambda: parts_of(away.point) == 2)
 
 
-def test_a_stalled_client_holds_no_replica_and_misses_nothing(cluster, placement, channels):
-    """If it stalls until the history is gone, it gets a snapshot or COMPACTED, as it has asked."""
-    with created(cluster, placement, "stalled", replicas=1) as client:
+def test_a_stalled_client_is_ended_with_its_point_and_misses_nothing(cluster, placement, channels):
+    """If it stays away until the history is gone, it gets a snapshot or COMPACTED, as it has asked."""
+    with created(cluster, placement, "stalled", replicas=1) as client, ExitStack() as stack:
         (shard,) = shards_of(placement, "stalled")
-        client.put("gone", "soon")
-        near = (
-            PrefixClient(namespace="stalled", or_snapshot=True).open(channels[nodes_of(shard)[0]]).catch_up()
+        (home,) = nodes_of(shard)
+        ways = (
+            channels[home],
+            channels[outside(shard)],
+            stack.enter_context(HttpChannel(cluster.address(home))),
         )
-        far = PrefixClient(namespace="stalled").open(channels[outside(shard)]).catch_up()
+        watches = near, far, _ = [PrefixClient(namespace="stalled").open(way).catch_up() for way in ways]
+        client.put("gone", "soon")
+        values = {b"%d" % number: bytes([number]) * LARGE for number in range(40)}  # more than sockets take
+        for key, value in values.items():
+            client.put(key, value)
+        eventually(lambda: not watchers(cluster, shard), "the node has given up all three")
 
-        def stall(numbers):
-            values = [bytes([number]) * LARGE for number in numbers]
-            for value in values:
-                client.put("large", value)
-            eventually(lambda: not watchers(cluster, shard), "the node has paused both watches")
-            return values
+        for watch in watches[::-1]:
+            status, message = watch.end()
+            assert (status, "too slowly" in message) == ("UNAVAILABLE", True)
+        for watch, way in zip(watches, ways, strict=True):
+            watch.open(way).catch_up().close()
+            assert watch.changes == {b"gone": [b"soon"]} | {key: [value] for key, value in values.items()}
 
-        values = stall(range(12))
-        for watch in (near, far):
-            watch.until(lambda watch=watch: len(watch.changes[b"large"]) >= len(values))
-            assert watch.changes == {b"large": values}
-        assert (near.resets, near.table[b"gone"]) == (1, b"soon")
-
-        stall(range(4))
         client.delete("gone")
-        values = stall(range(4, 40))
-        assert near.until(lambda: near.resets == 2).catch_up().table == {b"large": values[-1]}
-        assert far.end()[0] == "OUT_OF_RANGE"
-        assert far.resets == 0
+        client.put_many(values)
+        near.request["or_snapshot"] = True
+        assert (near.open(ways[0]).catch_up().resets, near.table.keys()) == (1, values.keys())
+        assert (far.open(ways[1]).end()[0], far.resets) == ("OUT_OF_RANGE", 0)
+
+
+@pytest.mark.parametrize("hashed", [False, True], ids=["ordered", "hashed"])
+def test_with_partial_snapshots_only_the_compacted_shard_is_sent_again(cluster, placement, channels, hashed):
+    """Over gRPC and HTTP. A client that got keys without the option lacks their hashes, so it starts over."""
+    name = f"partial-{int(hashed)}"
+    layout = {"hashed": True, "shards": 2} if hashed else {"cuts": [b"k3"]}
+    with (
+        created(cluster, placement, name, replicas=1, **layout) as client,
+        HttpChannel(cluster.address(1)) as web,
+    ):
+        keys = [b"k%d" % number for number in range(10, 50)]
+        client.put_many(dict.fromkeys(keys, b""))
+        ways = channels[1], web, channels[2]
+        watches = [
+            PrefixClient(namespace=name, or_snapshot=True, partial_snapshots=on) for on in (True, True, False)
+        ]
+        for watch, way in zip(watches, ways, strict=True):
+            watch.open(way).catch_up().close()
+            watch.request["partial_snapshots"], watch.snapshot_keys = True, 0
+        kept = keys[::2]
+        for key in keys[1::2]:
+            client.delete(key)
+        for _ in range(40):
+            client.put(kept[0], bytes(LARGE))
+
+        for watch, way in zip(watches, ways, strict=True):
+            assert sorted(watch.open(way).catch_up().table) == kept
+            watch.close()
+        found = [(watch.resets, 0 < watch.snapshot_keys < len(kept)) for watch in watches]
+        assert found == [(1, True), (1, True), (2, False)]
 
 
 def test_a_snapshot_starts_again_if_a_split_or_the_client_interrupts_it(cluster, placement, channels):

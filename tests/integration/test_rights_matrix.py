@@ -367,19 +367,30 @@ def test_changes(cluster, caller):
 
 
 def test_a_prefix_watch_ends_with_its_right(cluster):
-    """Also on the node without a replica, which watches the others in its own name."""
+    """Also on the node without a replica, which watches the others in its own name, and over HTTP.
+
+    Another user keeps reading the feed that the first one has opened.
+    """
+    other = [("authorization", f"Bearer {cluster.user('stayer', 'read --prefix left/ -n hashed')}")]
     metadata = [("authorization", f"Bearer {cluster.user('leaver', 'read --prefix left/ -n hashed')}")]
     with contextlib.ExitStack() as stack:
         channels = [stack.enter_context(node.channel()) for node in cluster.nodes.values()]
+        channels.append(
+            stack.enter_context(HttpChannel(cluster.address(4), cluster.certificates.client("stranger")))
+        )
         watches = [
             PrefixClient(namespace="hashed", prefix=b"left/").open(channel, metadata=metadata).catch_up()
             for channel in channels
         ]
+        staying = (
+            PrefixClient(namespace="hashed", prefix=b"left/").open(channels[0], metadata=other).catch_up()
+        )
         cluster.run("user revoke leaver leaver")
         cluster.settle()
         cluster.run("put left/k secret -n hashed")
 
-        assert [(watch.end()[0], watch.table) for watch in watches] == [("PERMISSION_DENIED", {})] * 4
+        assert [(watch.end()[0], watch.table) for watch in watches] == [("PERMISSION_DENIED", {})] * 5
+        assert staying.until(lambda: staying.table).table == {b"left/k": b"secret"}
 
 
 FOR_ALL = {"WhoAmI", "GetMap", "WatchMap", "ListNamespaces", "GetStatus", "ListJobs"}

@@ -271,7 +271,7 @@ class Feed:
 
     async def _wait(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(seconds + 0.001):  # a timer that is rounded down would spin
                 await self._wake.wait()
 
     async def _wait_for_reader(self) -> None:

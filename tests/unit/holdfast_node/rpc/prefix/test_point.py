@@ -61,6 +61,7 @@ def test_a_damaged_point_is_refused() -> None:
     many = (b"p/%05d" % number for number in range(limits.WATCHES_PER_STREAM_MAX))
     damaged += [encode(SUBJECT, parts_between(b"p/", *many, b"p0")), sealed(b"\xff")]
     damaged.append(sealed(POINT[:-4] + b"\x30\x01"))  # a group without a revision
+    damaged.append(sealed(POINT[:-4] + b"\x40\x00" * 600_000))  # too many fields
 
     assert {(found.reason, found.field) for found in (refusal(SUBJECT, each) for each in damaged)} == {
         (Reason.INVALID, "point")
