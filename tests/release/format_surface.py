@@ -13,6 +13,7 @@ from tests.release.comparing import differences
 ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.Seal ahead_ms": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
+    "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
     "messages holdfast_node.v1.DiskReport": 5,
     "messages holdfast_node.v1.MemoryReport disk": 5,
     "messages holdfast_node.v1.AccessPoll asked_us": 5,

@@ -200,6 +200,7 @@ STOPS_AT = {
         "holdfast_node.placement.image",
         "holdfast_node.queues.service",
         "holdfast_node.recovery.*",
+        "holdfast_node.requests.events",
         "holdfast_node.requests.peer_links",
         "holdfast_node.rpc.*",
         "holdfast_node.placement.node_messages",
