@@ -98,12 +98,13 @@ def test_a_new_node_at_an_old_address_is_recognised():
             session = client._backend
             node = cluster.nodes[0]
             node.number = 7  # a new node took the place
+            opened_at = session._loop.time()  # the suspicion lasts only a moment
             stream = session.streams.open(node.address, 1)
             await until(lambda: stream.ready)
             named = sorted(session.streams.by_node)
             stream.abandon("for the test")
             await stream.ended.wait()
-            return named, sorted(session.streams.by_node), session.router.is_suspect(1, session._loop.time())
+            return named, sorted(session.streams.by_node), session.router.is_suspect(1, opened_at)
 
     assert asyncio.run(run()) == ([2, 7], [2], True)
 
