@@ -34,7 +34,7 @@ TIME_BUGS = (
             Edit(
                 "holdfast_raft.node.wall_clocks",
                 "_likely_ms(known, own_ms)",
-                "known.low_ms",
+                "known.low_ms + 0",
             ),
         ),
     ),

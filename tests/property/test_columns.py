@@ -64,7 +64,7 @@ def test_rows_have_the_results_and_events_of_single_operations(entries, units, b
     assert by_columns.events_after(0) == one_by_one.events_after(0)
     assert by_columns.stats() == one_by_one.stats()
     asked = pb.Operation(sequence=1, get_many=pb.GetMany(keys=KEYS)).SerializeToString()
-    for hidden in (None, STAMP + 40):
+    for hidden in (0, STAMP + 40):
         found = by_columns.read(decode_operation(asked, units), hidden).many
         gets = [one_by_one.read(decode_operation(operation("get", key), units), hidden) for key in KEYS]
         assert list(zip(*found[:3], strict=True)) == [

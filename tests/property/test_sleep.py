@@ -104,6 +104,7 @@ def test_a_group_wakes_alone_when_a_peer_no_longer_has_it() -> None:
 
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_leader_sleeps_while_a_minority_is_down_and_feeds_it_when_it_returns(nodes: int) -> None:
+    """It has an entry that the minority lacks, and does not wake until they connect."""
     cluster = Cluster(nodes=nodes)
     leader = cluster.elect(GROUP)
     down = cluster.others(leader)[: nodes // 2]
@@ -123,6 +124,7 @@ def test_a_leader_sleeps_while_a_minority_is_down_and_feeds_it_when_it_returns(n
 
 
 def test_a_sleeping_leader_steps_down_when_the_last_follower_of_its_majority_falls_silent() -> None:
+    """Within the same time as a leader that is awake."""
     cluster = Cluster()
     leader = cluster.elect(GROUP)
     down, silent = cluster.others(leader)

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 
 
 def test_no_schedule_breaks_a_rule() -> None:
+    """The first seeds of the profile `hangs`."""
     total = Result()
     for seed in range(SEEDS):
         run_seed(seed, "hangs", None, total)

@@ -19,10 +19,12 @@ def running() -> GroupClock:
 
 
 def test_a_clock_that_knows_nothing_is_zero() -> None:
+    """It does not count from 1970."""
     assert GroupClock().estimate(1000.0) == 0
 
 
 def test_it_runs_by_the_elapsed_time() -> None:
+    """Between two calls of `steer` it needs no wall clock."""
     assert running().estimate(2.5) == WALL + 2500
 
 
@@ -46,6 +48,7 @@ def test_it_shows_the_voters_time_however_old_the_last_entry_is(behind_ms: int) 
     ],
 )  # fmt: skip
 def test_clocks_of_a_minority_or_clocks_that_disagree_do_not_move_it(errors: list[int], voters: int) -> None:
+    """Voters whose clocks are not known count against a change."""
     clock = running()
     clock.steer(0.0, [WALL + error for error in errors], voters)
 
@@ -53,6 +56,7 @@ def test_clocks_of_a_minority_or_clocks_that_disagree_do_not_move_it(errors: lis
 
 
 def test_it_steps_forward_to_the_time_that_a_majority_has_passed() -> None:
+    """Of two known clocks, that is the slower one."""
     clock = running()
     clock.steer(0.0, [WALL + HOUR, WALL + HOUR + 100], 3)
 
@@ -60,6 +64,7 @@ def test_it_steps_forward_to_the_time_that_a_majority_has_passed() -> None:
 
 
 def test_a_clock_that_is_ahead_runs_slower_until_the_voters_have_caught_up() -> None:
+    """By 1 %, so 500 ms take 50 s."""
     clock = running()
     clock.steer(0.0, [WALL - 501] * 3, 3)
 
@@ -85,6 +90,7 @@ def test_a_follower_that_is_ahead_goes_back_to_a_restarted_leader() -> None:
 
 
 def test_a_late_entry_sets_it_back_neither_within_a_term_nor_behind_the_voters() -> None:
+    """A paused follower applies its entries late."""
     ahead, right = running(), running()
     ahead.follow(WALL + HOUR, 0.0, term=1)
     ahead.follow(WALL + HOUR, 1.0, term=1)
@@ -103,6 +109,7 @@ def test_after_a_restart_it_reaches_the_time_that_all_known_clocks_have_passed()
 
 
 def test_less_than_a_majority_of_clocks_does_not_set_it() -> None:
+    """This node's clock may be the wrong one."""
     clock = GroupClock()
 
     assert not clock.steer(0.0, [WALL], 3)
@@ -110,6 +117,7 @@ def test_less_than_a_majority_of_clocks_does_not_set_it() -> None:
 
 
 def test_a_new_group_starts_at_the_median_of_clocks_that_disagree() -> None:
+    """It has no stamp to continue from."""
     clock = GroupClock()
 
     assert clock.steer(0.0, [WALL - HOUR, WALL + HOUR, WALL], 3)

@@ -57,6 +57,7 @@ def test_a_leader_without_other_clocks_stamps_nothing() -> None:
 
 
 def test_the_first_stamp_after_a_suspension_of_the_machine_is_right() -> None:
+    """The monotonic clock has stood still meanwhile."""
     replica = Replica1()
     replica.put(b"a")
     replica.clock.suspended = 600.0
@@ -190,6 +191,7 @@ def test_a_follower_proposes_nothing() -> None:
 
 
 def test_a_follower_shows_the_voters_time_and_not_that_of_a_late_entry() -> None:
+    """It may be the next leader."""
     follower = Replica1(leading=False)
     follower.clock.wall_offset_ms = 3_600_000
     follower.group.follow(encode_batch(WALL_MS - 900, []))

@@ -38,6 +38,7 @@ def keys_of(told: list) -> list[bytes]:
 
 @pytest.mark.parametrize("level", list(Level))
 def test_a_key_that_a_stamp_has_ended_is_hidden_while_it_waits_for_its_removal(level: Level) -> None:
+    """One entry removes only a limited number of keys."""
     replica = after(1.0)
     replica.group.follow(commands.encode_expire(WALL_MS + 1000, keys_max=1))
     told = [read(replica, level, op, bound_ms=1000) for op in (get(b"b"), scan(range=pb.KeyRange()))]
@@ -50,6 +51,7 @@ def test_a_key_that_a_stamp_has_ended_is_hidden_while_it_waits_for_its_removal(l
 
 
 def test_the_snapshot_of_a_watch_hides_it_too() -> None:
+    """A watcher does not start with a key that reads miss."""
     replica, batches = after(1.0), []
     replica.group.follow(commands.encode_expire(WALL_MS + 1000, keys_max=1))
     replica.shard.hub.subscribe(ENTRY.range, batches.append, point=None, or_snapshot=True)
@@ -61,6 +63,7 @@ def test_the_snapshot_of_a_watch_hides_it_too() -> None:
 
 
 def test_a_linearizable_read_of_an_overdue_key_waits_for_a_stamp_and_others_do_not() -> None:
+    """A clock cannot decide, because a touch may be under way."""
     replica = after(1.2)
     overdue, listing, other = (
         confirmed(replica, op) for op in (get(b"b"), scan(range=pb.KeyRange()), get(b"c"))
@@ -86,6 +89,7 @@ def test_it_finds_the_key_if_a_touch_was_under_way() -> None:
 
 
 def test_it_is_refused_if_no_stamp_comes() -> None:
+    """Neither the key nor its absence is certain."""
     replica = after(1.2)
     told = confirmed(replica, get(b"b"))
     [(_, _, done)] = replica.group.waits
@@ -96,6 +100,7 @@ def test_it_is_refused_if_no_stamp_comes() -> None:
 
 @pytest.mark.parametrize(("strict_ttl", "waits"), [(False, False), (True, True)])
 def test_just_after_the_deadline_it_waits_only_with_strict_ttl(strict_ttl: bool, waits: bool) -> None:
+    """Otherwise the leader gets 100 ms to remove the key."""
     assert (confirmed(after(1.05, strict_ttl=strict_ttl), get(b"b")) == []) is waits
 
 
@@ -104,6 +109,7 @@ def test_just_after_the_deadline_it_waits_only_with_strict_ttl(strict_ttl: bool,
 def test_the_other_levels_hide_a_key_by_the_clock_only_with_strict_ttl(
     level: Level, strict_ttl: bool
 ) -> None:
+    """They never wait for a stamp."""
     told = read(after(2.0, strict_ttl=strict_ttl), level, get(b"a"), bound_ms=1000)
 
     assert (answer_of(told).results[0].value is None) is strict_ttl

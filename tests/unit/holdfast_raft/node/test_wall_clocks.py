@@ -45,6 +45,7 @@ class Node:
 
 @pytest.mark.parametrize(("there", "back"), [(0.0, 0.0), (0.25, 0.0), (0.0, 0.25), (0.125, 2.0)])
 def test_no_delay_makes_right_clocks_look_different(there: float, back: float) -> None:
+    """Neither that of the heartbeat nor that of its reply."""
     node = Node()
     node.ask(there=there, back=back)
 
@@ -63,6 +64,7 @@ def test_a_jump_of_this_nodes_clock_does_not_change_the_known_clock_of_a_peer(er
 
 
 def test_a_clock_that_differs_counts_with_the_time_that_it_has_surely_passed() -> None:
+    """As if its reply had taken no time."""
     node = Node()
     node.ask(there=0.125, back=0.125, error_ms=5000)
 
@@ -70,6 +72,7 @@ def test_a_clock_that_differs_counts_with_the_time_that_it_has_surely_passed() -
 
 
 def test_a_jump_of_a_peers_clock_is_known_with_its_next_reply_however_slow() -> None:
+    """A range that contradicts the known one replaces it."""
     node = Node()
     node.ask()
     node.ask(there=1.0, error_ms=-HOUR_MS)
@@ -119,6 +122,7 @@ def test_the_known_clock_of_a_peer_ends_with_its_connection() -> None:
 
 
 def test_a_peer_is_asked_until_it_replies_and_then_once_a_second() -> None:
+    """Also if it follows none of this node's groups."""
     node = Node()
     unknown = [node.walls.to_ask(node.now), node.walls.to_ask(node.now + 0.1)]
     node.ask()
