@@ -72,15 +72,18 @@ def test_a_node_that_was_paused_serves_only_those_who_still_may(cluster):
     """Calls have waited in its sockets, and a watch was open. The other caller notices nothing."""
     revoked, kept = certificate_of(cluster, "bob"), certificate_of(cluster, "eve")
     node = cluster.nodes[3]
+    lead_at_first(cluster)
     with node.channel(revoked) as bad, node.channel(kept) as good:
         watches = [PrefixClient(prefix=b"k").open(channel).catch_up() for channel in (bad, good)]
-        node.signal(signal.SIGSTOP)
-        try:
-            calls = [CacheStub(channel).Get.future(GET, timeout=60) for channel in (bad, good)]
-            cluster.by_others("user revoke bob admin")
-            cluster.by_others("put k secret")
-        finally:
-            node.signal(signal.SIGCONT)
+        with cluster.cut_off(3):  # so the calls certainly come before the news
+            node.signal(signal.SIGSTOP)
+            try:
+                calls = [CacheStub(channel).Get.future(GET, timeout=60) for channel in (bad, good)]
+                cluster.by_others("user revoke bob admin")
+                cluster.by_others("put k secret")
+            finally:
+                node.signal(signal.SIGCONT)
+            assert CacheStub(good).Get.future(GET, timeout=0.5).code().name == "DEADLINE_EXCEEDED"
 
         assert [call.code().name for call in calls] == ["PERMISSION_DENIED", "OK"]
         assert (watches[0].end()[0], b"secret" in watches[0].table.values()) == ("PERMISSION_DENIED", False)
