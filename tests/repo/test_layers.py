@@ -154,6 +154,7 @@ STOPS_AT = {
         "holdfast._shared.protocol.wire",
         "holdfast._shared.protocol.shard_messages",
         "holdfast._shared.network.channels",
+        "holdfast._shared.network.revoked",  # only as types
         "holdfast_cli.admin.*",
         "holdfast_cli.namespace.*",
         "holdfast._shared.status.*",  # only as types

@@ -315,7 +315,7 @@ def sent_on(
                 if peer not in silent:
                     await stack.enter_async_context(peer.serving())
             handler: Any = PlacementAdmin(served, core, LeaderCalls(served, core, forwarder)).handlers()[verb]
-            caller: Any = SimpleNamespace(vouched=lambda: "ann:1")
+            caller: Any = SimpleNamespace(forwarded=lambda: "ann:1 7")
             call = Call(caller, time.monotonic(), 30)
             call.is_forwarded = is_forwarded
             return await handler(getattr(pb, f"{verb}Request")(), call)
