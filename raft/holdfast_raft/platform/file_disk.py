@@ -25,6 +25,7 @@ from holdfast_raft.platform.file_removal import LARGE_BYTES, FileRemoval
 
 GONE = "gone"
 """Folder for files that are being removed."""
+_UNLIMITED_BYTES = 1 << 50  # of a file system that reports no size; only a failed write shows its end
 _OWN_FOLDERS = ("wal", "snapshots", "reserve", GONE)  # other nodes may have their directories in this one
 _HURRY_BELOW_BYTES = 1 << 30  # with less free space, the next file may need the room of a removed one at once
 _JOIN_BYTES_MAX = 1 << 20  # below this size, one copy is cheaper than a vector of many small pieces
@@ -168,7 +169,7 @@ class FileDisk:
 
     def free_bytes(self) -> int:
         facts = os.statvfs(self.root)
-        return facts.f_bavail * facts.f_frsize
+        return facts.f_bavail * facts.f_frsize if facts.f_blocks else _UNLIMITED_BYTES
 
     def used_bytes(self) -> int:
         return sum(_size_of(self.root / folder) for folder in _OWN_FOLDERS)

@@ -173,3 +173,12 @@ def test_nothing_changes_at_the_path_of_a_root_that_was_moved_away(disk, is_repl
             call(*arguments)
 
     assert [path.name for path in disk.root.glob("*")] == ["a"] * is_replaced
+
+
+@pytest.mark.parametrize(("blocks", "is_full"), [(0, False), (100, True)])
+def test_a_file_system_without_a_size_is_not_full(tmp_path, monkeypatch, blocks, is_full):
+    """A tmpfs without a limit, a ramfs and some of FUSE report zero for all their figures."""
+    facts = os.statvfs_result((4096, 4096, blocks, 0, 0, 0, 0, 0, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _path: facts)
+
+    assert (FileDisk(tmp_path).free_bytes() < 1 << 40) == is_full
