@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from contextlib import ExitStack
+from datetime import timedelta
 
 import grpc
 import holdfast
@@ -14,6 +15,7 @@ from holdfast.v1.backup_pb2 import GetCatalogRequest
 from holdfast.v1.backup_pb2_grpc import BackupStub
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
+from holdfast_cli.certs.authority import Authority
 
 from tests.certificates import variables
 from tests.integration.prefix_client import PrefixClient
@@ -113,6 +115,28 @@ def test_a_renewal_neither_hides_a_certificate_nor_undoes_a_revocation(cluster, 
     assert "not renewed" in cluster.run(f"certs renew ann {folder}", 1)["error"]
     shutil.rmtree(cluster.certificates.authority.folder / "revoked")  # as if revoked from another machine
     assert "not renewed" in cluster.run(f"certs renew ann {folder}", 1)["error"]
+
+
+def test_nodes_refuse_the_renewals_of_a_revoked_certificate(cluster, tmp_path):
+    """The CA has not heard of the revocation. A renewal from before it stays valid."""
+    certificates = cluster.certificates
+    before, after = certificates.client("cem"), certificates.client("cat")
+    offline = Authority(shutil.copytree(certificates.authority.folder, tmp_path / "offline"))
+
+    def renewed(name: str) -> holdfast.Tls:
+        file = offline.renew(offline.folder / f"{name}.crt", timedelta(1))
+        return holdfast.Tls(before.ca, str(file), str(file.with_suffix(".key")))
+
+    renewed("cem")
+    for each in (after, before):
+        cluster.run(f"certs revoke {each.cert}")
+
+    for _ in range(8):
+        with cluster.nodes[1].channel(renewed("cat")) as channel:
+            is_refused(CacheStub(channel).Put, PUT, "UNAUTHENTICATED: the certificate is revoked")
+        for node in cluster.nodes.values():
+            with node.channel(renewed("cem")) as channel:
+                CacheStub(channel).Put(PUT, timeout=30)
 
 
 def test_earlier_certificates_are_revoked_without_their_files(cluster, tmp_path):

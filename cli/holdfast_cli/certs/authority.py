@@ -24,7 +24,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID as Usage
 from holdfast._shared.device_names import URI_START, named_in, uri_of
 from holdfast._shared.network.credentials import FILE_BYTES_MAX
-from holdfast._shared.network.x509 import fields_of
+from holdfast._shared.network.revoked import renewal
+from holdfast._shared.network.x509 import RENEWALS_MAX, fields_of
 
 from holdfast_cli.certs import records
 from holdfast_cli.commands import CommandError
@@ -33,6 +34,7 @@ from holdfast_cli.safe_files import replace_file
 BACKDATED = timedelta(hours=1)
 """A certificate is valid so long before it was made, for machines whose clock is behind."""
 _DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")
+_COMMENT = x509.ObjectIdentifier("2.16.840.1.113730.1.13")
 _PEM = serialization.Encoding.PEM
 
 
@@ -92,9 +94,19 @@ class Authority:
         uri = x509.UniformResourceIdentifier(uri_of(user, device))
         return self._issue(stem, name, [uri], valid_for, None, is_node=False)
 
+    def renew(self, file: Path, valid_for: timedelta) -> Path:
+        """Issues a certificate again. That of a client or device names the keys that it has had."""
+        old, fields, now = describe(file)[0], fields_of(encoded(file)), datetime.now(UTC)
+        if old["hosts"]:
+            return self.issue(file.stem, old["name"], old["hosts"], valid_for)
+        uris = [uri_of(old["user"], old["device"])] if old["kind"] == "device" else []
+        others: list[x509.GeneralName] = [*map(x509.UniformResourceIdentifier, uris)]
+        renewals = (*fields.renewals, renewal(fields.key, int(1000 * now.timestamp())))[-RENEWALS_MAX:]
+        return self._issue(file.stem, old["name"], others, valid_for, now, is_node=False, renewals=renewals)
+
     def _issue(
         self, stem: str, name: str, others: list[x509.GeneralName], valid_for: timedelta,
-        now: datetime | None, *, is_node: bool,
+        now: datetime | None, *, is_node: bool, renewals: Sequence[str] = (),
     ) -> Path:  # fmt: skip
         ca, ca_key = self._batch_signer or self._signer()
         key, now = ec.generate_private_key(ec.SECP256R1()), now or datetime.now(UTC)
@@ -111,6 +123,9 @@ class Authority:
         )
         if others:
             builder = builder.add_extension(x509.SubjectAlternativeName(others), critical=False)
+        if renewals:
+            comment = _comment(", ".join(f"renews {each}" for each in renewals))
+            builder = builder.add_extension(comment, critical=False)
         certificate, file = builder.sign(ca_key, hashes.SHA256()), self.folder / f"{stem}.crt"
         records.keep_replaced(file, now.timestamp(), syncs=not self._batch_signer)
         _write_key(self.folder / f"{stem}.key", key, syncs=not self._batch_signer)
@@ -204,6 +219,13 @@ def _host(text: str) -> x509.GeneralName:
     if not _DNS_NAME.fullmatch(name):
         raise CommandError(f"{text!r} is no host name or IP address: give each host alone, without a port")
     return x509.DNSName(name)
+
+
+def _comment(text: str) -> x509.UnrecognizedExtension:
+    """Its value is an IA5String in DER."""
+    size = len(text).to_bytes((len(text).bit_length() + 7) // 8)
+    long_form = bytes([0x80 | len(size)]) if len(text) >= 0x80 else b""
+    return x509.UnrecognizedExtension(_COMMENT, b"\x16" + long_form + size + text.encode())
 
 
 def _builder(

@@ -240,11 +240,7 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
                 raise CommandError(message)
             note(message)
         issued = [
-            signer.issue_for_device(
-                file.stem, fields["name"], fields["user"], fields["device"], timedelta(days)
-            )
-            if fields["kind"] == "device"
-            else signer.issue(file.stem, fields["name"], fields["hosts"], timedelta(days))
+            signer.renew(file, timedelta(days))
             for file, fields in old.items()
             if fields["kind"] != "ca" and fields["key"] not in revoked
         ]

@@ -178,14 +178,6 @@ def revoked_among(options: Options, certificates: Collection[Fields], folder: Pa
     try:
         if "endpoints" in options.given or options.context is not None:
             _remember(folder, _covered(_revocations(options), certificates))
-        else:
-            remark(
-                options,
-                f"no cluster was asked, so only the revocations noted in {folder} count. For those made"
-                " elsewhere, or by a release up to 0.3.0, give --endpoints",
-            )
     except CommandError as problem:
-        note(
-            f"warning: only revocations made from {folder} count; the cluster did not tell: {problem.message}"
-        )
+        note(f"warning: the cluster did not tell which certificates are revoked: {problem.message}")
     return {each["key"] for each in certificates if records.is_revoked(folder, each["key"])}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from operator import attrgetter
@@ -164,7 +165,9 @@ class AccessService:
 
 async def _unless_own(handler: Handler, request: Any, call: Call) -> Any:
     """On the node that sees the caller's certificate. So an administrator always remains."""
-    if Revoked([changes.revocation_of(request)]).find(call.caller.keys) and not call.caller.has_node_secret:
+    revocation = changes.revocation_of(request)
+    revocation.revoked_ms = time.time_ns() // 1_000_000
+    if Revoked([revocation]).find(call.caller.keys) and not call.caller.has_node_secret:
         message = "you are connected with this key: connect with another certificate to revoke it"
         raise error(Reason.CONDITION_FAILED, message)
     return await handler(request, call)

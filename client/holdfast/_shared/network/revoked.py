@@ -2,6 +2,9 @@
 
 A certificate is named by its key, and by its *issue*: a hash of its names, `@`, and the second from which it
 is valid. So a revocation can reach the earlier certificates of a name, whose keys nobody knows any more.
+
+A CA renews without asking a cluster. So a renewed certificate lists its *renewals*, and is shut out if one of
+them replaced a key that was already revoked.
 """
 
 from __future__ import annotations
@@ -15,9 +18,18 @@ if TYPE_CHECKING:
     from holdfast.v1.access_pb2 import Revocation
 
 
+_SHORT_KEY = 16
+
+
+def renewal(key: str, at_ms: int) -> str:
+    """Says that a certificate with this key was renewed at this time."""
+    return f"{key[:_SHORT_KEY]}/{at_ms}"
+
+
 def keys_of(chain: Sequence[Fields]) -> tuple[str, ...]:
-    """The key of a certificate, those of its CAs, and last its issue."""
-    return (*(each.key for each in chain), f"{chain[0].names}@{max(0, int(chain[0].valid_from))}")
+    """The key of a certificate, those of its CAs, its renewals, and last its issue."""
+    own = chain[0]
+    return (*(each.key for each in chain), *own.renewals, f"{own.names}@{max(0, int(own.valid_from))}")
 
 
 class Revoked:
@@ -26,7 +38,9 @@ class Revoked:
     def __init__(self, revocations: Iterable[Revocation] = ()) -> None:
         self.keys: set[str] = set()
         self._by_names: dict[str, list[Revocation]] = {}
+        self._by_short_key: dict[str, Revocation] = {}
         for each in revocations:
+            self._by_short_key[each.key[:_SHORT_KEY]] = each
             self.keys.add(each.key)
             if each.HasField("earlier_than"):
                 self._by_names.setdefault(each.earlier_than.names, []).append(each)
@@ -38,6 +52,9 @@ class Revoked:
         """The key of a revocation that shuts out a certificate; empty: none does. keys: see `keys_of`."""
         if found := self.keys.intersection(keys):
             return min(found)
+        for short_key, _, at_ms in (key.partition("/") for key in keys if "/" in key):
+            if (earlier := self._by_short_key.get(short_key)) and earlier.revoked_ms < int(at_ms):
+                return earlier.key
         names, _, second = keys[-1].partition("@") if keys else ("", "", "")
         for each in self._by_names.get(names, ()):
             # Two certificates of the same second have no order, so only the named one stays.

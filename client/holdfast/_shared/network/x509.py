@@ -19,6 +19,9 @@ _BLOCK: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]*)-----E
 _VERSION, _EXTENSIONS, _UTC_TIME = 0xA0, 0xA3, 0x17
 _KEY_USAGE, _EXTENDED_KEY_USAGE = bytes.fromhex("551d0f"), bytes.fromhex("551d25")
 _ALTERNATIVE_NAMES: Final = bytes.fromhex("551d11")
+_COMMENT: Final = bytes.fromhex("6086480186f842010d")  # Netscape's, which every TLS library tolerates
+_RENEWAL: Final = re.compile(rb"renews ([0-9a-f]{16}/[0-9]{13})")
+RENEWALS_MAX: Final = 32
 _DIGITAL_SIGNATURE: Final = 0x80
 _SERVER_AND_CLIENT: Final = {bytes.fromhex("2b06010505070301"), bytes.fromhex("2b06010505070302")}
 
@@ -31,6 +34,7 @@ class Fields(NamedTuple):
         can_sign, has_both_usages: it permits digitalSignature; serverAuth and clientAuth. It does if it lacks
             the extension.
         names: a hash of its subject and its alternative names, in hex. A renewal keeps it.
+        renewals: the latest ones that have led to it, see `revoked.renewal`.
     """
 
     key: str
@@ -41,6 +45,7 @@ class Fields(NamedTuple):
     can_sign: bool
     has_both_usages: bool
     names: str
+    renewals: tuple[str, ...]
 
 
 class _Value(NamedTuple):
@@ -66,7 +71,10 @@ def fields_of(der: bytes) -> Fields:
         raise ValueError("it ends too early") from None
     digest = hashlib.sha256(key.encoded).hexdigest()
     names = hashlib.sha256(subject.encoded + extensions.get(_ALTERNATIVE_NAMES, b"")).hexdigest()[:32]
-    return Fields(digest, subject.content, issuer.content, valid_from, valid_until, can_sign, has_both, names)
+    renewals = tuple(map(bytes.decode, _RENEWAL.findall(extensions.get(_COMMENT, b""))[-RENEWALS_MAX:]))
+    return Fields(
+        digest, subject.content, issuer.content, valid_from, valid_until, can_sign, has_both, names, renewals
+    )
 
 
 def fields_in(pem: bytes) -> Iterator[tuple[bytes, Fields]]:

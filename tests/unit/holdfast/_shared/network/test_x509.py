@@ -23,7 +23,7 @@ def test_key_dates_and_usages_are_read(tmp_path, usages, seconds, has_both):
 
     ((_, found),) = x509.fields_in(b"text\n" + made.public_bytes(Encoding.PEM).replace(b"\n", b"\r\n"))
 
-    assert (found.key, *found[3:]) == (hashlib.sha256(key).hexdigest(), *times, True, has_both)
+    assert (found.key, *found[3:7]) == (hashlib.sha256(key).hexdigest(), *times, True, has_both)
 
 
 def test_damaged_bytes_raise_nothing_but_value_error(tmp_path):
