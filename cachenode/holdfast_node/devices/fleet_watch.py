@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Final
 
 from holdfast._shared.documents.fleet_changes import change_of
@@ -15,6 +15,7 @@ from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.requests.call import Call
+from holdfast_node.requests.events import Events
 from holdfast_node.requests.messages import invalid
 from holdfast_node.rpc.prefix.watch import Rewrite
 
@@ -61,22 +62,40 @@ class _Fleet:
         self._point, self._now = point, now
         self._sent_at = -math.inf
 
-    async def responses(self, response: cache_pb2.WatchPrefixResponse) -> AsyncIterator[bytes]:
-        changes, size, examined = list[pb.FleetChange](), 0, 0
-        for event in response.events:
-            if size >= RESPONSE_BYTES:  # with the earlier point, because the rest is still to come
-                yield pb.DevicesWatchFleetResponse(changes=changes, point=self._point).SerializeToString()
-                changes, size = [], 0
-            if event.kind == cache_pb2.Event.KIND_TOUCHED:
-                continue
-            before = event.previous if event.HasField("previous") else None
-            after = event.value if event.kind == cache_pb2.Event.KIND_PUT else None
-            if change := change_of(event.key, before, after, event.revision):
+    async def responses(self, point: bytes, batches: Sequence[Events]) -> AsyncIterator[bytes]:
+        changes, size = list[bytes](), 0
+        for events in batches:
+            await _convert(events)
+            for change in filter(None, events.rewritten):
+                if size >= RESPONSE_BYTES:  # with the earlier point, because the rest is still to come
+                    yield self._response(changes)
+                    changes, size = [], 0
                 changes.append(change)
-                size += change.ByteSize()
-            if (examined := examined + event.ByteSize()) >= SLICE_BYTES:
-                examined = 0
-                await asyncio.sleep(0)
+                size += len(change)
         if changes or self._now() - self._sent_at >= QUIET_S:
-            self._point, self._sent_at = base64.b64encode(response.point).decode(), self._now()
-            yield pb.DevicesWatchFleetResponse(changes=changes, point=self._point).SerializeToString()
+            self._point, self._sent_at = base64.b64encode(point).decode(), self._now()
+            yield self._response(changes)
+
+    def _response(self, changes: list[bytes]) -> bytes:
+        return b"".join([*changes, pb.DevicesWatchFleetResponse(point=self._point).SerializeToString()])
+
+
+async def _convert(events: Events) -> None:
+    """Fills `rewritten`. Each call continues the work of the others, so any of them may be cancelled."""
+    examined = 0
+    while len(events.rewritten) < len(events.encoded):
+        data = events.encoded[len(events.rewritten)]
+        events.rewritten.append(_change_field(cache_pb2.Event.FromString(data)))
+        if (examined := examined + len(data)) >= SLICE_BYTES:
+            examined = 0
+            await asyncio.sleep(0)
+
+
+def _change_field(event: cache_pb2.Event) -> bytes:
+    """A response with only this change. Empty if the document is the same."""
+    if event.kind == cache_pb2.Event.KIND_TOUCHED:
+        return b""
+    before = event.previous if event.HasField("previous") else None
+    after = event.value if event.kind == cache_pb2.Event.KIND_PUT else None
+    change = change_of(event.key, before, after, event.revision)
+    return pb.DevicesWatchFleetResponse(changes=[change]).SerializeToString() if change else b""

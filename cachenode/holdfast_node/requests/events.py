@@ -18,16 +18,27 @@ class Events:
     Attributes:
         size_bytes: their memory, without the forms.
         json, printer: the items of the JSON array, and what is making them: web/connect.py.
+        rewritten: for each event so far, what devices/fleet_watch.py sends instead.
         holders, counted_bytes: see outbox.py.
     """
 
-    __slots__ = ("_field", "counted_bytes", "encoded", "holders", "json", "printer", "size_bytes")
+    __slots__ = (
+        "_field",
+        "counted_bytes",
+        "encoded",
+        "holders",
+        "json",
+        "printer",
+        "rewritten",
+        "size_bytes",
+    )
 
     def __init__(self, encoded: list[bytes]) -> None:
         self.encoded = encoded
         self.size_bytes = sum(map(len, encoded)) + EVENT_BYTES * len(encoded)
         self._field = self.json = b""
         self.printer: Any = None
+        self.rewritten: list[bytes] = []
         self.holders = self.counted_bytes = 0
 
     def as_field(self) -> bytes:

@@ -38,8 +38,8 @@ from holdfast_node.rpc.prefix.feed import RESPONSE_BYTES, Feed, Stand, Topic
 from holdfast_node.rpc.prefix.feeds import Feeds
 from holdfast_node.rpc.prefix.point import Parts, Subject
 
-Rewrite = Callable[[pb.WatchPrefixResponse], AsyncIterator[bytes]]
-"""Gives the messages that are sent instead of a response."""
+Rewrite = Callable[[bytes, Sequence[Events]], AsyncIterator[bytes]]
+"""Gives the messages that are sent instead of a response with this point and these events."""
 
 _START_OVER: Final = pb.WatchPrefixResponse(start_over=True).SerializeToString()
 _CAUGHT_UP: Final = pb.WatchPrefixResponse(caught_up=True).SerializeToString()
@@ -297,8 +297,7 @@ class PrefixWatch:
             await self._outbox.send(rest, events)
             return
         try:
-            response = pb.WatchPrefixResponse.FromString(b"".join([rest, *map(Events.as_field, events)]))
-            async for message in self._rewrite(response):
+            async for message in self._rewrite(pb.WatchPrefixResponse.FromString(rest).point, events):
                 await self._outbox.send(message)
         finally:
             for each in events:

@@ -6,13 +6,17 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import grpc
+from holdfast._shared.documents.fleet_changes import change_of
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1 import placement_pb2
+from holdfast.v1 import devices_pb2, placement_pb2
 from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node import limits
+from holdfast_node.devices import fleet_watch
 
 from tests.integration.prefix_client import WITHIN_S, PrefixClient
 from tests.integration.process_cluster import eventually
@@ -156,3 +160,23 @@ def test_it_needs_nodes_that_answer_probes(tmp_path: Path) -> None:
         assert "needs a finished upgrade" in PrefixClient().open(channel).end()[1]
 
     on_a_node(tmp_path, scenario, initial_level=2)
+
+
+def test_the_watches_of_a_fleet_convert_a_change_once(tmp_path: Path) -> None:
+    """If each did, a thousand of them would hold up the node for seconds."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        create(channel, 1, name="fleet", eviction="EVICTION_NOEVICT", replicas=1)
+        stub = DevicesStub(channel)
+        request = devices_pb2.DevicesWatchFleetRequest(namespace="fleet")
+        calls = [stub.WatchFleet(request, timeout=WITHIN_S) for _ in range(3)]
+        assert all(next(call).point for call in calls)
+
+        with mock.patch.object(fleet_watch, "change_of", wraps=change_of) as converted:
+            update = devices_pb2.DevicesUpdateRequest(namespace="fleet", device="lamp", desired='{"a": 1}')
+            stub.Update(update, timeout=WITHIN_S)
+            found = [next(change.device for each in call for change in each.changes) for call in calls]
+
+        assert (found, converted.call_count) == (["lamp"] * 3, 1)
+
+    on_a_node(tmp_path, scenario)
