@@ -10,6 +10,7 @@ import random
 from collections.abc import Callable
 from typing import Any
 
+from holdfast_chaos.checkers.services.locks import HELD
 from holdfast_chaos.history.record import Event, Header, Record, Type
 from holdfast_chaos.plan.generator import SEEN, Generator, Request
 from holdfast_chaos.plan.keyspace import PARTS
@@ -50,12 +51,14 @@ class Shard:
         )
         if not holds:
             return {"type": Type.FAIL, "error": "CONDITION_FAILED", "revision": present}
-        if request.f == "delete" and not present:
+        if request.f in ("delete", "touch") and not present:
             return {"revision": 0}
         self.revision += 1
         told: dict[str, Any] = {"revision": self.revision}
         if request.f == "delete":
             self.keys.pop(key)
+        elif request.f == "touch":
+            self.keys[key] = (value, present, now + (request.ttl_ms or 0) * MS)
         elif request.f == "put":
             self.write(key, request.value, now + request.ttl_ms * MS if request.ttl_ms else None)
             told["value"] = value if request.want_previous else None
@@ -116,14 +119,21 @@ def invoke_of(request: Request, process: int, at: int, seen: dict[tuple[int, str
     )
 
 
+def hold_of(client: int) -> Event:
+    """The note of a client that holds a lock after the one before it, and loses its lease."""
+    times = {"from_ns": 2 * client * MS, "until_ns": (2 * client + 1) * MS}
+    hold = {"client": client, "token": client, "lost": True, **times}
+    return Event(0, Type.NOTE, HELD, times["until_ns"], key="lock", value=hold)
+
+
 def run(workload: str, seed: int, count: int) -> Record:
     """A record of `count` operations and the final reads, from a correct server."""
     chance, shard = random.Random(seed), Shard()
     made: Generator = make_generator(workload, random.Random(seed), 6, 6)
     names, free = list(range(1, 7)), dict.fromkeys(range(1, 7), 0)
-    events: list[Event] = []
+    events = [hold_of(1), hold_of(2)] if workload == "ttl" else []
     seen: dict[tuple[int, str], int] = {}
-    now = 0
+    now, step = 0, 5 * MS if workload == "ttl" else MS  # keys must be read after their time too
     final: list[Request] = []
     for n in range(count * 2):
         slot = chance.randrange(6)
@@ -136,7 +146,7 @@ def run(workload: str, seed: int, count: int) -> Record:
         if request.f == "token":
             continue
         start = max(free[slot + 1], now - chance.randint(0, 3 * MS)) if n < count else max(free.values()) + 1
-        now = max(now, start) + chance.randint(1, MS)
+        now = max(now, start) + chance.randint(1, step)
         end = now + chance.randint(0, 3 * MS)
         invoke = invoke_of(request, process, start, seen)
         reply = shard.do(invoke, now)
