@@ -18,7 +18,7 @@ from __future__ import annotations
 import heapq
 import zlib
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from holdfast.errors import Reason
 
@@ -49,6 +49,10 @@ def value_bytes(result: OpResult | None) -> int:
     if result.txn is not None:
         held += sum(value_bytes(step) for step in result.txn.results)
     return held
+
+
+def _step_count(records: Iterable[Applied]) -> int:
+    return sum(len(kept.txn.results) for _, _, _, kept in records if kept and kept.txn)
 
 
 def not_kept(revision: int) -> OpResult:
@@ -158,11 +162,13 @@ class Session:
 class Sessions:
     """The session table of a shard."""
 
-    __slots__ = ("_wakes", "byte_count", "record_count", "table")
+    __slots__ = ("_wakes", "byte_count", "record_count", "step_count", "table")
 
     def __init__(self) -> None:
         self.table: dict[bytes, Session] = {}
         self.byte_count = 0
+        # Of the transactions in the records. Their results take room in a snapshot.
+        self.step_count = 0
         self.record_count = 0
         # (stamp, session), a heap. The stamp is never later than the session's `until`. It says when to check
         # the session again; only `until` decides when the session is dropped.
@@ -214,6 +220,7 @@ class Sessions:
                 kept = result._replace(next=b"") if result.next else result
                 session.values += held
                 self.byte_count += held
+                self.step_count += len(result.txn.results) if result.txn else 0
         applied = session.applied if not session.shared else session.writable()
         sequence = op.sequence
         if sequence in applied:  # for an earlier operation whose not_after has passed
@@ -232,6 +239,8 @@ class Sessions:
                 heapq.heappush(wakes, (session.until, session_id))
                 continue
             del self.table[session_id]
+            if self.step_count:
+                self.step_count -= _step_count(session.applied.values())
             self.record_count -= len(session.applied)
             self.byte_count -= (
                 REPEAT_SESSION_BYTES + session.values + len(session.applied) * REPEAT_RECORD_BYTES
@@ -242,6 +251,7 @@ class Sessions:
         other = Sessions()
         other.table = {name: session.shared_copy() for name, session in self.table.items()}
         other.byte_count, other.record_count = self.byte_count, self.record_count
+        other.step_count = self.step_count
         other._wakes = self._wakes.copy()
         return other
 
@@ -264,6 +274,8 @@ class Sessions:
             whole.byte_count += REPEAT_SESSION_BYTES + session.values
             whole._wakes.append((session.until, session.session_id))
         whole.byte_count += whole.record_count * REPEAT_RECORD_BYTES
+        if any(part.step_count for part, _ in parts):
+            whole.step_count = sum(_step_count(each.applied.values()) for each in whole.table.values())
         heapq.heapify(whole._wakes)
         return whole
 
@@ -285,6 +297,7 @@ class Sessions:
         if sequence in session.applied:
             raise ValueError("a session contains a sequence twice")
         session.applied[sequence] = applied
+        self.step_count += _step_count((applied,))
         held = value_bytes(applied[3])
         session.values += held
         self.byte_count += held + REPEAT_RECORD_BYTES
@@ -292,6 +305,8 @@ class Sessions:
 
     def _drop(self, session: Session, sequences: Sequence[int]) -> None:
         """Drops existing records together: every write is dropped once, so the cost counts."""
+        if self.step_count:
+            self.step_count -= _step_count(map(session.applied.__getitem__, sequences))
         dropped = map(session.writable().pop, sequences)
         if session.values:
             held = sum([value_bytes(applied[3]) for applied in dropped])

@@ -59,6 +59,7 @@ from holdfast_node.cache.sessions import Session, Sessions
 
 _BUSY_RETRY_MS = 1000
 _IMAGE_HEAD_BYTES = 4096
+_STEP_DISK_BYTES = 32
 # About the time that a merge takes to decide.
 _UNDECIDED_RETRY_MS = 20
 _SEAL_COMMANDS = (commands.SEAL, commands.ABORT, commands.UNSEAL)
@@ -173,6 +174,7 @@ class State:
     def disk_bytes(self) -> int:
         """The most that a snapshot takes for everything but the history."""
         sessions = self._sessions.byte_count - self._sessions.record_count * (limits.REPEAT_RECORD_BYTES - 48)
+        sessions += self._sessions.step_count * _STEP_DISK_BYTES
         return _IMAGE_HEAD_BYTES + _disk_bytes(self._space.buckets) + sessions + self.queues_disk_bytes
 
     @property
