@@ -131,7 +131,9 @@ def _refusal(space: QueuedKeyspace, queue: ChangeQueue, step: Op) -> OpResult | 
     grows = step.kind in _STORING or (consumer.stores and step.meaning == REMOVAL)
     if not (grows and space.has_full_queue and queue.is_full and not consumer.starts_over):
         return None
-    cause = "its limit" if queue.bytes_max == consumer.bytes_max else "all that the memory of a node allows"
+    cause = (
+        "its limit" if queue.bytes_max == consumer.bytes_max else "all that a node's memory or disk allows"
+    )
     message = (
         f"the queue of consumer {consumer.name} has reached {cause}, {queue.bytes_max} bytes in this shard,"
         f" with {queue.records.key_count} waiting and {queue.refused.key_count} refused changes. Try again"

@@ -3,79 +3,20 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Mapping
 
-from holdfast.errors import HoldfastError, Reason
+from holdfast.errors import Reason
 from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
-from holdfast_node.monitoring.memory import Use
 from holdfast_node.placement.commands import SetNamespace
-from holdfast_node.process.disk_keeper import DiskKeeper
-from holdfast_node.process.memory_keeper import MemoryKeeper
 
-from tests.unit.holdfast_node.cores import LEFT, SOURCE, Core, Cores, copy_of, moved_to
+from tests.unit.holdfast_node.cores import LEFT, SOURCE, Cores, copy_of, moved_to
+from tests.unit.holdfast_node.kept_cores import VALUE, KeptCores
 from tests.unit.holdfast_node.scripted import delete_range, put
 
 SMALL = 4 * MIB
 """A limit that leaves half a MiB for keys, and 256 KiB for logs."""
-VALUE = bytes(32 << 10)
-
-
-class KeptCore(Core):
-    """A node with a keeper. It is its own data directory."""
-
-    limit_bytes = 1 << 40
-    limits: Mapping[int, int] = {}
-    disk_limits: Mapping[int, int] = {}
-
-    def start(self) -> None:
-        super().start()
-        driver = self.core.driver
-        disk = DiskKeeper(self.core, self, self.wal.options)
-        keeper = MemoryKeeper(self.core, self, self.measure, lambda _: True, lambda _: None, disk)
-
-        def check() -> None:
-            keeper.check()
-            driver.call_later(0.05, check)
-
-        check()
-
-    def measure(self, _least_bytes: int) -> Use:
-        return Use(0, self.limit_bytes)
-
-    def saved_memory_limits(self) -> dict[int, int]:
-        return dict(self.limits)
-
-    def save_memory_limits(self, limits: Mapping[int, int]) -> None:
-        self.limits = dict(limits)
-
-    def saved_disk_limits(self) -> dict[int, int]:
-        return dict(self.disk_limits)
-
-    def save_disk_limits(self, limits: Mapping[int, int]) -> None:
-        self.disk_limits = dict(limits)
-
-
-class KeptCores(Cores):
-    def make_node(self, number: int) -> Core:
-        return KeptCore(self, number)
-
-    def limit(self, limit_bytes: int, *numbers: int) -> None:
-        for node in self.on(*numbers):
-            assert isinstance(node, KeptCore)
-            node.limit_bytes = limit_bytes
-        self.world.run_for(1.0)
-
-    def is_refused_within(self, writes: int) -> bool:
-        """Whether new keys fill the first shard."""
-        for number in range(writes):
-            outcome = self.write(b"a%d" % number, value=VALUE)
-            if isinstance(outcome, HoldfastError) or outcome.error:
-                return True
-            self.world.run_for(0.1)
-        return False
 
 
 def test_a_node_that_is_down_bounds_its_shards_after_the_others_restart() -> None:
@@ -97,7 +38,7 @@ def test_a_queue_stops_growing_on_a_full_node() -> None:
     cluster.limit(SMALL, 3)
 
     assert cluster.is_refused_within(30)
-    assert "the memory of a node" in cluster.write(b"a").message
+    assert "a node's memory" in cluster.write(b"a").message
 
 
 def test_the_halves_of_a_shard_are_bounded_from_their_start() -> None:

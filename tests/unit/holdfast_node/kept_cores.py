@@ -1,0 +1,69 @@
+"""Whole nodes in virtual time, with the keepers of memory and disk."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from holdfast.errors import HoldfastError
+from holdfast_node.monitoring.memory import Use
+from holdfast_node.process.disk_keeper import DiskKeeper
+from holdfast_node.process.memory_keeper import MemoryKeeper
+
+from tests.unit.holdfast_node.cores import Core, Cores
+
+VALUE = bytes(32 << 10)
+
+
+class KeptCore(Core):
+    """A node with a keeper. It is its own data directory."""
+
+    limit_bytes = 1 << 40
+    limits: Mapping[int, int] = {}
+    disk_limits: Mapping[int, int] = {}
+
+    def start(self) -> None:
+        super().start()
+        driver = self.core.driver
+        disk = DiskKeeper(self.core, self, self.wal.options)
+        keeper = MemoryKeeper(self.core, self, self.measure, lambda _: True, lambda _: None, disk)
+
+        def check() -> None:
+            keeper.check()
+            driver.call_later(0.05, check)
+
+        check()
+
+    def measure(self, _least_bytes: int) -> Use:
+        return Use(0, self.limit_bytes)
+
+    def saved_memory_limits(self) -> dict[int, int]:
+        return dict(self.limits)
+
+    def save_memory_limits(self, limits: Mapping[int, int]) -> None:
+        self.limits = dict(limits)
+
+    def saved_disk_limits(self) -> dict[int, int]:
+        return dict(self.disk_limits)
+
+    def save_disk_limits(self, limits: Mapping[int, int]) -> None:
+        self.disk_limits = dict(limits)
+
+
+class KeptCores(Cores):
+    def make_node(self, number: int) -> Core:
+        return KeptCore(self, number)
+
+    def limit(self, limit_bytes: int, *numbers: int) -> None:
+        for node in self.on(*numbers):
+            assert isinstance(node, KeptCore)
+            node.limit_bytes = limit_bytes
+        self.world.run_for(1.0)
+
+    def is_refused_within(self, writes: int) -> bool:
+        """Whether new keys fill the first shard."""
+        for number in range(writes):
+            outcome = self.write(b"a%d" % number, value=VALUE)
+            if isinstance(outcome, HoldfastError) or outcome.error:
+                return True
+            self.world.run_for(0.1)
+        return False
