@@ -44,6 +44,7 @@ class SmallDisks(KeptCores):
 
 @pytest.mark.parametrize(("has_other_files", "restarts"), [(False, 0), (True, 3)])
 def test_deleting_a_prefix_frees_three_full_disks(has_other_files: bool, restarts: int) -> None:
+    """Restarts on them lose no key."""
     cluster = SmallDisks(eviction="noevict")
     assert cluster.is_refused_within(120)
     count = cluster.led().hosted(SOURCE).state.key_count
@@ -77,6 +78,7 @@ def test_a_consumer_can_be_dropped_on_full_disks() -> None:
 
 
 def test_deleting_a_namespace_frees_three_full_disks() -> None:
+    """Even if other files have taken all free space."""
     cluster = SmallDisks(eviction="noevict", placement=True, level=LEVEL_MAX)
     assert cluster.is_refused_within(120)
     cluster.take_free_space()
@@ -87,10 +89,12 @@ def test_deleting_a_namespace_frees_three_full_disks() -> None:
 
 
 def test_a_cache_evicts_for_its_disks() -> None:
+    """It takes twice as many values as fit."""
     assert not SmallDisks().is_refused_within(200)
 
 
 def test_a_shard_goes_on_without_a_full_node_while_the_others_are_a_majority() -> None:
+    """Once it needs that node, it refuses to grow."""
     cluster = SmallDisks(eviction="noevict")
     cluster.take_free_space(3)
     assert not cluster.is_refused_within(10)
