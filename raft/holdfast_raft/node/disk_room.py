@@ -141,17 +141,18 @@ class DiskRoom:
         """Whether the group may start a snapshot. If so, `release` must follow; if not, it is asked later."""
         if group in self._waiting:
             return False
-        if not self._is_roomy:
-            self._take_sizes()
-        size, failure = self._sizes_of(group).next, self._failures.get(group)
+        self._sizes[group] = self._sizes_of(group)
+        size, failure = self._sizes[group].next, self._failures.get(group)
         others = sum(self._claims.values()) + 2 * self._segment_bytes if self._claims else 0
         is_early = failure is not None and self._node.clock.monotonic() < failure.retry_at
         if is_early or group in self._claims or size + others > self._unused_bytes():
             self._waiting.add(group)
             return False
         self._claims[group] = size
-        if not self._is_roomy:
+        if self.is_tight:
             self.update()
+        else:
+            self._hold(self._need - sum(self._claims.values()))
         return True
 
     def release(self, group: int, error: BaseException | None = None) -> None:
@@ -162,7 +163,9 @@ class DiskRoom:
             self._failures.pop(group, None)
         else:
             self._note_failure(group, error)
-        if self._waiting or not self._is_roomy:
+        if group in self._groups or group in self._copies:
+            self._sizes[group] = self._sizes_of(group)
+        if self._waiting or self.is_tight or not (self._is_roomy or self._claims):
             self._retain_soon()
 
     def _note_failure(self, group: int, error: BaseException) -> None:

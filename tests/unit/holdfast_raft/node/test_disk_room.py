@@ -193,3 +193,19 @@ def test_a_machine_that_waits_for_a_snapshot_gets_a_turn_after_it():
     group.machine.turn = lambda: refusals.append(group.refusal_of_growth())
 
     assert cluster.world.run_until(lambda: None in refusals, 5)
+
+
+def test_a_snapshot_does_not_ask_for_the_sizes_of_all_groups():
+    """A long WAL makes all groups start one in the same turn, which would then take seconds."""
+    groups = tuple(range(2, 42))
+    cluster = SmallDisks(1000, groups=groups)
+    cluster.world.run_for(3)
+    asked = []
+    cluster.first.driver.room.image_bytes = lambda group: asked.append(group) or 100
+
+    for group in groups:
+        cluster.first.group(group).want_snapshot()
+    cluster.world.run_for(2)
+
+    assert all(cluster.first.group(group).own_snapshot() for group in groups)
+    assert len(asked) < 10 * len(groups)
