@@ -41,6 +41,7 @@ log = logging.getLogger(__name__)
 GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
 """More than a node can take in. Between two checks it must not fill the memory for logs."""
 CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
+QUIET_GROWTH_BYTES: Final = limits.MIB
 SILENT_S: Final = 3.0
 """A node that has not reported for this long counts as down."""
 TRIM_SHARE: Final = 0.75
@@ -106,6 +107,7 @@ class MemoryKeeper:
         self._reports: dict[int, MemoryReport] = {}  # of the nodes that bound a shard here, at the last check
         self._checked_at = self._driver.clock.monotonic()
         self._collect_at = 0.0
+        self._applied = 0  # entries of all groups, at the last check
         self._shard_count = 1
         core.receive_memory = self._receive
         core.local_replicas.bound_memory = self._give_bound
@@ -123,9 +125,23 @@ class MemoryKeeper:
                 heap_trim.trim_soon()
             if own.used_bytes > HIGH_SHARE * own.limit_bytes and now > self._collect_at:
                 self._collect_garbage(now)
-            reports = *self._reports.values(), *self._disk.reports.values()
-            least = min(filter(None, (report.limit_bytes for report in reports)), default=float("inf"))
-            await asyncio.sleep(max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S)))
+            await self._rest()
+
+    async def _rest(self) -> None:
+        """Waits for the next check: briefly on small nodes, unless nothing is written and nothing grows."""
+        reports: _Reports = [*self._reports.items(), *self._disk.reports.items()]
+        least = min(filter(None, (report.limit_bytes for _, report in reports)), default=float("inf"))
+        pause_s = max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S))
+        is_paused = any(report.paused_groups for report in self._reports.values())
+        before, applied = self._applied, self._applied_now()
+        self._applied, resident = applied, memory.resident_bytes()
+        for _ in range(1 if is_paused or applied != before else int(CHECK_S_MAX / pause_s)):
+            await asyncio.sleep(pause_s)
+            if self._applied_now() != applied or memory.resident_bytes() > resident + QUIET_GROWTH_BYTES:
+                return
+
+    def _applied_now(self) -> int:
+        return sum([group.applied_index for group in self._driver.groups.values()])
 
     def _collect_garbage(self, began: float) -> None:
         """Python collects by the number of objects, so a few cycles with large values could fill the node."""
