@@ -226,7 +226,10 @@ def _isolate(schedule: Schedule, act: Act) -> Heal | None:
 
 
 def _stall(schedule: Schedule, act: Act) -> Heal | None:
-    """Drops all messages silently: in one direction of one link, or all that a node sends or receives."""
+    """Drops all messages silently: in one direction of one link, or all that a node sends or receives.
+
+    `silence` drops both directions, so a leader does not hear of its successor.
+    """
     node, cluster = schedule.target(act), schedule.cluster
     others = [other.number for other in cluster.others(node)]
     if not others:
@@ -235,6 +238,8 @@ def _stall(schedule: Schedule, act: Act) -> Heal | None:
         others = others[act.how % len(others) :][:1]
     outward = act.how % 2 == 0
     lanes = [(node.number, o) if outward else (o, node.number) for o in others]
+    if act.kind == "silence":
+        lanes += [(target, source) for source, target in lanes]
     for source, target in lanes:
         cluster.network.stall(source, target)
 
@@ -521,6 +526,7 @@ FAULTS: dict[str, Fault] = {
     "cut": _cut,
     "isolate": _isolate,
     "stall": _stall,
+    "silence": _stall,
     "reset": _reset,
     "slow-link": _slow_link,
     "slow-disk": _slow_disk,

@@ -210,7 +210,7 @@ PROFILES["time"] = Profile(  # all clocks are right
     reshape_acts=(4, 7),
 )  # fmt: skip
 PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
-    {"isolate": 4, "stall": 4, "pause": 3, "cut": 1, "transfer": 1, "power": 1},
+    {"isolate": 4, "stall": 4, "silence": 8, "pause": 3, "cut": 1, "transfer": 1, "power": 1},
     Workload(think_seconds=0.15, levels=(1, 1, 3, 1), ttls=0.05),
     acts=(4, 6),
     seconds=5.0,
@@ -228,8 +228,8 @@ PROFILES["hangs"] = Profile(
 REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)
 
 
-NEEDS_PEERS = frozenset(NETWORK) | {"transfer", "ping-pong", "wipe", "clock", "pause-and-lead"}
-SURE = frozenset(("power", "cut", "isolate", "stall", "slow-disk", "slow-link"))
+NEEDS_PEERS = frozenset(NETWORK) | {"transfer", "ping-pong", "wipe", "clock", "pause-and-lead", "silence"}
+SURE = frozenset(("power", "cut", "isolate", "stall", "silence", "slow-disk", "slow-link"))
 """Faults that work in any state of the cluster. A schedule has at least three of them."""
 
 
