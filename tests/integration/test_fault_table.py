@@ -33,13 +33,14 @@ NO_QUORUM, BUSY, DISK_FULL = "NO_QUORUM refused", "BUSY refused", "DISK_FULL ref
 
 # "read" and "write" hold for each of DATA_ENTRIES. Admin commands are no operations on keys, so the limit on
 # operations in flight does not apply to them: an operator must be able to act on an overloaded cluster.
+# The same holds for full disks, on which the placement group has a reserve.
 TABLE = {
     # fault           read       write      admin read admin write
     "leader killed": (OK,        OK,        OK,        OK),
     "majority lost": (NO_QUORUM, NO_QUORUM, NO_QUORUM, NO_QUORUM),
     "split":         (OK,        OK,        OK,        OK),
     "overload":      (BUSY,      BUSY,      OK,        OK),
-    "full disk":     (OK,        DISK_FULL, OK,        DISK_FULL),
+    "full disk":     (OK,        DISK_FULL, OK,        OK),
 }  # fmt: skip
 DATA_ENTRIES = ("SDK stream", "unary stub", "SDK devices", "devices stub", "HTTP")
 
