@@ -256,6 +256,16 @@ def steady(value: Any, without: tuple[str, ...] = CHANGING) -> Any:
     return [steady(inner, without) for inner in value] if isinstance(value, list) else value
 
 
+def corrected(value: Any) -> Any:
+    """Recorded JSON without two wrong results: 0.3.0 gave jobs that did not run a connection and a lag."""
+    if not isinstance(value, dict):
+        return value
+    right = {"doing": ""} if value.get("doing") == "connected" else {}
+    if "lag_keys" in value.get("details", ()):
+        right["details"] = value["details"] | {"lag_keys": None}
+    return {key: corrected(inner) for key, inner in value.items()} | right
+
+
 def values(cluster: ProcessCluster, namespace: str) -> Found:
     """Key -> value, and whether it expires."""
     with connect(cluster, namespace) as client:

@@ -13,7 +13,7 @@ from tests.integration.secured_cluster import command
 from tests.release import stored_features, stored_services
 from tests.release.comparing import differences
 from tests.release.stored_cluster import NAMESPACES, Found, record_of, restored, scanned, unpack
-from tests.release.stored_features import LATE, METERS, connect, follow_rollout, levels, steady
+from tests.release.stored_features import LATE, METERS, connect, corrected, follow_rollout, levels, steady
 from tests.release.working import worker
 
 
@@ -89,7 +89,7 @@ class TestRelease030(TestRelease020):
         then, now = steady(record["restored"], LATE), steady(found, LATE)
         for queue in (*then["queues"].values(), *now["queues"].values()):  # ids and revisions are new
             queue |= {"id": 0, "waiting": sorted(queue["waiting"])}
-        assert differences(then, now, may_grow=True) == {}
+        assert differences(corrected(then), now, may_grow=True) == {}
 
     def test_a_restored_rollout_goes_on(self, cluster: ProcessCluster) -> None:
         """One that was running ends when it is resumed, and one that was done can be undone."""

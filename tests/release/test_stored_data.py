@@ -24,7 +24,16 @@ from tests.integration.secured_cluster import command
 from tests.release import released, stored_features, stored_services
 from tests.release.comparing import differences
 from tests.release.stored_cluster import NAMESPACES, Found, find, keys_of, on_stored_data, record_of
-from tests.release.stored_features import LATE, METERS, ORDERS, connect, follow_rollout, levels, steady
+from tests.release.stored_features import (
+    LATE,
+    METERS,
+    ORDERS,
+    connect,
+    corrected,
+    follow_rollout,
+    levels,
+    steady,
+)
 from tests.release.stored_services import TIMES
 from tests.release.working import other_cluster, sql
 
@@ -167,7 +176,7 @@ class TestRelease030(TestRelease020):
         """Those in snapshots, and those that are only in the WAL."""
         then, now = (steady(each["features"][what], LATE) for each in (record, found))
 
-        assert differences(then, now, may_grow=what != "queues") == {}
+        assert differences(corrected(then), now, may_grow=what != "queues") == {}
 
     def test_both_ends_of_the_mirrors_are_found(
         self, cluster: ProcessCluster, source: ProcessCluster, record: Found

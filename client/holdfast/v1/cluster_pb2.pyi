@@ -550,7 +550,7 @@ class Job(_message.Message):
     problem: _builtins.str
     """Why it does not work, for people. Empty: nothing is wrong."""
     doing: _builtins.str
-    """What it does while it runs, such as "copying", and how far a task is that ends. Absent: it does not apply."""
+    """What it last said that it does, such as "copying", and how far a task is that ends. Absent: it does not apply."""
     done: _builtins.int
     total: _builtins.int
     lag_s: _builtins.float

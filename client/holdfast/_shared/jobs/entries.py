@@ -60,12 +60,12 @@ class Entry(NamedTuple):
 
     @property
     def progress(self) -> Progress | None:
-        """The latest report. A job that does not run has no lag, and does nothing, such as "connected"."""
+        """The latest report. A job that does not run has no known lag, and no connection."""
         if self.status is None or self.phase == "running":
             return self.status.progress if self.status else None
         last = self.status.progress
         details = {name: None if name == "lag_keys" else value for name, value in last.details.items()}
-        doing = last.doing if self.phase == "done" else ""
+        doing = "" if last.doing == "connected" else last.doing
         return msgspec.structs.replace(last, doing=doing, lag_s=None, details=details)
 
     def changed(self, **fields: Any) -> dict[str, Any]:
