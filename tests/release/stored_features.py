@@ -257,7 +257,7 @@ def steady(value: Any, without: tuple[str, ...] = CHANGING) -> Any:
 
 
 def corrected(value: Any) -> Any:
-    """Recorded JSON without two wrong results: 0.3.0 gave jobs that did not run a connection and a lag."""
+    """Listed jobs without two wrong results: 0.3.0 gave those that did not run a connection and a lag."""
     if not isinstance(value, dict):
         return value
     right = {"doing": ""} if value.get("doing") == "connected" else {}

@@ -89,7 +89,7 @@ class TestRelease030(TestRelease020):
         then, now = steady(record["restored"], LATE), steady(found, LATE)
         for queue in (*then["queues"].values(), *now["queues"].values()):  # ids and revisions are new
             queue |= {"id": 0, "waiting": sorted(queue["waiting"])}
-        assert differences(corrected(then), now, may_grow=True) == {}
+        assert differences(then | {"jobs": corrected(then["jobs"])}, now, may_grow=True) == {}
 
     def test_a_restored_rollout_goes_on(self, cluster: ProcessCluster) -> None:
         """One that was running ends when it is resumed, and one that was done can be undone."""

@@ -175,8 +175,9 @@ class TestRelease030(TestRelease020):
     def test_the_features_of_level_4_are_found(self, record: Found, found: Found, what: str) -> None:
         """Those in snapshots, and those that are only in the WAL."""
         then, now = (steady(each["features"][what], LATE) for each in (record, found))
+        then = corrected(then) if what == "jobs" else then
 
-        assert differences(corrected(then), now, may_grow=what != "queues") == {}
+        assert differences(then, now, may_grow=what != "queues") == {}
 
     def test_both_ends_of_the_mirrors_are_found(
         self, cluster: ProcessCluster, source: ProcessCluster, record: Found
