@@ -20,7 +20,7 @@ from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast._shared.protocol.arguments import INT64_MAX, TTL_MS_MIN
 from holdfast.client import Client
-from holdfast.errors import ConditionFailedError, HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of
 from holdfast.patterns._caching import caching
 from holdfast.patterns._locks.awaited import must_be_awaited
@@ -143,7 +143,9 @@ class _RateLimit:
 
         try:
             used = await self._answer(cluster, name, increment(), insists=insists)
-        except ConditionFailedError:
+        except HoldfastError as problem:
+            if problem.reason is not Reason.CONDITION_FAILED:  # also if an earlier attempt is in doubt
+                raise
             return await self._refusal(cluster, name, first)
         return Decision(True, self._limit - used, 0.0)
 

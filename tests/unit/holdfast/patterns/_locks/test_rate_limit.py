@@ -6,7 +6,8 @@ import asyncio
 from unittest import mock
 
 import pytest
-from holdfast import HoldfastError, InvalidError, NoQuorumError, Reason
+from holdfast import HoldfastError, InvalidError, NoQuorumError, Outcome, Reason
+from holdfast.errors import error
 from holdfast.patterns import BlockingRateLimit, NamespaceEvictsError, RateLimit
 from holdfast.testing import FakeBlockingClient, FakeClient
 
@@ -73,3 +74,14 @@ def test_a_window_of_an_earlier_release_goes_on(used):
         assert limit.take("bob") == (True, 2, 0)
         client.advance(40_001)
         assert limit.take("anna") == (True, 2, 0)
+
+
+@pytest.mark.parametrize("fail_open", [False, True])
+def test_a_limit_that_is_reached_refuses_also_after_an_attempt_in_doubt(fail_open):
+    """The leader has changed during the call, and the repeat has found the counter full."""
+    with FakeBlockingClient() as client:
+        limit = limit_of(client, fail_open=fail_open)
+        assert limit.take()
+        client.fail_next("increment", error(Reason.CONDITION_FAILED, "full", outcome=Outcome.UNKNOWN))
+
+        assert limit.take() == (False, 0, 60)
