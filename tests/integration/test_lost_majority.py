@@ -49,6 +49,7 @@ def cluster(tmp_path_factory):
         (survivor.config.parent / "log").unlink()
         survivor.start()
         eventually(lambda: "node.ready" in survivor.log(), "its port is open")
+        eventually(lambda: "access.unconfirmed" in survivor.log(), "it serves by the rights that it has")
         cluster.socket = f"unix:{survivor.config.parent}/data/admin.sock"
         yield cluster
 
