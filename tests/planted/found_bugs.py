@@ -63,8 +63,7 @@ FOUND_BUGS = (
         "The placement group is sealed although most nodes of the next group have no copy of it yet, and"
         " copies are requested only until the next group has had a leader.",
         "docs/design/placement.md#splits-merges-and-moves",
-        # Very rare. Its seed is one of those whose plan has a long `late-copy`, then moves the placement
-        # group to three nodes with node 4, and soon afterwards to at most two of them with node 4.
+        # Very rare: rare_seed.py finds its seed.
         # Two edits, because the second rule alone would still give these nodes a copy.
         "The placement group moves to a node that its previous move has not reached yet. The group is"
         " sealed, the next one cannot be created, and no node requests copies any more.",

@@ -126,8 +126,11 @@ def move_two(state: PlacementState, desk: AdminPlanner, rng: random.Random) -> S
 
 def move_placement(state: PlacementState, desk: AdminPlanner, rng: random.Random) -> Shape | Refusal | None:
     """Moves the placement group to some nodes: as many as before, or more, or fewer."""
-    nodes = sorted(state.nodes)
-    return desk.move(state.placement.group, rng.sample(nodes, min(rng.choice((1, 2, 3, 3, 3)), len(nodes))))
+    return desk.move(state.placement.group, placement_nodes(sorted(state.nodes), rng))
+
+
+def placement_nodes(nodes: list[int], rng: random.Random) -> list[int]:
+    return rng.sample(nodes, min(rng.choice((1, 2, 3, 3, 3)), len(nodes)))
 
 
 WISHES: dict[str, Wish] = {"split": split, "merge": merge, "move": move, "move-two": move_two}
