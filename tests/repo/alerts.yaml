@@ -32,6 +32,8 @@ tests:
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="0.05"}', values: "0+100x120"}
       - {series: 'holdfast_wal_sync_seconds_bucket{cluster="blue", instance="n1", le="+Inf"}', values: "0+100x120"}
       - {series: 'holdfast_wal_disk_full{cluster="blue", instance="n1"}', values: "0x120"}
+      - {series: 'holdfast_disk_needed_bytes{cluster="blue", instance="n1"}', values: "79x120"}
+      - {series: 'holdfast_disk_limit_bytes{cluster="blue", instance="n1"}', values: "100x120"}
       - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x120"}
