@@ -95,7 +95,7 @@ def test_a_campaign_continues_where_it_stopped(tmp_path: Path) -> None:
 def test_the_crash_points_are_found_in_the_modules_that_write() -> None:
     """Otherwise a campaign could not show which disk calls were never interrupted."""
     modules = {place.split(":")[0] for place in crash_points()}
-    assert modules == {"files.py", "last_segment.py", "segment_files.py", "wal.py"}
+    assert modules == {"files.py", "last_segment.py", "reserve.py", "segment_files.py", "wal.py"}
 
 
 def test_a_result_of_other_code_does_not_count(tmp_path: Path) -> None:
