@@ -136,7 +136,7 @@ async def _large(stack: ExitStack, node: NodeProcess, count: int) -> Figures:
         await asyncio.sleep(STALL_S)
         for gateway in stalled:
             gateway.send(*(raw_http2.grant(number, 2 * VALUE_BYTES) for number in gateway.responses))
-        while any(len(each.ended()) < len(each.responses) for each in _open(stalled)):  # noqa: ASYNC110
+        while any(len(each.ended()) < len(each.responses) for each in _open(stalled)):  # noqa: ASYNC110 - polls
             await asyncio.sleep(0.1)
     ends = [response for each in stalled for response in each.ended() if response.reset is None]
     return figures | {

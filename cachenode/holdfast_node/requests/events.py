@@ -65,7 +65,7 @@ class Divisible:
         """Sends the next of those bytes. Returns when the connection has taken most of them."""
         raise NotImplementedError
 
-    def write_now(self, data: bytes, /) -> bool:  # noqa: ARG002
+    def write_now(self, data: bytes, /) -> bool:  # noqa: ARG002 - an interface
         """Sends a small response if nothing waits before it. False: use `write`."""
         return False
 
