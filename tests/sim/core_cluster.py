@@ -361,6 +361,7 @@ class CoreCluster(ShardCluster):
                     index, term, before, data, node.number, self.world.now
                 )
             )
+            self.note_proposal(node, group)
 
         wal.watcher = watch
         return wal

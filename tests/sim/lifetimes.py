@@ -5,12 +5,13 @@ promise (docs/design/state-machine.md#time). A key's time counts from the first 
 after the sending of the write, and at the latest from the first apply, which is before the answer.
 
 While all wall clocks have been right, stamps and linearizable reads must keep to these times. After a
-minority was wrong, a key may be early by a round trip between nodes, and lateness is not judged.
+minority was wrong, a key may be early by a round trip between nodes, and lateness is not judged. Nor is a
+key whose leader has not known a majority of right clocks since its start: it cannot tell the time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from tests.sim import violation as rule
@@ -45,6 +46,8 @@ class Lifetimes:
         self._wrong_clocks = wall_offsets_ms
         self._present: dict[bytes, Lifetime] = {}
         self._all: dict[tuple[bytes, int], Lifetime] = {}  # by key and deadline
+        self._informed: set[object] = set()  # replicas that have led with a majority of right clocks
+        self._guessed_at: set[float] = set()  # when others have appended
         self.judged = 0
         """Stamps and reads that came after the end of a key's time."""
 
@@ -54,6 +57,14 @@ class Lifetimes:
             if key in deadlines:
                 more = (deadlines[key] - life.deadline_ms) / 1000 * may_be_prolonged
                 self._keep(key, life._replace(deadline_ms=deadlines[key], latest=life.latest + more))
+
+    def proposed(self, replica: object, members: Collection[int], heard: Collection[int], now: float) -> None:
+        """A leader appends an entry. heard: the nodes whose clocks it knows."""
+        right = [node for node in members if node in heard and node not in self._wrong_clocks]
+        if 2 * len(right) > len(members):
+            self._informed.add(replica)
+        elif self._wrong_clocks and replica not in self._informed:
+            self._guessed_at.add(now)
 
     def stamped(self, where: str, stamp_ms: int, appended_at: float) -> None:
         """An entry is committed, and is about to be applied. Raises Violation."""
@@ -75,7 +86,8 @@ class Lifetimes:
             self._present[key] = before
         elif deadline_ms:
             ttl_ms = deadline_ms - stamp_ms
-            self._keep(key, Lifetime(deadline_ms, ttl_ms, appended_at + ttl_ms / 1000, now + ttl_ms / 1000))
+            earliest = appended_at + (0 if appended_at in self._guessed_at else ttl_ms / 1000)
+            self._keep(key, Lifetime(deadline_ms, ttl_ms, earliest, now + ttl_ms / 1000))
 
     def returned(self, where: str, found: Iterable[tuple[bytes, int]], began: float) -> None:
         """A linearizable read has returned these keys, each with its deadline. Raises Violation."""

@@ -177,6 +177,14 @@ class ShardCluster(Cluster):
                 books[group].appended(index, term, before, data, node.number, self.world.now)
             except Violation as problem:
                 self.oracle.fail(problem)
+            self.note_proposal(node, group)
 
         wal.watcher = watch
         return wal
+
+    def note_proposal(self, node: SimNode, number: int) -> None:
+        """Tells the oracle of real time which clocks the node knows, if it has appended as the leader."""
+        assert node.driver is not None
+        group, book = node.driver.groups[number], self.oracle.books.get(number)
+        if group.is_leader and book is not None:
+            book.lifetimes.proposed(group, group.members, node.driver.wall_offsets_ms(), self.world.now)

@@ -43,13 +43,15 @@ def majority_agrees(offsets_ms: Sequence[float], voters: int) -> bool:
 class GroupClock:
     """The group's clock as one replica knows it: the voters' time, or the slow clock if that is later."""
 
-    __slots__ = ("_offset_ms", "_slow_at", "_slow_ms", "_term")
+    __slots__ = ("_offset_ms", "_slow_at", "_slow_ms", "_term", "has_agreed")
 
     def __init__(self) -> None:
         self._offset_ms: float | None = None  # of the voters' time
         # The slow clock continues from the latest time that the group is known to have reached.
         self._slow_ms = self._slow_at = 0.0
         self._term = 0
+        self.has_agreed = False
+        """Whether it has seen a majority agree. Until then it may be far behind."""
 
     @property
     def is_set(self) -> bool:
@@ -85,7 +87,7 @@ class GroupClock:
         if self._offset_ms is not None:
             self.seen(1000 * now + self._offset_ms, now)
         if majority_agrees(offsets_ms, voters):
-            ordered = sorted(offsets_ms)
+            self.has_agreed, ordered = True, sorted(offsets_ms)
             # A majority has passed the first, and a majority has not passed the second.
             passed, not_passed = ordered[-1 - voters // 2], ordered[voters // 2]
             before = passed if self._offset_ms is None else self._offset_ms

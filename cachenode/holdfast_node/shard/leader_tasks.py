@@ -221,9 +221,10 @@ class LeaderTasks:
         known, members = self._shard.driver.wall_offsets_ms(), self._group.members
         if self.stamps.steer(elapsed, [known[node] for node in members if node in known], len(members)):
             self._steered = True
+        if not self._steered:
+            self._steer_at = elapsed + STEER_RETRY
+        elif self.stamps.has_agreed:  # otherwise the next stamp must use a clock that has become known
             self._steer_at = elapsed + STEER_EVERY
-        else:
-            self._steer_at = elapsed + (STEER_EVERY if self._steered else STEER_RETRY)
 
     def request_turn_at(self, when: float) -> None:
         if when < self._turn_at:
