@@ -39,6 +39,13 @@ TIME_BUGS = (
         ),
     ),
     Bug(
+        "early-after-guess",
+        "A leader that has seen no majority of clocks agree looks at them only once a second.",
+        _SOURCE,
+        "A node with a slow clock restarts, and leads before it has heard all peers.",
+        (Edit("holdfast_node.shard.leader_tasks", "elif self.stamps.has_agreed:", "else:"),),
+    ),
+    Bug(
         "late-while-expiry-waits",
         "A linearizable read does not wait for a stamp when the time of its key is over.",
         _SOURCE,
