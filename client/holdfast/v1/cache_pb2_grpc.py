@@ -31,13 +31,13 @@ if _version_not_supported:
 
 
 class CacheStub(object):
-    """Reads and writes of keys. Call any node. It forwards a unary call to the shard's
-    leader if necessary. An operation on a stream is answered NOT_LEADER or WRONG_SHARD,
-    and the error names the right node.
+    """Reads and writes of keys. Call any node: it finds the shard and its leader, and retries until the call's deadline.
 
-    The node that receives a unary call retries until the call's deadline. Despite these retries a write takes effect at
-    most once. If the caller or its client library retries a write, it must send a `request_id`, or the write may take
-    effect twice.
+    Metadata:
+    - `idempotency-key`: a new random text for each write, 1..255 ASCII characters. The write then takes effect once,
+    however often it is repeated within 60 s. Without it or a `request_id`, a repeat is another write.
+    - `holdfast-namespace`: replaces "default" where a request names no namespace. One that names another is refused.
+    - `authorization`: "Bearer " and an API token, if the cluster has rights.
     """
 
     def __init__(self, channel):
@@ -46,11 +46,6 @@ class CacheStub(object):
         Args:
             channel: A grpc.Channel.
         """
-        self.Stream = channel.stream_stream(
-                '/holdfast.v1.Cache/Stream',
-                request_serializer=holdfast_dot_v1_dot_cache__pb2.StreamRequest.SerializeToString,
-                response_deserializer=holdfast_dot_v1_dot_cache__pb2.StreamResponse.FromString,
-                _registered_method=True)
         self.Get = channel.unary_unary(
                 '/holdfast.v1.Cache/Get',
                 request_serializer=holdfast_dot_v1_dot_cache__pb2.GetRequest.SerializeToString,
@@ -106,26 +101,27 @@ class CacheStub(object):
                 request_serializer=holdfast_dot_v1_dot_cache__pb2.HistoryRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_cache__pb2.HistoryResponse.FromString,
                 _registered_method=True)
+        self.GetTime = channel.unary_unary(
+                '/holdfast.v1.Cache/GetTime',
+                request_serializer=holdfast_dot_v1_dot_cache__pb2.GetTimeRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cache__pb2.GetTimeResponse.FromString,
+                _registered_method=True)
+        self.Stream = channel.stream_stream(
+                '/holdfast.v1.Cache/Stream',
+                request_serializer=holdfast_dot_v1_dot_cache__pb2.StreamRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cache__pb2.StreamResponse.FromString,
+                _registered_method=True)
 
 
 class CacheServicer(object):
-    """Reads and writes of keys. Call any node. It forwards a unary call to the shard's
-    leader if necessary. An operation on a stream is answered NOT_LEADER or WRONG_SHARD,
-    and the error names the right node.
+    """Reads and writes of keys. Call any node: it finds the shard and its leader, and retries until the call's deadline.
 
-    The node that receives a unary call retries until the call's deadline. Despite these retries a write takes effect at
-    most once. If the caller or its client library retries a write, it must send a `request_id`, or the write may take
-    effect twice.
+    Metadata:
+    - `idempotency-key`: a new random text for each write, 1..255 ASCII characters. The write then takes effect once,
+    however often it is repeated within 60 s. Without it or a `request_id`, a repeat is another write.
+    - `holdfast-namespace`: replaces "default" where a request names no namespace. One that names another is refused.
+    - `authorization`: "Bearer " and an API token, if the cluster has rights.
     """
-
-    def Stream(self, request_iterator, context):
-        """The fast path. The client's first frame has `hello`, the server's first has
-        `welcome`. A frame holds many operations. Answers may come in any order and
-        have the sequences of their operations.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
         """Reads one key. An absent key is no error: `found` is false.
@@ -174,8 +170,8 @@ class CacheServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Scan(self, request, context):
-        """Lists one page of the keys with a prefix or in a range. Send `page.next` as `scan.from` until it is empty, also
-        after a page without keys.
+        """Lists one page of the keys with a prefix or in a range. Send `page.next` as `scan.from` until it is empty.
+        The node skips shards without such keys. If that takes long, a page may be empty and still have a `next`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -183,6 +179,7 @@ class CacheServicer(object):
 
     def Txn(self, request, context):
         """Compares, reads and writes several keys of one shard atomically. Failed compares are no error: see `succeeded`.
+        Shards are split at any time, and only the keys of one unit stay together: see `holdfast namespace create --unit`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -212,14 +209,24 @@ class CacheServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetTime(self, request, context):
+        """The cluster's time, for RequestId.not_after_ms. Any user may ask. Older nodes answer UNIMPLEMENTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Stream(self, request_iterator, context):
+        """For the Python SDK and for nodes: many operations in each frame. The client's first frame has `hello`, the server's
+        first has `welcome`. Answers come in any order. The client must follow NOT_LEADER and WRONG_SHARD itself.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_CacheServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'Stream': grpc.stream_stream_rpc_method_handler(
-                    servicer.Stream,
-                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.StreamRequest.FromString,
-                    response_serializer=holdfast_dot_v1_dot_cache__pb2.StreamResponse.SerializeToString,
-            ),
             'Get': grpc.unary_unary_rpc_method_handler(
                     servicer.Get,
                     request_deserializer=holdfast_dot_v1_dot_cache__pb2.GetRequest.FromString,
@@ -275,6 +282,16 @@ def add_CacheServicer_to_server(servicer, server):
                     request_deserializer=holdfast_dot_v1_dot_cache__pb2.HistoryRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_cache__pb2.HistoryResponse.SerializeToString,
             ),
+            'GetTime': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetTime,
+                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.GetTimeRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cache__pb2.GetTimeResponse.SerializeToString,
+            ),
+            'Stream': grpc.stream_stream_rpc_method_handler(
+                    servicer.Stream,
+                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.StreamRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cache__pb2.StreamResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'holdfast.v1.Cache', rpc_method_handlers)
@@ -284,41 +301,14 @@ def add_CacheServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Cache(object):
-    """Reads and writes of keys. Call any node. It forwards a unary call to the shard's
-    leader if necessary. An operation on a stream is answered NOT_LEADER or WRONG_SHARD,
-    and the error names the right node.
+    """Reads and writes of keys. Call any node: it finds the shard and its leader, and retries until the call's deadline.
 
-    The node that receives a unary call retries until the call's deadline. Despite these retries a write takes effect at
-    most once. If the caller or its client library retries a write, it must send a `request_id`, or the write may take
-    effect twice.
+    Metadata:
+    - `idempotency-key`: a new random text for each write, 1..255 ASCII characters. The write then takes effect once,
+    however often it is repeated within 60 s. Without it or a `request_id`, a repeat is another write.
+    - `holdfast-namespace`: replaces "default" where a request names no namespace. One that names another is refused.
+    - `authorization`: "Bearer " and an API token, if the cluster has rights.
     """
-
-    @staticmethod
-    def Stream(request_iterator,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.stream_stream(
-            request_iterator,
-            target,
-            '/holdfast.v1.Cache/Stream',
-            holdfast_dot_v1_dot_cache__pb2.StreamRequest.SerializeToString,
-            holdfast_dot_v1_dot_cache__pb2.StreamResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
 
     @staticmethod
     def Get(request,
@@ -617,6 +607,60 @@ class Cache(object):
             metadata,
             _registered_method=True)
 
+    @staticmethod
+    def GetTime(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Cache/GetTime',
+            holdfast_dot_v1_dot_cache__pb2.GetTimeRequest.SerializeToString,
+            holdfast_dot_v1_dot_cache__pb2.GetTimeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Stream(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/holdfast.v1.Cache/Stream',
+            holdfast_dot_v1_dot_cache__pb2.StreamRequest.SerializeToString,
+            holdfast_dot_v1_dot_cache__pb2.StreamResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
 
 class WatchStub(object):
     """Reports changes of keys.
@@ -628,15 +672,15 @@ class WatchStub(object):
         Args:
             channel: A grpc.Channel.
         """
-        self.Watch = channel.stream_stream(
-                '/holdfast.v1.Watch/Watch',
-                request_serializer=holdfast_dot_v1_dot_cache__pb2.WatchRequest.SerializeToString,
-                response_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchResponse.FromString,
-                _registered_method=True)
         self.WatchPrefix = channel.unary_stream(
                 '/holdfast.v1.Watch/WatchPrefix',
                 request_serializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixResponse.FromString,
+                _registered_method=True)
+        self.Watch = channel.stream_stream(
+                '/holdfast.v1.Watch/Watch',
+                request_serializer=holdfast_dot_v1_dot_cache__pb2.WatchRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchResponse.FromString,
                 _registered_method=True)
 
 
@@ -644,16 +688,9 @@ class WatchServicer(object):
     """Reports changes of keys.
     """
 
-    def Watch(self, request_iterator, context):
-        """For the SDK. One stream carries many watches, each of one shard of the node that is called.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def WatchPrefix(self, request, context):
-        """Watches the keys with a prefix. It works at any node, over all shards, through splits, merges, moves and failures
-        of other nodes. Each change arrives once, and those of a key arrive in order.
+        """Watches the keys with a prefix, or one key. It works at any node, over all shards, through splits, merges, moves and
+        failures of other nodes. Each change arrives once, and those of a key arrive in order.
 
         Call, apply each response and remember its point. The call only ends with an error:
         - UNAVAILABLE, or a broken connection: call any node again with the last point. Nothing is lost or repeated.
@@ -667,18 +704,25 @@ class WatchServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Watch(self, request_iterator, context):
+        """For the Python SDK and for nodes: many watches on one stream, each of one shard of the node that is called.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_WatchServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'Watch': grpc.stream_stream_rpc_method_handler(
-                    servicer.Watch,
-                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchRequest.FromString,
-                    response_serializer=holdfast_dot_v1_dot_cache__pb2.WatchResponse.SerializeToString,
-            ),
             'WatchPrefix': grpc.unary_stream_rpc_method_handler(
                     servicer.WatchPrefix,
                     request_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_cache__pb2.WatchPrefixResponse.SerializeToString,
+            ),
+            'Watch': grpc.stream_stream_rpc_method_handler(
+                    servicer.Watch,
+                    request_deserializer=holdfast_dot_v1_dot_cache__pb2.WatchRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cache__pb2.WatchResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -691,33 +735,6 @@ def add_WatchServicer_to_server(servicer, server):
 class Watch(object):
     """Reports changes of keys.
     """
-
-    @staticmethod
-    def Watch(request_iterator,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.stream_stream(
-            request_iterator,
-            target,
-            '/holdfast.v1.Watch/Watch',
-            holdfast_dot_v1_dot_cache__pb2.WatchRequest.SerializeToString,
-            holdfast_dot_v1_dot_cache__pb2.WatchResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
 
     @staticmethod
     def WatchPrefix(request,
@@ -736,6 +753,33 @@ class Watch(object):
             '/holdfast.v1.Watch/WatchPrefix',
             holdfast_dot_v1_dot_cache__pb2.WatchPrefixRequest.SerializeToString,
             holdfast_dot_v1_dot_cache__pb2.WatchPrefixResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Watch(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/holdfast.v1.Watch/Watch',
+            holdfast_dot_v1_dot_cache__pb2.WatchRequest.SerializeToString,
+            holdfast_dot_v1_dot_cache__pb2.WatchResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -237,6 +237,8 @@ class Error(_message.Message):
     APPLIED_INDEX_FIELD_NUMBER: _builtins.int
     OLDEST_REVISION_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    SHARDS_OMITTED_FIELD_NUMBER: _builtins.int
+    TEXT_TRUNCATED_FIELD_NUMBER: _builtins.int
     reason: Global___Reason.ValueType
     """Why it failed. Never UNSPECIFIED."""
     outcome: Global___Outcome.ValueType
@@ -257,6 +259,10 @@ class Error(_message.Message):
     """COMPACTED: the oldest revision a watch can resume from."""
     revision: _builtins.int
     """CONDITION_FAILED: the key's current revision. 0: it does not exist."""
+    shards_omitted: _builtins.int
+    """How many further entries `shards` would have, if metadata had room for them. Placement.GetMap has all."""
+    text_truncated: _builtins.bool
+    """`message` or `field` was too long, and ends with "..."."""
     @_builtins.property
     def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___Shard]:
         """WRONG_SHARD: the map entries that cover the key. Empty: fetch the map with GetMap."""
@@ -274,10 +280,12 @@ class Error(_message.Message):
         applied_index: _builtins.int = ...,
         oldest_revision: _builtins.int = ...,
         revision: _builtins.int = ...,
+        shards_omitted: _builtins.int = ...,
+        text_truncated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "field", b"field", "leader", b"leader", "message", b"message", "oldest_revision", b"oldest_revision", "outcome", b"outcome", "reason", b"reason", "retry_after_ms", b"retry_after_ms", "revision", b"revision", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "field", b"field", "leader", b"leader", "message", b"message", "oldest_revision", b"oldest_revision", "outcome", b"outcome", "reason", b"reason", "retry_after_ms", b"retry_after_ms", "revision", b"revision", "shards", b"shards", "shards_omitted", b"shards_omitted", "text_truncated", b"text_truncated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
@@ -19,7 +20,7 @@ from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.methods import Done, Method, QuickHandler, methods_of
+from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import many, unary
@@ -60,7 +61,8 @@ class CacheService:
             name: partial(self._unary, shape) for name, shape in _SHAPES.items()
         }
         quick |= {"GetMany": self._get_many, "PutMany": self._put_many}
-        found = methods_of(pb, "Cache", {"History": self.history, "Stream": self.stream}, quick)
+        others: dict[str, Handler] = {"History": self.history, "GetTime": self._time, "Stream": self.stream}
+        found = methods_of(pb, "Cache", others, quick)
         parts = self._context, self._gateway, self._header
         shortcuts = {pb.GetRequest: PlainGets(*parts).take, pb.PutRequest: PlainPuts(*parts).take}
         return [
@@ -104,6 +106,14 @@ class CacheService:
             stream.say_goodbye()
 
     # ---- unary methods ----------------------------------------------------------------
+
+    async def _time(self, request: pb.GetTimeRequest, call: Call) -> pb.GetTimeResponse:
+        context, key = self._context, request.key
+        namespace = key.namespace or DEFAULT_NAMESPACE
+        entry = context.routing.map.locate(namespace, key.key or key.key_text.encode())
+        if entry is None or (context.gate.enabled and not any(call.caller.rights_to(namespace))):
+            return pb.GetTimeResponse(stamp_ms=context.wall_ms())
+        return pb.GetTimeResponse(stamp_ms=self._gateway.stamp_ms(entry.group))
 
     def _unary(self, shape: Shape, request: Any, call: Call, done: Done) -> None:
         asked = unary.asked(request)
