@@ -110,7 +110,8 @@ class Client(PrefixClient):
 
     def __init__(self, node: Node) -> None:
         prefix, is_partial = node.rng.choice([b"", b"", b"", *KEYS[:3]]), node.rng.random() < 0.5
-        super().__init__(prefix=prefix, or_snapshot=True, partial_snapshots=is_partial)
+        exact = bool(prefix) and node.rng.random() < 0.5
+        super().__init__(prefix=prefix, exact=exact, or_snapshot=True, partial_snapshots=is_partial)
         self.node = node
         self.written = {key: values for key, values in node.written.items() if key.startswith(prefix)}
         self.task: asyncio.Task[None] | None = None

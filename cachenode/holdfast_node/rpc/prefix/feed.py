@@ -70,7 +70,7 @@ class Topic(NamedTuple):
     with_hashes: bool
 
     def of_prefix(self, prefix: bytes) -> Topic:
-        return self._replace(subject=self.subject._replace(prefix=prefix))
+        return self._replace(subject=self.subject._replace(prefix=prefix, is_exact=False))
 
 
 class Stand(NamedTuple):
@@ -84,10 +84,10 @@ class Stand(NamedTuple):
 class Reader(Protocol):
     """A call, as its feeds see it: watch.py."""
 
-    prefix: bytes
+    keys: KeyRange
 
     def take(self, feed: Feed, events: Events) -> None:
-        """The next events of its prefix."""
+        """The next events of its keys."""
 
     def review(self) -> None:
         """The feed has news for those in `Feed.waiting`."""
@@ -155,7 +155,7 @@ class Feed:
     """
 
     def __init__(self, context: NodeContext, serve_at: ServeAt, topic: Topic, parts: Parts) -> None:
-        self.topic = topic
+        self.topic, self.keys = topic, topic.subject.keys
         self.places = KeyRange(parts[0][0].start, parts[-1][0].end)
         self.stands = [Stand(places, found, found[1] if found else 0) for places, found in parts]
         self.heard_at = self.proven_at = -math.inf
@@ -165,8 +165,8 @@ class Feed:
         self._context = context
         self._serve_at = serve_at
         self._subject, self._namespace = topic.subject, topic.subject.namespace
-        self._readers: dict[bytes, dict[Reader, None]] = {}  # by prefix
-        self._prefixes: WatchIndex[bytes] = WatchIndex()
+        self._readers: dict[KeyRange, dict[Reader, None]] = {}
+        self._index: WatchIndex[KeyRange] = WatchIndex()
         self._parts: list[_Part] = []
         self._links: dict[int, WatchLink] = {}  # by node
         self._events: list[pb.Event] = []  # that the readers have yet to get
@@ -185,10 +185,10 @@ class Feed:
         return bool(self._readers)
 
     def add(self, reader: Reader) -> None:
-        """Its prefix must begin with that of the feed, and its places be among those of the feed."""
-        if reader.prefix not in self._readers:
-            self._prefixes.add(KeyRange.of_prefix(reader.prefix), reader.prefix)
-        self._readers.setdefault(reader.prefix, {})[reader] = None
+        """Its keys and its places must be among those of the feed."""
+        if reader.keys not in self._readers:
+            self._index.add(reader.keys, reader.keys)
+        self._readers.setdefault(reader.keys, {})[reader] = None
         self.await_news(reader)
 
     def await_news(self, reader: Reader) -> None:
@@ -200,10 +200,10 @@ class Feed:
     def remove(self, reader: Reader) -> None:
         """The feed ends with its last reader."""
         self.waiting.pop(reader, None)
-        del self._readers[reader.prefix][reader]
-        if not self._readers[reader.prefix]:
-            del self._readers[reader.prefix]
-            self._prefixes.remove(KeyRange.of_prefix(reader.prefix), reader.prefix)
+        del self._readers[reader.keys][reader]
+        if not self._readers[reader.keys]:
+            del self._readers[reader.keys]
+            self._index.remove(reader.keys, reader.keys)
         if not self._readers and self.task is not None and self.task is not asyncio.current_task():
             self.task.cancel()
 
@@ -355,7 +355,9 @@ class Feed:
     def _start_of(self, part: _Part) -> pb.WatchStart:
         topic, (start, end) = self.topic, part.places
         if self._subject.units.hashed:
-            keys = pb.KeyRange(prefix=self._subject.prefix, places=pb.Places(start=start, end=end))
+            keys = pb.KeyRange(
+                start=self.keys.start, end=self.keys.end, places=pb.Places(start=start, end=end)
+            )
         else:
             keys = pb.KeyRange(start=start, end=end)
         message = pb.WatchStart(
@@ -418,7 +420,7 @@ class Feed:
             elif self.is_partial and self._has_same_units():
                 self._parts[at] = _Part(part.places, hints=part.hints)
                 self._publish()
-                for reader in list(self._readers.get(self._subject.prefix, ())):
+                for reader in list(self._readers.get(self.keys, ())):
                     reader.forget(part.places)
             else:
                 raise point.compacted(
@@ -485,8 +487,8 @@ class Feed:
             self.stands, self._body = stands, b""
         self.heard_at = min(part.heard_at if part.position else -math.inf for part in parts)
         self.proven_at = min(part.proven_at for part in parts)
-        for prefix, encoded in self._by_prefix(events).items():
-            shared, readers = Events(encoded), list(self._readers[prefix])
+        for keys, encoded in self._by_keys(events).items():
+            shared, readers = Events(encoded), list(self._readers[keys])
             count += len(readers)
             for reader in readers:
                 reader.take(self, shared)
@@ -495,15 +497,15 @@ class Feed:
             reader.review()
         return count
 
-    def _by_prefix(self, events: Sequence[pb.Event]) -> dict[bytes, list[bytes]]:
-        found: dict[bytes, list[bytes]] = {}
+    def _by_keys(self, events: Sequence[pb.Event]) -> dict[KeyRange, list[bytes]]:
+        found: dict[KeyRange, list[bytes]] = {}
         for event in events:
-            if prefixes := self._prefixes.match(event.key):
+            if wanted := self._index.match(event.key):
                 if self.topic.with_hashes:
                     event.hash = hash_of(self._subject.units.unit_of(event.key))
                 encoded = event.SerializeToString()
-                for prefix in prefixes:
-                    found.setdefault(prefix, []).append(encoded)
+                for keys in wanted:
+                    found.setdefault(keys, []).append(encoded)
         return found
 
 

@@ -69,8 +69,8 @@ class Feeds:
         found = feeds.get((topic, places))
         if found is not None or len(feeds) < FEEDS_APART:
             return found
-        prefix = topic.subject.prefix
-        wider = [feed for feed in feeds.values() if prefix.startswith(feed.topic.subject.prefix)]
+        keys = topic.subject.keys
+        wider = [feed for feed in feeds.values() if feed.keys.covers(keys)]
         fitting = [feed for feed in self._alike(topic, wider) if feed.places.covers(places)]
         return max(fitting, key=lambda feed: len(feed.topic.subject.prefix), default=None)
 
@@ -109,11 +109,9 @@ class Feeds:
         return KeyRange(shards[0].range.start, shards[-1].range.end) if shards else places
 
     def _alike(self, topic: Topic, feeds: list[Feed]) -> list[Feed]:
-        """Those in the same shards that differ only in their prefix."""
-        shards, prefix = self._shards_of(topic), topic.subject.prefix
-        return [
-            feed for feed in feeds if shards.covers(feed.places) and feed.topic.of_prefix(prefix) == topic
-        ]
+        """Those in the same shards that differ only in their keys."""
+        shards, form = self._shards_of(topic), topic.of_prefix(b"")
+        return [feed for feed in feeds if shards.covers(feed.places) and feed.topic.of_prefix(b"") == form]
 
     # ---- calls ----
 

@@ -35,18 +35,28 @@ _NOWHERE: Final = (0, 0)  # no group has this id, so older releases answer COMPA
 
 
 class Subject(NamedTuple):
-    """What is watched."""
+    """What is watched. is_exact: only the key that equals the prefix."""
 
     cluster_id: str
     incarnation: int
     namespace: str
     prefix: bytes
     units: Units
+    is_exact: bool = False
+
+    @property
+    def keys(self) -> KeyRange:
+        return keys_of(self.prefix, is_exact=self.is_exact)
 
     @property
     def places(self) -> KeyRange:
-        """The range that contains the places of all keys of the prefix."""
-        return self.units.places_of(KeyRange.of_prefix(self.prefix)) or EVERYWHERE
+        """The range that contains the places of all its keys."""
+        return self.units.places_of(self.keys) or EVERYWHERE
+
+
+def keys_of(prefix: bytes, *, is_exact: bool) -> KeyRange:
+    """The keys that a request names."""
+    return KeyRange(prefix, prefix + b"\0") if is_exact else KeyRange.of_prefix(prefix)
 
 
 def encode(subject: Subject, parts: Parts) -> bytes:
@@ -79,7 +89,8 @@ def decode(subject: Subject, data: bytes) -> Parts:
     if point.cluster_id != ours.cluster_id:
         raise _refused(f"is of cluster {point.cluster_id[:80]!r}, this is {ours.cluster_id!r}")
     if point.subject != ours.subject:
-        raise _refused(f"is not of the prefix {subject.prefix[:40]!r} in namespace {subject.namespace!r}")
+        kind = "key" if subject.is_exact else "prefix"
+        raise _refused(f"is not of the {kind} {subject.prefix[:40]!r} in namespace {subject.namespace!r}")
     if other := other_origin("", point.incarnation, "", ours.incarnation):
         raise compacted(f"the point is of {other}")
     if point.units != ours.units:
@@ -114,11 +125,11 @@ def compacted(why: str) -> HoldfastError:
 
 
 def _without_parts(subject: Subject) -> PrefixPoint:
-    units = subject.units
+    units, name = subject.units, position(subject.namespace, subject.prefix)
     return PrefixPoint(
         cluster_id=subject.cluster_id,
         incarnation=subject.incarnation,
-        subject=hashlib.blake2b(position(subject.namespace, subject.prefix), digest_size=8).digest(),
+        subject=hashlib.blake2b(name, digest_size=8, person=b"exact" if subject.is_exact else b"").digest(),
         units=b"%b%d" % (units.separator, units.parts) if units.hashed else b"",
     )
 

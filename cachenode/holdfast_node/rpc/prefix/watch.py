@@ -52,7 +52,7 @@ class PrefixWatch:
         "_began", "_caller", "_closed", "_context", "_end", "_events", "_feed", "_feeds", "_fields",
         "_has_caught_up", "_head", "_is_due", "_is_own", "_is_partial", "_namespace", "_next", "_outbox",
         "_places", "_point", "_point_of", "_quiet", "_request", "_rewrite", "_size_bytes", "_topic",
-        "_waiter", "prefix",
+        "_waiter", "keys",
     )  # fmt: skip
 
     def __init__(
@@ -67,7 +67,7 @@ class PrefixWatch:
         self._context, self._feeds, self._request, self._rewrite = context, feeds, request, rewrite
         self._caller = call.caller
         self._namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
-        self.prefix = _prefix_of(request)
+        self.keys = _keys_of(request)
         if request.partial_snapshots and not request.or_snapshot:
             raise invalid("partial_snapshots", "needs or_snapshot")
         self._check_rights()
@@ -128,8 +128,10 @@ class PrefixWatch:
         context, request = self._context, self._request
         if self._namespace not in context.routing.map.namespaces():
             raise context.routing.unknown_namespace(self._namespace)
-        units = context.routing.map.units_of(self._namespace)
-        subject = Subject(context.cluster_id, context.incarnation, self._namespace, self.prefix, units)
+        prefix, units = self.keys.start, context.routing.map.units_of(self._namespace)
+        subject = Subject(
+            context.cluster_id, context.incarnation, self._namespace, prefix, units, request.exact
+        )
         with_hashes = request.partial_snapshots and units.hashed
         self._topic = Topic(subject, request.with_previous, request.keys_only, request.text, with_hashes)
         self._places = subject.places
@@ -327,7 +329,7 @@ class PrefixWatch:
 
     def _check_rights(self) -> None:
         if self._context.gate.is_active:
-            self._caller.check(self._namespace, Op(0, SCAN, b"", range=KeyRange.of_prefix(self.prefix)), 0)
+            self._caller.check(self._namespace, Op(0, SCAN, b"", range=self.keys), 0)
 
     def _review_rights(self) -> None:
         if self._end is not None and not self._closed:
@@ -381,7 +383,7 @@ def _forget(ranges: Sequence[KeyRange]) -> bytes:
     return pb.WatchPrefixResponse(forget=places).SerializeToString()
 
 
-def _prefix_of(request: pb.WatchPrefixRequest) -> bytes:
+def _keys_of(request: pb.WatchPrefixRequest) -> KeyRange:
     """Raises INVALID."""
     field, prefix = "prefix", request.prefix
     if request.HasField("prefix_text"):
@@ -390,4 +392,6 @@ def _prefix_of(request: pb.WatchPrefixRequest) -> bytes:
         field, prefix = "prefix_text", request.prefix_text.encode()
     if len(prefix) > limits.KEY_BYTES_MAX:
         raise invalid(field, f"may have {limits.KEY_BYTES_MAX} bytes, this one has {len(prefix)}")
-    return prefix
+    if request.exact and not prefix:
+        raise invalid(field, "is empty, but `exact` needs the key to watch")
+    return point.keys_of(prefix, is_exact=request.exact)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -17,6 +18,9 @@ from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 from holdfast_node import limits
 from holdfast_node.devices import fleet_watch
+from holdfast_node.rpc.prefix.feeds import FEEDS_APART, Feeds
+from holdfast_node.rpc.prefix.point import CRC_BYTES
+from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
 
 from tests.integration.prefix_client import WITHIN_S, PrefixClient
 from tests.integration.process_cluster import eventually
@@ -77,6 +81,48 @@ def test_a_snapshot_and_later_changes_cover_64_hashed_shards(tmp_path: Path) -> 
         unit.request["or_snapshot"] = False
         status, message = unit.open(channel).end()
         assert (status, "deleted and created again" in message) == ("OUT_OF_RANGE", True), message
+
+    on_a_node(tmp_path, scenario)
+
+
+def test_an_exact_watch_has_one_key_and_one_shard(tmp_path: Path) -> None:
+    """In its snapshot, and after it has resumed. The longest key has a range that ends with one more byte."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        create(channel, 4, name="wide", hashed=True, replicas=1)
+        for namespace, key in product(("default", "wide"), ("k", "l" * limits.KEY_BYTES_MAX)):
+            others = ("k\0", "k1", "j")
+            for each in (*others, key):
+                put(channel, each, "old", namespace)
+            watch = PrefixClient(namespace=namespace, prefix_text=key, exact=True, or_snapshot=True)
+            assert watch.open(channel).catch_up().table == {key.encode(): b"old"}
+            watch.close()
+            for each in (*others, key):
+                put(channel, each, "new", namespace)
+            assert watch.open(channel).catch_up().changes == {key.encode(): [b"new"]}
+            assert len(PrefixPoint.FromString(watch.point[:-CRC_BYTES]).groups) == 1
+
+    on_a_node(tmp_path, scenario)
+
+
+def test_exact_watches_share_feeds(tmp_path: Path) -> None:
+    """Each still gets only its key, and a watch of a prefix never reads the feed of a single key."""
+
+    def scenario(channel: grpc.Channel) -> None:
+        create(channel, 4, name="wide", hashed=True, replicas=1)
+        keys = [b"k%d" % number for number in range(200)]
+        for namespace in ("default", "wide"):
+            with mock.patch.object(Feeds, "start", autospec=True, side_effect=Feeds.start) as started:
+                watches = [
+                    PrefixClient(namespace=namespace, prefix=key, exact=True).open(channel) for key in keys
+                ]
+                assert all(watch.take().point for watch in watches)
+            assert started.call_count < 2 * FEEDS_APART
+            prefix = PrefixClient(namespace=namespace, prefix=b"k1").open(channel).catch_up()
+            for number, watch in ((199, prefix), (100, watches[100]), (40, watches[40]), (1, watches[1])):
+                put(channel, "k400", "longer", namespace)
+                put(channel, f"k{number}", "v", namespace)
+                assert watch.until(watch.table.__len__).table == {keys[number]: b"v"}
 
     on_a_node(tmp_path, scenario)
 
@@ -143,6 +189,8 @@ def test_a_wrong_request_is_refused_with_its_cause(tmp_path: Path) -> None:
             ({"namespace": "No name"}, "INVALID_ARGUMENT", "not a valid name"),
             ({"namespace": "absent"}, "NOT_FOUND", "'absent'"),
             ({"prefix": b"b", "point": point}, "INVALID_ARGUMENT", "point is not of the prefix b'b'"),
+            ({"prefix": b"a", "exact": True, "point": point}, "INVALID_ARGUMENT", "is not of the key b'a'"),
+            ({"exact": True}, "INVALID_ARGUMENT", "prefix is empty"),
             ({"point": b"garbage"}, "INVALID_ARGUMENT", "point is damaged"),
         ):
             watch = PrefixClient(or_snapshot=True, **fields)
