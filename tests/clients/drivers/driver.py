@@ -1,0 +1,115 @@
+"""The driver of the Python SDK and of Python's generated stub. See ../README.md."""
+
+import asyncio
+import base64
+import json
+import sys
+
+import grpc
+import holdfast
+from holdfast import Compare, Step
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1.cache_pb2_grpc import CacheStub
+
+clients = {}
+
+
+def raw(text):
+    return text.encode("latin-1")
+
+
+def compare(key, revision=None, exists=None):
+    if revision is not None:
+        return Compare.revision(key, revision)
+    return Compare.exists(key) if exists else Compare.absent(key)
+
+
+DECODE = {
+    **dict.fromkeys(("key", "value", "prefix"), raw),
+    **dict.fromkeys(("revision", "if_revision", "by", "initial", "minimum", "maximum"), int),
+    **dict.fromkeys(
+        ("then", "otherwise"), lambda steps: [getattr(Step, s.pop("op"))(**decoded(s)) for s in steps]
+    ),
+    "compares": lambda compares: [compare(**decoded(each)) for each in compares],
+    "keys": lambda keys: list(map(raw, keys)),
+    "items": lambda items: {raw(key): raw(value) for key, value in items.items()},
+    "level": holdfast.Level.__getitem__,
+    "token": base64.b64decode,
+}
+ENCODE = {
+    "get": lambda r: {"value": r.value, "revision": str(r.revision), "ttl_ms": r.ttl_ms} if r.found else None,
+    "put": lambda r: str(r.revision),
+    "compare_and_set": lambda r: str(r.revision),
+    "delete": lambda r: bool(r.deleted),
+    "increment": lambda r: str(r.value),
+    "txn": lambda r: {"succeeded": r.succeeded, "values": [step.value for step in r.results]},
+    "get_many": lambda r: [row.value for row in r],
+}
+
+
+def decoded(fields):
+    return {name: DECODE.get(name, lambda same: same)(value) for name, value in fields.items()}
+
+
+def say(**line):
+    sys.stdout.write(json.dumps(line, default=lambda data: data.decode("latin-1")) + "\n")
+    sys.stdout.flush()
+
+
+async def perform(number, name, op, given):
+    client = clients.get(name)
+    match op:
+        case "connect":
+            if "timeout_ms" in given:
+                given["timeout_s"] = given.pop("timeout_ms") / 1000
+            clients[name] = await holdfast.connect(**given, wait=False)
+        case "close":
+            await client.aclose()
+        case "scan":
+            return [item[:2] async for item in client.scan(**given)]
+        case "delete_prefix":
+            return await client.delete_range(**given)
+        case "export_token":
+            return base64.b64encode(client.token)
+        case "import_token":
+            client.merge_token(**given)
+        case "watch":
+            keys = {"start": given["key"], "end": given["key"] + b"\0"} if "key" in given else given
+            async for change in client.watch(**keys, or_snapshot=True):
+                fields = {field: getattr(change, field, None) for field in ("key", "value")}
+                say(
+                    id=number,
+                    event={"kind": change.kind.name.replace("SNAPSHOT_BEGINS", "START_OVER"), **fields},
+                )
+        case "connect_bare":
+            options = [("grpc.service_config", given["service_config"])]
+            clients[name] = CacheStub(grpc.aio.insecure_channel(f"ipv4:{given['endpoints']}", options))
+        case "bare_increment":
+            metadata = [("idempotency-key", given.pop("idempotency_key"))]
+            request = pb.IncrementRequest(key=given, increment={"by": 1})
+            return str((await client.Increment(request, metadata=metadata)).number)
+        case _:
+            return ENCODE.get(op, lambda _: None)(await getattr(client, op)(**given))
+    return None
+
+
+async def answer(request):
+    number, name, op = map(request.pop, ("id", "client", "op"))
+    try:
+        say(id=number, ok=await perform(number, name, op, decoded(request)))
+    except holdfast.HoldfastError as failure:
+        why = next((row for row in getattr(failure, "outcomes", ()) if isinstance(row, Exception)), failure)
+        say(id=number, error={"reason": why.reason.name, "outcome": why.outcome.name, "message": str(why)})
+    except Exception as failure:  # noqa: BLE001 - the table reports it
+        say(id=number, error={"message": repr(failure)})
+
+
+async def main():
+    tasks = set()
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        tasks.add(task := asyncio.create_task(answer(json.loads(line))))
+        task.add_done_callback(tasks.discard)
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,518 @@
+"""The scenarios that every client must pass. One file, so that each package is installed once.
+
+What a client has written is read back by the Python SDK in this process, as `stored`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import functools
+import itertools
+import json
+import random
+import re
+import signal
+import subprocess
+import sys
+import uuid
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import holdfast
+import pytest
+from holdfast.v1 import types_pb2
+from holdfast_chaos.cluster.cluster import Cluster
+from holdfast_chaos.cluster.host_network import obstacle
+from holdfast_chaos.cluster.layout import free_ports
+from SECURED import command, secured
+
+from tests.certificates import Certificates, variables
+from tests.clients import faults
+from tests.clients.driving import PACKAGES, Driver, Failed, chosen, environment, install
+from tests.integration.example_programs import ROOT, Missing, run
+from tests.integration.process_cluster import eventually, running
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first installation takes most of it
+
+NAMES = chosen("python", *PACKAGES)
+packages = pytest.mark.parametrize("name", chosen(*PACKAGES))
+HOUR = 3_600_000
+INT64_MAX = 2**63 - 1
+LEVELS = [
+    {},
+    *({"level": n} for n in ("LINEARIZABLE", "SESSION", "ANY")),
+    {"level": "BOUNDED", "bound_ms": HOUR},
+]
+
+
+@pytest.fixture(params=NAMES)
+def name(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory):
+    """Installs a client at its first use. Skips if its tools are missing."""
+
+    @functools.cache
+    def attempt(name):
+        try:
+            return install(name, tmp_path_factory.mktemp("project"))
+        except Missing as missing:
+            return pytest.skip.Exception(f"{name}: {missing}")
+        except AssertionError as failure:
+            return failure
+
+    def get(name):
+        if isinstance(attempt(name), BaseException):
+            raise attempt(name)
+        return attempt(name)
+
+    return get
+
+
+def commands(installed, names):
+    """Of the drivers that this machine can run. The other tests report those that it cannot."""
+    found = {}
+    for name in names:
+        with suppress(pytest.skip.Exception):
+            found[name] = installed(name).driver
+    return found
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """With TLS and rights. The tenant has none to `default`."""
+    with secured(tmp_path_factory.mktemp("secured"), nodes=1) as started:
+        for words in ("shop --hashed --shards 16 --unit 2", "slow --max-rate 20", "ordered --cut b --cut m"):
+            started.run(f"namespace create {words} --replicas 1")
+        rights = ("shop", "slow", "ordered --prefix a", "ordered --prefix z")
+        token = started.user("tenant", *(f"read write watch -n {right}" for right in rights))
+        started.tenant = variables(started.certificates.client("nobody")._asdict()) | {
+            "HOLDFAST_TOKEN": token
+        }
+        yield started
+
+
+@pytest.fixture(scope="module")
+def start(installed):
+    """Starts a driver once for each set of variables."""
+    with ExitStack() as stack:
+        yield functools.cache(
+            lambda name, endpoints, **given: stack.enter_context(
+                Driver(installed(name).driver, endpoints, **given)
+            )
+        )
+
+
+@pytest.fixture
+def driver(name, start, cluster):
+    return start(name, cluster.endpoints, **cluster.tenant)
+
+
+@pytest.fixture
+def client(driver):
+    client = driver.connect(namespace="shop")
+    yield client
+    client("close")
+
+
+@pytest.fixture(scope="module")
+def stored(cluster):
+    with cluster.connect(cluster.token, namespace="shop") as judge:
+        yield judge
+
+
+@pytest.fixture
+def key():
+    return f"{uuid.uuid4().hex[:8]}/"
+
+
+def refusal(call, *words, **fields):
+    with pytest.raises(Failed) as caught:
+        call(*words, **fields)
+    assert caught.value.outcome == "REFUSED", caught.value
+    return caught.value.reason
+
+
+# ---- operations ----
+
+
+def test_values_are_bytes_and_empty_is_not_absent(client, stored, key):
+    """At each level, up to the largest value."""
+    key += "\0\xff"
+    assert client("get", key=key) is None
+    for value in (b"", bytes(range(256)), b"x" * 2**20):
+        revision = client("put", key=key, value=value.decode("latin-1"))
+        assert stored.get(key.encode("latin-1"))[:3] == (value, int(revision), 0)
+        for level in LEVELS:
+            assert client("get", key=key, **level) == {
+                "value": value.decode("latin-1"),
+                "revision": revision,
+                "ttl_ms": 0,
+            }
+    assert [client("delete", key=key) for _ in range(2)] == [True, False]
+
+
+def writes_with_ttl(key):
+    return {
+        "put": {"key": key, "value": "1"},
+        "increment": {"key": key, "by": "1"},
+        "compare_and_set": {"key": key, "revision": "0", "value": "1"},
+        "put_many": {"items": {key: "1"}},
+        "touch": {"key": key},
+    }
+
+
+def test_each_write_passes_on_its_time_to_live(client, stored, key):
+    """Also one of more than 32 bits."""
+    for op, fields in writes_with_ttl(key).items():
+        stored.put(key, "1") if op == "touch" else stored.delete(key)
+        client(op, **fields, ttl_ms=2000 * HOUR)
+        for left in (stored.get(key).ttl_ms, client("get", key=key)["ttl_ms"]):
+            assert 1999 * HOUR < left < 2001 * HOUR, op
+
+
+def test_a_write_obeys_its_condition(client, stored, key):
+    """The revision 0 is a condition too."""
+    assert refusal(client, "put", key=key, value="x", if_present=True) == "CONDITION_FAILED"
+    first = client("put", key=key, value="1", if_absent=True)
+    second = client("put", key=key, value="2", if_revision=first)
+    third = client("compare_and_set", key=key, value="3", revision=second)
+    for op, fields in (
+        ("put", {"value": "x", "if_absent": True}),
+        ("put", {"value": "x", "if_revision": first}),
+        ("put", {"value": "x", "if_revision": "0"}),
+        ("compare_and_set", {"value": "x", "revision": second}),
+        ("delete", {"if_revision": second}),
+        ("delete", {"if_revision": "0"}),
+        ("increment", {"by": "1", "maximum": "0"}),
+        ("increment", {"by": "-4", "minimum": "0"}),
+    ):
+        assert refusal(client, op, key=key, **fields) == "CONDITION_FAILED", (op, fields)
+    assert stored.get(key).value == b"3"
+    assert client("delete", key=key, if_revision=third)
+
+
+def test_numbers_have_64_bits(client, stored, key):
+    """And text is no number."""
+    assert client("increment", key=key, by="2", initial=str(INT64_MAX - 2)) == str(INT64_MAX)
+    assert client("increment", key=key, by=str(-INT64_MAX - 1)) == "-1"
+    assert client("increment", key=key, by="0") == "-1"
+    stored.put(key, "text")
+    assert refusal(client, "increment", key=key, by="1") == "WRONG_TYPE"
+
+
+def test_concurrent_writes_take_effect_once(client, key):
+    """They overtake each other, which `answered_below` must allow for."""
+    answers = [client.send("increment", key=key, by="1") for _ in range(200)]
+    assert sorted(int(answer.result()) for answer in answers) == [*range(1, 201)]
+
+
+def test_a_transaction_takes_one_branch(client, stored, key):
+    """Keys of several shards are refused."""
+    old, new, count = (f"{key}unit/{last}" for last in "abc")
+    move = {
+        "compares": [
+            {"key": new, "exists": False},
+            {"key": old, "revision": str(stored.put(old, "v").revision)},
+        ],
+        "then": [
+            {"op": "put", "key": new, "value": "v"},
+            {"op": "delete", "key": old},
+            {"op": "increment", "key": count, "by": "5"},
+        ],
+        "otherwise": [{"op": "get", "key": each} for each in (old, new, count)],
+    }
+    assert client("txn", **move) == {"succeeded": True, "values": [None] * 3}
+    assert client("txn", **move) == {"succeeded": False, "values": [None, "v", "5"]}
+    spread = [{"op": "delete", "key": f"{key}{number}"} for number in range(20)]
+    assert refusal(client, "txn", compares=[], then=spread, otherwise=[]) == "CROSS_SHARD"
+
+
+@pytest.mark.parametrize(("count", "size"), [(0, 0), (1, 0), (2100, 4), (7, 800_000)])
+def test_many_keys_span_shards_and_messages(client, stored, key, count, size):
+    """More rows and more bytes than one call takes. The neighbour of the prefix stays."""
+    items = {f"{key}{number}": str(number).ljust(size)[:size] for number in range(count)}
+    stored.put(key[:-1], "neighbour")
+    client("put_many", items=items)
+    assert {item.key.decode(): item.value.decode() for item in stored.scan(prefix=key)} == items
+    assert client("get_many", keys=[key, *items], level="SESSION") == [None, *items.values()]
+    assert sorted(map(tuple, client("scan", prefix=key))) == sorted(items.items())
+    assert client("delete_prefix", prefix=key) == count
+    assert [item.value for item in stored.scan(prefix=key[:-1])] == [b"neighbour"]
+
+
+def test_a_watch_shows_a_snapshot_and_then_each_change(client, stored, key):
+    """Of a prefix, and of one key. Closing the client ends it, and later calls."""
+    one = f"{key}unit/a"
+    stored.put(one, "1")
+    watches = client.send("watch", prefix=one), client.send("watch", key=one)
+    eventually(lambda: all(len(watch.events) >= 3 for watch in watches), "the snapshots")
+    stored.put(one + "b", "2")
+    stored.delete(one)
+    eventually(lambda: all(watch.events[-1]["kind"] == "DELETED" for watch in watches), "the changes")
+    wide, exact = (
+        [" ".join(filter(None, map(e.get, ("kind", "key", "value")))) for e in w.events] for w in watches
+    )
+    assert exact == ["START_OVER", f"SNAPSHOT {one} 1", "CAUGHT_UP", f"DELETED {one}"]
+    assert wide == [*exact[:3], f"PUT {one}b 2", exact[3]]
+    client("close")
+    eventually(lambda: all(watch.done() for watch in watches), "the watches end")
+    assert refusal(client, "put", key=key, value="v")
+
+
+def token_of(client):
+    return types_pb2.Token.FromString(base64.b64decode(client("export_token")))
+
+
+def give(client, token):
+    client("import_token", token=base64.b64encode(token.SerializeToString()).decode())
+
+
+def test_a_session_continues_in_another_client(driver, client, key):
+    """The token has an entry for each shard. One that is ahead of the replica gets no older value."""
+    for _ in range(2):
+        client("put_many", items={f"{key}{number}": "v" for number in range(400)})
+    token, other = token_of(client), driver.connect(namespace="shop")
+    assert len(token.entries) == 16
+    give(other, token)
+    assert token_of(other) == token
+    assert other("get", key=f"{key}0", level="SESSION")["value"] == "v"
+    assert refusal(other, "import_token", token="/w==") in {"BAD_TOKEN", "INVALID"}
+    for entry in token.entries:
+        entry.index += 10**9
+    give(ahead := driver.connect(500, namespace="shop"), token)
+    assert refusal(ahead, "get", key=f"{key}0", level="SESSION")
+
+
+def test_a_token_keeps_the_latest_of_each_range(client, key):
+    """Whatever the order in which it hears of splits and merges."""
+    client("put", key=key, value="v")
+    token, rng, latest = token_of(client), random.Random(1), {}
+    for step in range(60):
+        low, high = sorted(rng.sample(range(1, 12), 2))
+        seen = (1000 + step // 8 + rng.randrange(3), rng.randrange(1, 50))
+        del token.entries[:]
+        token.entries.add(start=bytes([low]), end=bytes([high]), group=seen[0], index=seen[1])
+        give(client, token)
+        latest |= {place: max(seen, latest.get(place, seen)) for place in range(low, high)}
+        entries = token_of(client).entries
+        for place, expected in latest.items():
+            assert max((e.group, e.index) for e in entries if e.start <= bytes([place]) < e.end) == expected
+    assert len(entries) <= 20
+
+
+@packages
+def test_other_services_are_reached_on_the_channel(client):
+    """With the tenant's token, so without the shard of `default`."""
+    assert client("shards") == 16 + 1 + 3
+
+
+# ---- bad arguments, limits and rights ----
+
+
+def test_a_bad_argument_is_refused_and_changes_nothing(driver, client, stored, key):
+    """No bad time to live becomes "never", and no empty prefix "everything"."""
+    before = stored.put(key, "1", ttl_ms=HOUR).revision
+    for op, fields in (
+        *(
+            (op, {**f, "ttl_ms": ttl})
+            for op, f in writes_with_ttl(key).items()
+            for ttl in (0, -1, 0.5, 10**12)
+        ),
+        ("delete_prefix", {"prefix": ""}),
+        ("delete", {"key": ""}),
+        ("get", {"key": ""}),
+        ("get", {"key": "k" * 1025}),
+        ("get", {"key": key, "level": "BOUNDED", "bound_ms": 0}),
+        ("get", {"key": key, "level": "BOUNDED", "bound_ms": 2**32 + 5}),
+        ("get_many", {"keys": [key, ""]}),
+        ("put", {"key": key, "value": "x" * (2**20 + 1)}),
+        ("put", {"key": key, "value": "x" * 5 * 2**20}),
+        ("put", {"key": key, "value": "x", "if_absent": True, "if_present": True}),
+    ):
+        assert refusal(client, op, **fields) == "INVALID", (op, str(fields)[:200])
+    assert stored.get(key).revision == before
+    assert stored.get(key).ttl_ms
+    for settings in ({"endpoints": "127.0.0.1:port"}, {"endpoints": ","}, {"timeout_ms": -1}):
+        assert refusal(driver.connect, **settings) == "INVALID", settings
+
+
+def test_a_limit_slows_calls_and_fails_none(driver, key):
+    """Rows too."""
+    client = driver.connect(namespace="slow")
+    answers = [client.send("increment", key=key, by="1") for _ in range(40)]
+    client("put_many", items={f"{key}{number}": "v" for number in range(5)})
+    assert client("get_many", keys=[f"{key}{number}" for number in range(5)]) == ["v"] * 5
+    assert sorted(int(answer.result()) for answer in answers) == [*range(1, 41)]
+
+
+def test_a_tenant_gets_only_what_it_has_a_right_to(driver):
+    """A refused row is neither absent nor stored."""
+    default, narrow = driver.connect(), driver.connect(namespace="ordered")
+    for op, fields in (
+        ("get", {"key": "a"}),
+        ("put", {"key": "a", "value": "v"}),
+        ("watch", {"prefix": "a"}),
+    ):
+        assert refusal(default, op, **fields) == "PERMISSION_DENIED"
+    for op, fields in (("put_many", {"items": dict.fromkeys("anz", "v")}), ("get_many", {"keys": [*"anz"]})):
+        with pytest.raises(Failed, match="PERMISSION_DENIED"):
+            narrow(op, **fields)
+    assert narrow("delete_prefix", prefix="a") == 1
+
+
+def test_the_file_of_the_token_is_read_again(name, installed, cluster, tmp_path):
+    """And a node of another CA is not trusted."""
+    ca, token = tmp_path / "ca.crt", tmp_path / "token"
+    ca.write_bytes(Certificates(tmp_path / "other").authority.bundle.read_bytes())
+    token.write_text(cluster.user(f"stranger-{name}") + "\n")
+    given = {"HOLDFAST_TLS_CA": str(ca), "HOLDFAST_TOKEN": "", "HOLDFAST_TOKEN_FILE": str(token)}
+    with Driver(installed(name).driver, cluster.endpoints, **cluster.tenant | given) as driver:
+        assert refusal(driver.connect(1000, namespace="shop"), "get", key="k") != "PERMISSION_DENIED"
+        ca.write_bytes(Path(cluster.tls.ca).read_bytes())
+        client = driver.connect(namespace="shop")
+        assert refusal(client, "get", key="k") in {"PERMISSION_DENIED", "UNKNOWN_NAMESPACE"}
+        token.write_text(cluster.tenant["HOLDFAST_TOKEN"])
+        cluster.run(f"user delete stranger-{name} --yes")
+        eventually(lambda: not client.send("get", key="k").exception(), "the new token is used")
+
+
+def test_tls_checks_the_host(driver, cluster):
+    """The same node is refused under a name that its certificate does not have."""
+    alias = cluster.endpoints.replace("127.0.0.1", "localhost")
+    assert refusal(driver.connect(1000, endpoints=alias, namespace="shop"), "get", key="k")
+
+
+def test_a_write_that_reached_no_node_is_refused(driver):
+    """The error names the address."""
+    nowhere = f"127.0.0.1:{free_ports(1)[0]}"
+    with pytest.raises(Failed, match=f"(?s)REFUSED.*{nowhere}"):
+        driver.connect(500, endpoints=nowhere)("put", key="k", value="v")
+
+
+# ---- without TLS ----
+
+
+def shifted_by(file):
+    """The variables of a process whose wall clock is off by what the file says."""
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    if library is None:
+        pytest.skip("not installed: apt-get install libfaketime")
+    shift(file, "+0")
+    flags = {
+        "NO_CACHE": "1",
+        "DONT_FAKE_MONOTONIC": "1",
+        "FORCE_MONOTONIC_FIX": "0",
+        "TIMESTAMP_FILE": str(file),
+    }
+    return {"LD_PRELOAD": str(library), "NO_FAKE_STAT": "1"} | {f"FAKETIME_{k}": v for k, v in flags.items()}
+
+
+def shift(file, offset):
+    file.with_suffix(".new").write_text(offset)
+    file.with_suffix(".new").replace(file)
+
+
+@pytest.fixture(scope="module")
+def plain(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("plain"), nodes=1) as started:
+        command(started, "namespace create slow --max-rate 20 --replicas 1")
+        yield started
+
+
+@packages
+def test_the_program_of_the_readme_runs(name, installed, plain):
+    """In a project of its own."""
+    _, program, prints = installed(name)
+    with subprocess.Popen(
+        program, stdout=subprocess.PIPE, text=True, env=environment(plain.endpoints)
+    ) as process:
+        try:
+            assert any(re.search(prints, line) for line in process.stdout)
+        finally:
+            process.kill()
+
+
+def test_a_stub_with_the_service_config_waits_out_a_limit(name, start, plain, key):
+    """Without its retry policy, half of these calls would fail. A repeat under a key gets the first answer."""
+    stub = start(name, plain.endpoints).connect_bare(plain.endpoints)
+    calls = [{"key": key, "namespace": "slow", "idempotency_key": f"call-{number}"} for number in range(60)]
+    first = stub("bare_increment", **calls[0])
+    answers = [stub.send("bare_increment", **call) for call in calls]
+    assert answers[0].result() == first
+    assert sorted(int(answer.result()) for answer in answers) == [*range(1, 61)]
+
+
+def test_a_write_without_an_answer_is_unknown(name, start, plain, key):
+    """It waits in the socket of a frozen node."""
+    client = start(name, plain.endpoints).connect(1500)
+    eventually(lambda: not client.send("put", key=key, value="1").exception(), "the client is connected")
+    plain.nodes[1].signal(signal.SIGSTOP)
+    try:
+        answers = client.send("increment", key=key, by="1"), client.send("put_many", items={key: "1"})
+        assert [answer.exception(60).outcome for answer in answers] == ["UNKNOWN"] * 2
+    finally:
+        plain.nodes[1].signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize("name", chosen("python", "node", "java"))  # Go reads the clock without libc
+def test_the_clock_of_a_client_may_jump(name, installed, plain, tmp_path, key):
+    """In both directions."""
+    with Driver(installed(name).driver, plain.endpoints, **shifted_by(tmp_path / "clock")) as driver:
+        client = driver.connect()
+        for count, offset in enumerate(("+0", "+5h", "-5h"), 1):
+            shift(tmp_path / "clock", offset)
+            assert client("increment", key=key, by="1") == str(count)
+
+
+@pytest.fixture(scope="module")
+def shifted(tmp_path_factory):
+    home = tmp_path_factory.mktemp("shifted")
+    with running(home, nodes=1, environment=shifted_by(home / "clock")) as started:
+        started.hours = itertools.count(1)
+        yield started
+
+
+@packages
+def test_a_client_may_sleep_for_an_hour(name, start, plain, shifted, key):
+    """To a machine that was suspended, the cluster's time has jumped. The SDK's clock counts such a time."""
+    client = start(name, plain.endpoints).connect(endpoints=shifted.endpoints)
+    with holdfast.connect_blocking(shifted.endpoints, timeout_s=60) as judge:
+        for op, fields in (("put_many", {"items": {key: "1"}}), ("increment", {"key": key, "by": "1"})):
+            client("put", key="alarm", value="", ttl_ms=HOUR // 2)
+            shift(shifted.home / "clock", f"+{next(shifted.hours)}h")
+            eventually(lambda: not judge.get("alarm").found, "the hour has passed")
+            client(op, **fields)
+        assert judge.get(key).value == b"2"
+
+
+# ---- all clients together ----
+
+
+def test_faults_fail_no_call_and_lose_no_change(installed, tmp_path):
+    """Counters are exact, also those of a bare stub and of curl, and watches have no gap."""
+
+    async def go_through(packages, bare):
+        async with faults.staged(Cluster(tmp_path), packages, bare) as stage:
+            for title, fault in faults.FAULTS.items():
+                for name, load in (await stage.run(fault)).items():
+                    assert faults.problems(fault, load) == [], f"{name}, {title}"
+
+    asyncio.run(go_through(commands(installed, NAMES), commands(installed, chosen("python", "curl"))))
+
+
+def test_names_are_resolved_again(installed, tmp_path):
+    """A name that resolves only later, one name for all nodes, and a node's new address."""
+    if why := obstacle():
+        pytest.skip(f"NOT TESTED ON HOSTS: {why}")
+    run(
+        sys.executable,
+        "-m",
+        "tests.clients.names",
+        tmp_path,
+        json.dumps(commands(installed, NAMES)),
+        cwd=ROOT,
+    )
