@@ -46,6 +46,7 @@ FEATURES: Final = {
         "the earlier certificates of a name can be revoked without their files",
         "a merge does not prolong times to live",
         "the points of watches stay valid through a split and the merge that undoes it",
+        "idempotency keys",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -72,6 +73,7 @@ DEVICE_SEARCH_LEVEL: Final = 4
 VERSIONS_LEVEL: Final = 4
 DEVICE_CREDENTIALS_LEVEL: Final = 4
 REAL_TIME_LEVEL: Final = 5
+IDEMPOTENCY_LEVEL: Final = 5
 
 
 def known(level: int) -> int:

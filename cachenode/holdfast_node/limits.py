@@ -27,9 +27,11 @@ GRPC_PORT_MAX: Final = 65_535 - PEER_PORT_ABOVE
 
 # ---- connections and calls (docs/reference/limits.md says what a client sees) --------------------------
 
-# Connections and their calls are checked at this interval. A silent one is pinged at the second check and
-# closed at the fourth, so a client that has vanished is noticed within 14 s.
+# Connections and their calls are checked at this interval. A silent one is pinged at every second check. The
+# kernel ends it if the client's host does not acknowledge that, so a lost host is noticed within 17 s.
 CHECK_S: Final = 3.5
+# Checks for which a client's process may be silent, as at a breakpoint: 5 minutes.
+SILENT_CHECKS_MAX: Final = 86
 # For the TLS handshake and the first message of the protocol.
 PREFACE_S: Final = 10.0
 # How long a TLS handshake may wait for its turn. gRPC clients give up after 20 s, so in a longer queue the
@@ -205,6 +207,14 @@ REPEAT_SESSION_VALUE_BYTES_MAX: Final = MIB
 # The counted size of a record and of a session: about their memory.
 REPEAT_RECORD_BYTES: Final = 192
 REPEAT_SESSION_BYTES: Final = 512
+# Idempotency keys. A repeat may be sent for 60 s, be under way for 30 s, and then be served for 15 s.
+IDEMPOTENCY_KEY_BYTES_MAX: Final = 255
+IDEMPOTENCY_ATTEMPT_MS_MAX: Final = 15_000
+IDEMPOTENCY_RECORD_MS: Final = 60_000 + 30_000 + IDEMPOTENCY_ATTEMPT_MS_MAX
+# Of those 30 s, for a pause of the node. A connection that the network interrupts ends within the rest.
+IDEMPOTENCY_PAUSE_S_MAX: Final = 10.0
+# Such writes are BUSY from this size of the table on, so that the others have room.
+IDEMPOTENCY_TABLE_BYTES_MAX: Final = REPEAT_TABLE_BYTES_MAX // 2
 
 # ---- state -------------------------------------------------------------------------------------------
 

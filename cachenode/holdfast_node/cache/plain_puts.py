@@ -82,10 +82,21 @@ def apply(
             sessions.byte_count += count * REPEAT_RECORD_BYTES
             sessions.record_count += count
             return Successes(revisions)
+    return overwrites(space, sessions, session, as_operations(puts), otherwise)
+
+
+def as_operations(puts: Columns) -> list[Op]:
+    """One for each row."""
     fields = zip(
-        puts.sequences, repeat(PUT), keys, puts.not_afters, puts.checks, values, puts.ttls or repeat(0)
+        puts.sequences,
+        repeat(PUT),
+        puts.keys,
+        puts.not_afters,
+        puts.checks,
+        puts.values,
+        puts.ttls or repeat(0),
     )
-    return overwrites(space, sessions, session, [Op(*each) for each in fields], otherwise)
+    return [Op(*each) for each in fields]
 
 
 def _is_timely(space: Keyspace, sessions: Sessions, session: Session, puts: Columns) -> bool:

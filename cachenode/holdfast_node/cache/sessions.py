@@ -10,6 +10,9 @@ Invariants:
 - A session's mark is kept until the clock has passed every not_after that the session has sent.
 - The table is bounded in bytes. While it is full, writes with a session are refused BUSY.
 
+In the session of a user's idempotency keys, each attempt has a not_after of its own. There a record is kept
+for a fixed time, which outlasts all attempts.
+
 Writes with an empty session id have no records: a repeat would take effect again.
 """
 
@@ -19,13 +22,17 @@ import heapq
 import zlib
 from collections import deque
 from collections.abc import Iterable, Sequence
+from itertools import repeat
+from operator import xor
 
+from holdfast._shared.protocol.wire import varint
 from holdfast.errors import Reason
 
 from holdfast_node.cache.keyspace.bucket import OWN, SHARED
-from holdfast_node.cache.op import PUT, Op
+from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
 from holdfast_node.cache.results import VALUE_AT, OpResult, success
 from holdfast_node.limits import (
+    IDEMPOTENCY_RECORD_MS,
     REPEAT_RECORD_BYTES,
     REPEAT_SESSION_BYTES,
     REPEAT_SESSION_VALUE_BYTES_MAX,
@@ -33,6 +40,9 @@ from holdfast_node.limits import (
     REPEAT_VALUE_BYTES_MAX,
 )
 
+IDEMPOTENT = b"\0idemkey"
+"""Begins the sessions of idempotency keys. Only nodes may use them."""
+_NOT_AFTER_TAG = b"\x18"
 _PLAIN = success(0)[VALUE_AT:]
 
 
@@ -67,6 +77,29 @@ def not_kept(revision: int) -> OpResult:
 def is_below_mark(reason: int, message: str) -> bool:
     """Whether a write was refused for the session's mark. In all releases only the message shows that."""
     return reason == Reason.SEQUENCE_REUSED and " is below " in message
+
+
+def as_idempotent(op: Op, data: bytes, stamp_ms: int) -> Op:
+    """An attempt that is in time, as it is compared and recorded. data: its bytes."""
+    check = zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
+    return op._replace(check=check, not_after=stamp_ms + IDEMPOTENCY_RECORD_MS)
+
+
+def with_ttl_checks(rows: Columns) -> Columns:
+    """The rows of a PutMany as they are recorded from feature level 5 on."""
+    extras = map(_ttl_check, rows.ttls) if rows.ttls else repeat(_ttl_check(0))
+    return Columns(*rows[:3], list(map(xor, rows.checks, extras)), *rows[4:])
+
+
+def _ttl_check(ttl_ms: int) -> int:
+    return zlib.crc32(ttl_ms.to_bytes(8))
+
+
+def _was_row(op: Op, check: int) -> bool:
+    """Whether a put was first a row of a PutMany. Below level 5, that check covers only key and value."""
+    rest = check ^ zlib.crc32(op.key + op.value)
+    is_plain = op.if_revision == NO_REVISION and not (op.presence or op.return_previous or op.meaning)
+    return op.kind == PUT and (not rest or (is_plain and rest == _ttl_check(op.ttl_ms)))
 
 
 class Session:
@@ -149,8 +182,7 @@ class Session:
         if known is None or known[1] < stamp_ms:
             return None
         check, _, revision, outcome = known
-        # A put may first have been a row of a PutMany, whose check covers key and value.
-        if check != op.check and not (op.kind == PUT and check == zlib.crc32(op.key + op.value)):
+        if check != op.check and not _was_row(op, check):
             return OpResult(
                 int(Reason.SEQUENCE_REUSED),
                 message=f"sequence {op.sequence} was already used for another operation",

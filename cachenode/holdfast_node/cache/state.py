@@ -55,7 +55,8 @@ from holdfast_node.cache.queues import consuming
 from holdfast_node.cache.queues.change_queue import ChangeQueue
 from holdfast_node.cache.results import OpResult, Page, QueueFigures
 from holdfast_node.cache.seal import Sealed, SealState
-from holdfast_node.cache.sessions import Session, Sessions
+from holdfast_node.cache.sessions import IDEMPOTENT, Session, Sessions, as_idempotent, with_ttl_checks
+from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 
 _BUSY_RETRY_MS = 1000
 _IMAGE_HEAD_BYTES = 4096
@@ -425,6 +426,10 @@ class State:
             unsigned = self._apply_run(run._replace(author=""), ops)
             self._space.history.sign(first, (run.author, stamp_ms))
             return unsigned
+        if run.session.startswith(IDEMPOTENT) and self._space.level >= IDEMPOTENCY_LEVEL:
+            session = self._sessions.open(run.session, 0, stamp_ms + limits.IDEMPOTENCY_RECORD_MS, stamp_ms)
+            each = plain_puts.as_operations(ops) if isinstance(ops, Columns) else ops
+            return [self._apply_idempotent(*pair, session) for pair in zip(each, run.operations, strict=True)]
         if isinstance(ops, Columns):
             until = min(max(ops.not_afters), stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX)
             session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
@@ -459,12 +464,27 @@ class State:
             return OpResult(int(Reason.READ_ONLY), message=space.policy.mirror.refusal_text())
         return consuming.write(space, op) if space.queues else operations.write(space, op)
 
+    def _apply_idempotent(self, op: Op | DecodeError, data: bytes, session: Session) -> OpResult:
+        """Applies a write that has an idempotency key."""
+        if isinstance(op, DecodeError) or op.many is not None:
+            return self._apply_operation(op)
+        stamp_ms = self._space.stamp_ms
+        if not stamp_ms <= op.not_after <= stamp_ms + limits.IDEMPOTENCY_RECORD_MS:
+            return _untimely(op, stamp_ms)
+        op = as_idempotent(op, data, stamp_ms)
+        if self._sessions.byte_count >= limits.IDEMPOTENCY_TABLE_BYTES_MAX:
+            message = "the shard has no room for more idempotency keys: split it, or send request ids"
+            busy = OpResult(int(Reason.BUSY), message=message, retry_after_ms=_BUSY_RETRY_MS)
+            return session.answer(op, stamp_ms) or busy
+        return self._apply_once(op, session)
+
     def _apply_once(self, op: Op | DecodeError, session: Session) -> OpResult:
         """Applies a write of a session: a repeated write gets its recorded result."""
         if isinstance(op, DecodeError) or op.kind == MIRROR_STEP:  # a step may be applied twice
             return self._apply_operation(op)
         if op.many is not None:
-            rows = plain_puts.apply(self._space, self._sessions, session, op.many, self._apply_once)
+            puts = with_ttl_checks(op.many) if self._space.level >= IDEMPOTENCY_LEVEL else op.many
+            rows = plain_puts.apply(self._space, self._sessions, session, puts, self._apply_once)
             return plain_puts.as_one(rows)
         stamp_ms = self._space.stamp_ms
         if not stamp_ms <= op.not_after <= stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX:

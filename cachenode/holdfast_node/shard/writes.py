@@ -42,7 +42,8 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
 from holdfast_node.cache.op import CONFIRM, DELETE, GET, KIND_AT, MIRROR_STEP, PUT_MANY, TOUCH, TXN, Op
 from holdfast_node.cache.results import OpResult, Successes
-from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, QUEUES_LEVEL
+from holdfast_node.cache.sessions import IDEMPOTENT
+from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, IDEMPOTENCY_LEVEL, QUEUES_LEVEL
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
@@ -127,6 +128,8 @@ class Write:
 
     def level_needed(self) -> int:
         """As `level`, but it also looks at each operation."""
+        if self.session.startswith(IDEMPOTENT):
+            return IDEMPOTENCY_LEVEL
         is_new = any(op.meaning or op.feature or op.ends_with_revision for op in self.ops)
         return QUEUES_LEVEL if is_new else self.level
 
@@ -200,7 +203,7 @@ class Writes:
             self._settle(write, moved, group.applied_index)
         elif group.stopped or not (group.is_leader or group.leader == self._shard.node):
             self._settle(write, self._circuit.refusal(), group.applied_index)
-        elif self._shard.state.level < QUEUES_LEVEL and self._shard.state.level < (
+        elif self._shard.state.level < IDEMPOTENCY_LEVEL and self._shard.state.level < (
             level := write.level_needed()
         ):
             message = f"the shard has not reached feature level {level}: see `holdfast cluster upgrade`"

@@ -7,9 +7,10 @@ from holdfast.errors import Reason
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache import sessions
+from holdfast_node.cache.encoding.commands import encode_level
 from holdfast_node.cache.state import State
 
-from tests.entries import SESSION, STAMP, apply, operation
+from tests.entries import SESSION, STAMP, apply, copy_of, operation
 
 ADD = {"by": 1}
 
@@ -179,3 +180,67 @@ def test_a_full_table_refuses_new_writes_but_answers_repeats(monkeypatch: pytest
     new, repeat = apply(state, operation("increment", b"n", 2, **ADD), first, session=SESSION)
     assert (new.error, new.retry_after_ms > 0, repeat.number) == (Reason.BUSY, True, 1)
     assert apply(state, operation("increment", b"n", **ADD))[0].error == 0
+
+
+KEYED = sessions.IDEMPOTENT + b"somebody"
+
+
+def at_level(level: int) -> State:
+    state = State()
+    state.apply(encode_level(STAMP, level))
+    return state
+
+
+def attempt(state: State, after_ms: int, sequence: int = 7, kind: str = "increment", **fields):
+    data = operation(kind, b"n", sequence, STAMP + after_ms + 1000, **(fields or ADD))
+    return apply(state, data, session=KEYED, stamp=STAMP + after_ms)[0]
+
+
+def test_the_record_of_an_idempotency_key_outlives_its_attempts() -> None:
+    """Each has its own not_after. The record survives a snapshot, and is dropped in the end."""
+    state = at_level(5)
+    assert [attempt(state, ms).number for ms in (0, 500, 30_000)] == [1, 1, 1]
+    state = copy_of(state)
+    assert attempt(state, 100_000, by=2).error == Reason.SEQUENCE_REUSED
+    assert attempt(state, 105_000).number == 1
+    assert attempt(state, 105_001, sequence=8).number == 2
+    assert state.stats()["session_records"] == 1
+
+
+def test_plain_puts_with_idempotency_keys_are_recognised_alone_and_together() -> None:
+    """Followers decode a run of them as columns."""
+    state = at_level(5)
+    apply(state, *(operation("put", b"n", n, value=b"v") for n in range(1, 41)), session=KEYED)
+    assert attempt(state, 70_000, 7, "put", value=b"v").revision == 7
+    assert attempt(state, 70_000, 7, "put", value=b"v", ttl_ms=50).error == Reason.SEQUENCE_REUSED
+
+
+def test_idempotency_keys_leave_room_for_request_ids(monkeypatch) -> None:
+    """Repeats are still answered, and there is room again when the records have expired."""
+    monkeypatch.setattr(limits, "IDEMPOTENCY_TABLE_BYTES_MAX", 512 + 2 * 192)
+    state = at_level(5)
+    assert [attempt(state, 0, n).error for n in (1, 2, 3, 1)] == [0, 0, Reason.BUSY, 0]
+    assert apply(state, operation("increment", b"n", **ADD), session=SESSION)[0].number == 3
+    assert attempt(state, 105_001, 3).number == 4
+
+
+@pytest.mark.parametrize("ttl_ms", [0, 5000])
+@pytest.mark.parametrize("first_level", [4, 5])
+def test_a_row_is_repeated_only_with_its_time_to_live(ttl_ms, first_level) -> None:
+    """As a row or as a put. A record from before the upgrade still recognises its repeat."""
+
+    def row(ttl_ms):
+        many = pb.PutMany(keys=[b"k"], values=[b"v"], sequences=[1], not_after_ms=[STAMP + 60_000])
+        many.ttl_ms.extend([ttl_ms] if ttl_ms else [])
+        data = pb.Operation(sequence=1, put_many=many).SerializeToString()
+        return apply(state, data, session=SESSION)[0].many.revisions[0]
+
+    def put(**fields):
+        return apply(state, operation("put", b"k", value=b"v", **fields), session=SESSION)[0].revision
+
+    state = at_level(first_level)
+    row(ttl_ms)
+    state.apply(encode_level(STAMP, 5))
+    assert [row(ttl_ms), put(ttl_ms=ttl_ms), state.revision] == [1, 1, 1]
+    if first_level == 5:
+        assert [row(9000), put(ttl_ms=9000), put(ttl_ms=ttl_ms, if_absent=True)] == [0, 0, 0]
