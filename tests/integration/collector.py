@@ -24,6 +24,7 @@ class Received(NamedTuple):
     start: int
     end: int
     attributes: dict[str, Any]
+    state: str
 
 
 def _attributes(pairs: Any) -> dict[str, Any]:
@@ -52,6 +53,7 @@ class Collector(otlp_grpc.TraceServiceServicer):
                 span.start_time_unix_nano,
                 span.end_time_unix_nano,
                 _attributes([*of_resource.resource.attributes, *span.attributes]),
+                span.trace_state,
             )
             for _, body in list(self.requests)
             if bytes.fromhex(trace) in body

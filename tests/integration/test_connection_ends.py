@@ -37,22 +37,23 @@ def let_certificates_expire(monkeypatch):
     monkeypatch.setattr(connection, "time", SimpleNamespace(time=lambda: time.time() + 101 * 24 * 3600))
 
 
-def test_a_vanished_client_is_pinged_and_then_closed(tmp_path, monkeypatch):
-    """One that answers stays. The limits add up to less than 15 s."""
+def test_a_silent_client_is_pinged_and_at_last_closed(tmp_path, monkeypatch):
+    """One that answers stays. One at a breakpoint has minutes; the kernel finds a lost host by the pings."""
     interval_s = limits.CHECK_S
 
     async def main():
         async with observed_node(config_of(tmp_path)) as node:
-            assert node.port.close_after_checks * interval_s < 15
+            assert node.port.ping_after_checks * interval_s < 10 < 120 < limits.SILENT_CHECKS_MAX * interval_s
             vanished, idle = await node.connect(), await node.connect()
             vanished.answers = False
             vanished.start(*WATCH_HEALTH)
             await vanished.settle()
             monkeypatch.setattr(limits, "CHECK_S", 0.014)
             await vanished.until()
-            await idle.until(lambda: len(idle.pings) > node.port.close_after_checks)
+            await idle.until(lambda: len(idle.pings) > len(vanished.pings) + 2)
             monkeypatch.undo()
-            assert (len(vanished.pings), idle.is_closed) == (1, False)
+            assert len(vanished.pings) >= limits.SILENT_CHECKS_MAX // node.port.ping_after_checks - 1
+            assert not idle.is_closed
             await reached(lambda: not node.port.calls.open)
 
     asyncio.run(main())

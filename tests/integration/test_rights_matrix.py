@@ -287,13 +287,24 @@ def test_histories_of_devices_and_the_list_of_all_rollouts(cluster, caller):
             assert {rollout.name for rollout in listed} == visible
 
 
+@pytest.mark.parametrize("caller", ["observer", "neighbour", "writer", "stranger", "revoked"])
+def test_every_user_gets_the_time(cluster, caller):
+    """Whether a namespace is hidden from it or does not exist."""
+    found = {
+        status(CacheStub(channel).GetTime, pb.GetTimeRequest(key={"namespace": namespace}), **options)
+        for channel, options in ways(cluster, caller)
+        for namespace in ("hidden", "none")
+    }
+    assert found == {"UNAUTHENTICATED" if MAY[caller] is None else "OK"}
+
+
 def test_the_matrix_has_every_path(cluster):
     """A new path fails here until a test above or below has it. Anybody may read the file and the console."""
     with HttpChannel(cluster.address(4), cluster.certificates.client("stranger")) as web:
         assert [web.ask("GET", path).status for path in ("/", "/console/main.js")] == [200, 200]
         paths = web.ask("GET", "/openapi.json").json()["paths"]
     kinds = {kind.title().replace("_", "") for _, kind, _ in operations(OWN, {})}
-    by_name = {f"Cache/{name}" for name in (*kinds, "GetMany", "PutMany", "History")}
+    by_name = {f"Cache/{name}" for name in (*kinds, "GetMany", "PutMany", "History", "GetTime")}
     by_name |= {"Watch/WatchPrefix", "Changes/Take", "Changes/Confirm", "Changes/Wait"}
     whole = {method for module in (*OTHERS, *COMPARED) for method in methods_of(module)}
     covered = {path_of(method) for method in whole} | {f"/holdfast.v1.{name}" for name in by_name}

@@ -127,6 +127,7 @@ def slow_down(node, seconds):
 def test_the_span_of_a_stub_continues_through_gateway_leader_disk_and_quorum(cluster, collector):
     """The node that is asked is not the leader. The same holds for HTTP."""
     gateway, (by_grpc, metadata), (by_http, headers) = followers_of(cluster)[0], new_header(), new_header()
+    metadata, headers = ([*each, ("tracestate", "ot=th:8,vendor=x")] for each in (metadata, headers))
     with gateway.channel() as channel:
         CacheStub(channel).Put(PUT, metadata=metadata, timeout=20)
     url = f"http://{gateway.address}/v1/namespaces/default/keys/secret"
@@ -138,6 +139,7 @@ def test_the_span_of_a_stub_continues_through_gateway_leader_disk_and_quorum(clu
         wait_for(collector, trace_id, f"{at_leader} > disk", f"{at_leader} > quorum")
         nodes = {span.name: span.attributes["service.instance.id"] for span in collector.spans(trace_id)}
         assert nodes["forward"] == f"test/{gateway.number}" != nodes["disk"]
+        assert {span.state for span in collector.spans(trace_id)} == {"ot=th:8,vendor=x"}
 
 
 def test_each_of_many_calls_that_share_an_operation_has_its_own_trace(cluster, collector):

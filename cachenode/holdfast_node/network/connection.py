@@ -81,7 +81,7 @@ class Connection(asyncio.BufferedProtocol):
         self._discarded_bytes_max = DISCARDED_BYTES_MAX
         self._is_closed = self._is_leaving = self._has_eof = self._has_close_notify = False
         self._valid_until = math.inf
-        self._age_s = age_s
+        self._age_s, self._accepted_at = age_s, port.now()
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -271,7 +271,8 @@ class Connection(asyncio.BufferedProtocol):
         elif self.grpc is not None and self.grpc.h2.is_open:
             self._silent_checks = 0 if self._takes_output() or self._waiting else self._silent_checks + 1
             self.grpc.check(self._silent_checks)
-            if self._silent_checks >= self._port.close_after_checks:
+            checks_max = self._port.close_after_checks if self._backlog_bytes else limits.SILENT_CHECKS_MAX
+            if self._silent_checks >= checks_max:
                 self.abort()
         elif not (self._takes_output() or self._waiting):  # before the preface, or after `close`
             self._unopened_checks += 1
@@ -300,6 +301,12 @@ class Connection(asyncio.BufferedProtocol):
         if self.http1 is not None:
             return self.http1.is_busy or self.http1.owes_goodbye
         return self.grpc.is_busy if self.grpc else not (self.direct or self._is_closed)
+
+    def may_have_old_requests(self) -> bool:
+        """Whether it was open during a pause of this node. If so, asks the client to connect again."""
+        if is_affected := self._port.pauses.affects(self._accepted_at):
+            asyncio.get_running_loop().call_soon(self.say_goodbye)
+        return is_affected
 
     def _age(self) -> None:
         self.say_goodbye()

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import math
 import struct
 import zlib
 from collections.abc import Sequence
@@ -28,7 +29,7 @@ from holdfast.types import Outcome
 from holdfast_node import limits
 from holdfast_node.network.http2 import CANCEL, NO_ERROR, Headers, Http2
 from holdfast_node.network.port import Port
-from holdfast_node.requests.call import Call, Code, StatusError
+from holdfast_node.requests.call import PUSHBACK_KEY, Call, Code, StatusError
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.events import Divisible, Events
 from holdfast_node.requests.methods import Method
@@ -356,7 +357,8 @@ class GrpcCall(Call, Divisible):
         if type(outcome) is bytes:
             owner.h2.respond(self._number, _HEAD, _PREFIX.pack(0, len(outcome)) + outcome, _OK)
         else:
-            trailers = _trailers(outcome) if isinstance(outcome, StatusError) else _OK
+            left_s = math.inf if self.timeout_s is None else self.began + self.timeout_s - owner.port.now()
+            trailers = _trailers(outcome, left_s) if isinstance(outcome, StatusError) else _OK
             if self._has_head:
                 owner.h2.send_trailers(self._number, trailers)
             else:  # "trailers only": a gRPC client may retry such a call by itself
@@ -431,7 +433,10 @@ class GrpcCall(Call, Divisible):
         self.end()
 
 
-def _trailers(status: StatusError) -> Headers:
+def _trailers(status: StatusError, left_s: float) -> Headers:
+    trailers = dict(status.trailers)
+    if PUSHBACK_KEY in trailers and int(trailers[PUSHBACK_KEY]) > 1000 * left_s:
+        trailers[PUSHBACK_KEY] = "-1"  # the caller would wait for its deadline, and not learn the cause
     return (
         (b"grpc-status", b"%d" % status.code),
         (b"grpc-message", quote(status.message, _PRINTABLE, errors="replace").strip().encode()),
@@ -440,6 +445,6 @@ def _trailers(status: StatusError) -> Headers:
                 name.encode(),
                 value.encode() if isinstance(value, str) else base64.b64encode(value).rstrip(b"="),
             )
-            for name, value in status.trailers
+            for name, value in trailers.items()
         ),
     )

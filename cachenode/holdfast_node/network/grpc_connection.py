@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 from operator import methodcaller
-from typing import Final, Protocol
+from typing import Final
 
 from holdfast.errors import Reason, error
 
@@ -16,10 +16,10 @@ from holdfast_node.network.grpc_call import GrpcCall, Writer, timeout_of
 from holdfast_node.network.http2 import ENHANCE_YOUR_CALM, REFUSED_STREAM, BrokenError, Headers, Http2
 from holdfast_node.network.http_exchange import Http2Exchange, request_of
 from holdfast_node.network.pacer import in_steps
-from holdfast_node.network.port import Port
+from holdfast_node.network.port import Port, Socket
 from holdfast_node.node.forwarder import FOR_KEY, FORWARDED_KEY, NODE_KEY, WITH_KEY
-from holdfast_node.requests.call import Code, StatusError
-from holdfast_node.requests.caller import Caller, Credentials
+from holdfast_node.requests.call import IDEMPOTENCY_KEY, NAMESPACE_KEY, Code, Metadata, StatusError
+from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.methods import Method
 
 log = logging.getLogger(__name__)
@@ -31,20 +31,7 @@ PONG_S: Final = 0.005
 _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
 _TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
-_WITH = WITH_KEY.encode()
-
-
-class Socket(Protocol):
-    """The connection below: connection.py."""
-
-    credentials: Credentials
-    node_secret: str | None
-    is_full: bool
-
-    def write(self, data: bytes, /) -> None: ...
-    def unwritten_bytes(self) -> int: ...
-    def close(self) -> None: ...
-    def abort(self) -> None: ...
+_WITH, _IDEMPOTENCY, _NAMESPACE = WITH_KEY.encode(), IDEMPOTENCY_KEY.encode(), NAMESPACE_KEY.encode()
 
 
 class GrpcConnection:
@@ -131,8 +118,15 @@ class GrpcConnection:
         call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
         if b"traceparent" in fields:
             call.traceparent = fields[b"traceparent"][:64]
-        if b"grpc-encoding" in fields:
-            call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX]
+            call.tracestate = _joined(headers, b"tracestate") if b"tracestate" in fields else b""
+        if _IDEMPOTENCY in fields or _NAMESPACE in fields:
+            ours = {
+                name.decode(): _joined(headers, name).decode("latin-1")
+                for name in (_IDEMPOTENCY, _NAMESPACE)
+                if name in fields
+            }
+            call.metadata = Metadata.of(ours, call.began, self._socket.may_have_old_requests)
+        call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX] if b"grpc-encoding" in fields else None
         self.h2.streams[number] = call
         port.calls.open += 1
         holder = self._socket.credentials.holder
@@ -154,7 +148,7 @@ class GrpcConnection:
             return
         fields = dict(headers)
         request = request_of(fields[b":method"], fields.get(b":path", b""), headers)
-        self.h2.streams[number] = exchange = Http2Exchange(self, number, request, self._socket.credentials)
+        self.h2.streams[number] = exchange = Http2Exchange(self, number, request, self._socket)
         self.port.pacer.defer(exchange.open)  # one read can bring thousands, each far dearer than a gRPC call
         if is_last:
             exchange.on_data(b"", True)
@@ -247,7 +241,7 @@ class GrpcConnection:
     def check(self, silent_checks: int) -> None:
         """Called every `limits.CHECK_S`."""
         self.h2.unsolicited = 0
-        if silent_checks == self.port.ping_after_checks:
+        if silent_checks and not silent_checks % self.port.ping_after_checks:
             self.h2.ping()
             self.flush_soon()
         is_full = self._socket.is_full  # then it is not read
@@ -284,3 +278,8 @@ class GrpcConnection:
         self.port.untaken.hold(self, 0)
         calls, self.h2.streams = list(self.h2.streams.values()), {}
         in_steps(calls, methodcaller("on_close"))
+
+
+def _joined(headers: Headers, name: bytes) -> bytes:
+    """All values of a header, as HTTP joins them."""
+    return b", ".join([value for each, value in headers if each == name])

@@ -12,10 +12,9 @@ from holdfast._shared.http.http1 import BadRequestError, Http1
 from holdfast.errors import HoldfastError, Reason, error
 
 from holdfast_node import limits
-from holdfast_node.network.grpc_connection import Socket
 from holdfast_node.network.http_exchange import HttpExchange, request_of
 from holdfast_node.network.pacer import STEP_ITEMS
-from holdfast_node.network.port import Port
+from holdfast_node.network.port import Port, Socket
 from holdfast_node.web.exchange import Headers, Request
 
 log = logging.getLogger(__name__)
@@ -37,7 +36,7 @@ class Http1Exchange(HttpExchange):
     """The present request of a connection."""
 
     def __init__(self, owner: Http1Connection, request: Request) -> None:
-        super().__init__(owner.port, request, owner.socket.credentials)
+        super().__init__(owner.port, request, owner.socket)
         self._owner = owner
 
     def _send_head(self, status: int, headers: Headers) -> None:

@@ -19,8 +19,8 @@ from holdfast.types import Outcome
 from holdfast_node import limits
 from holdfast_node.network.grpc_call import UNCOUNTED_BYTES, WRITE_AHEAD_BYTES, Owner
 from holdfast_node.network.http2 import CANCEL, NO_ERROR
-from holdfast_node.network.port import Port
-from holdfast_node.requests.caller import Credentials
+from holdfast_node.network.port import Port, Socket
+from holdfast_node.requests.call import Metadata
 from holdfast_node.web.exchange import Headers, Request, Response
 
 log = logging.getLogger(__name__)
@@ -58,9 +58,11 @@ def _no_memory() -> HoldfastError:
 class HttpExchange:
     """See the module docstring. The connection calls `open` and `on_data` in any order, then `on_close`."""
 
-    def __init__(self, port: Port, request: Request, credentials: Credentials) -> None:
+    def __init__(self, port: Port, request: Request, socket: Socket) -> None:
         assert port.site is not None, "only then does a port make exchanges"
         self.request, self.body, self.began = request, b"", port.now()
+        self.metadata = Metadata.of(request.headers, self.began, socket.may_have_old_requests)
+        credentials = socket.credentials
         if (authorization := request.headers.get("authorization")) is not None:
             credentials = credentials._replace(authorization=authorization[: limits.AUTHORIZATION_BYTES_MAX])
         self.caller = port.caller_of(credentials)
@@ -285,8 +287,8 @@ class HttpExchange:
 class Http2Exchange(HttpExchange):
     """An exchange on a stream of HTTP/2."""
 
-    def __init__(self, owner: Owner, number: int, request: Request, credentials: Credentials) -> None:
-        super().__init__(owner.port, request, credentials)
+    def __init__(self, owner: Owner, number: int, request: Request, socket: Socket) -> None:
+        super().__init__(owner.port, request, socket)
         self._owner, self._number = owner, number
         self._queued = self._unconsumed = 0
 

@@ -11,9 +11,24 @@ from holdfast_node import limits
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.memory import Received, Untaken
 from holdfast_node.network.pacer import Pacer
+from holdfast_node.network.pauses import Pauses
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.methods import Handler, Methods
 from holdfast_node.web.site import Site
+
+
+class Socket(Protocol):
+    """The connection below: connection.py."""
+
+    credentials: Credentials
+    node_secret: str | None
+    is_full: bool
+
+    def write(self, data: bytes, /) -> None: ...
+    def unwritten_bytes(self) -> int: ...
+    def may_have_old_requests(self) -> bool: ...
+    def close(self) -> None: ...
+    def abort(self) -> None: ...
 
 
 class Flushable(Protocol):
@@ -56,7 +71,8 @@ class Port:
         pacer, handshake_pacer: for requests, and for TLS handshakes.
         window_bytes: how much of a stream a client may send ahead. What the node has not read, it cannot
             refuse, so an overloaded node would spend its time on requests that have already expired.
-        ping_after_checks, close_after_checks: of a silent connection, in intervals of `limits.CHECK_S`.
+        ping_after_checks, close_after_checks: of a silent connection, and of one that takes no output either.
+            In intervals of `limits.CHECK_S`.
         limits_streaming: whether `limits.NODE_STREAMING_CALLS_MAX` applies.
         is_local: whoever connects is an administrator.
         trusts_nodes: a node may call for another user here.
@@ -65,6 +81,7 @@ class Port:
     now: Callable[[], float]
     caller_of: Callable[[Credentials], Caller]
     calls: Calls
+    pauses: Pauses
     received: Received
     untaken: Untaken
     methods: Methods

@@ -31,6 +31,7 @@ from holdfast_node.network.http1_connection import refusal_of
 from holdfast_node.network.listener import SILENT_MAX, Listener, bind
 from holdfast_node.network.memory import Received, Untaken
 from holdfast_node.network.pacer import Pacer, in_steps
+from holdfast_node.network.pauses import Pauses
 from holdfast_node.network.port import Calls, Port
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler, Methods
@@ -101,6 +102,7 @@ class Server:
             now=context.now,
             caller_of=context.caller,
             calls=self.calls,
+            pauses=Pauses(),
             received=self.received,
             untaken=self.untaken,
             methods=methods,
@@ -124,7 +126,7 @@ class Server:
                 message_bytes_max=limits.DEVICE_MESSAGE_BYTES_MAX,
                 window_bytes=64 * limits.KIB,
                 ping_after_checks=round(240 / limits.CHECK_S),  # each ping wakes a radio
-                close_after_checks=round(300 / limits.CHECK_S),
+                close_after_checks=limits.SILENT_CHECKS_MAX,
                 limits_streaming=False,  # a fleet may watch over a few connections
                 trusts_nodes=False,
             )
@@ -246,6 +248,8 @@ class Server:
         await asyncio.gather(*tasks, return_exceptions=True)
         if self._timer is not None:
             self._timer.cancel()
+        if self._main is not None:
+            self._main.pauses.close()
 
     async def _until(self, is_done: Callable[[], bool], seconds: float) -> None:
         end = self._loop.time() + seconds

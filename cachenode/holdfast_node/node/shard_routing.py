@@ -27,7 +27,10 @@ from holdfast.units import Units
 RETRY_AFTER_MS = 100
 # What a caller does about keys in several shards.
 KEEP_TOGETHER = "keys of one unit always share a shard (holdfast namespace create --unit)"
-SEND_PARTS = "send one for the part of each shard in the error"
+SEND_PARTS = (
+    "set `paged` in a unary Delete, which is then not atomic, or send one for the part of each shard in the"
+    f" error; {KEEP_TOGETHER}"
+)
 
 
 class RoutableShard(Protocol):

@@ -170,6 +170,7 @@ class NodeParts:
         self._node = self._make_stats()
         self._metrics = Metrics(self._traffic, self._node)
         self._gateway = Gateway(self._context, self._forwarder)
+        self._driver.on_silence = self._probe_main_ports
         stack.push_async_callback(self._gateway.close)
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
@@ -228,6 +229,7 @@ class NodeParts:
             wall_ms=self._clock.wall_ms,
             address_of=self._core.addresses.address,
             is_connected=self._driver.is_connected,
+            is_cut_off=lambda: self._driver.is_cut_off() and not self._gateway.has_contact(),
             feature_level=self._directory.active_level,
             incarnation=self._directory.cluster_incarnation,
             gate=self._gate,
@@ -235,6 +237,12 @@ class NodeParts:
             slow=SlowOperations(self.config.slow_ms),
             tracer=otlp.tracer_of(self.config.cluster_id, self.config.node, self._stack),
         )
+
+    def _probe_main_ports(self) -> None:
+        """If only the peer ports are out of reach, the node can still forward calls."""
+        for node in self._core.addresses.nodes() if self._context.is_formed else ():
+            if node.id != self.config.node and (address := self._context.address_of(node.id)):
+                self._gateway.probe(address)
 
     def _open_gate(self) -> None:
         """Loads the rights, and starts the audit log. Raises DirectoryRefusedError."""

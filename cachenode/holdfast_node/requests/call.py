@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from enum import IntEnum
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from holdfast_node import limits
 from holdfast_node.requests.caller import Caller, Clearance
@@ -15,6 +15,11 @@ MARGIN_S: Final = 0.05
 MARGIN_SHARE: Final = 0.1
 _SHORT_S: Final = MARGIN_S / MARGIN_SHARE
 _DEFAULT_S, _MAX_S = limits.TIMEOUT_MS_DEFAULT / 1000, limits.TIMEOUT_MS_MAX / 1000
+
+IDEMPOTENCY_KEY: Final = "idempotency-key"
+NAMESPACE_KEY: Final = "holdfast-namespace"
+PUSHBACK_KEY: Final = "grpc-retry-pushback-ms"
+"""How long a retry policy waits. Negative: it must not retry."""
 
 Trailers = tuple[tuple[str, str | bytes], ...]
 
@@ -58,6 +63,28 @@ class Stream(Protocol):
         """Sends a response. Waits while the client has no room for it."""
 
 
+class Metadata(NamedTuple):
+    """The two headers that change what a request means, unchecked. None: it was not sent.
+
+    Attributes:
+        arrived: when the headers were read, in monotonic seconds.
+        may_be_old: whether the request may have waited through a pause of this node.
+    """
+
+    idempotency_key: str | None
+    namespace: str | None
+    arrived: float
+    may_be_old: Callable[[], bool]
+
+    @classmethod
+    def of(
+        cls, headers: Mapping[str, str], arrived: float, may_be_old: Callable[[], bool]
+    ) -> Metadata | None:
+        """None: neither was sent."""
+        found = headers.get(IDEMPOTENCY_KEY), headers.get(NAMESPACE_KEY)
+        return None if found == (None, None) else cls(*found, arrived, may_be_old)
+
+
 class Call:
     """A port builds it, and calls `end` when the last response has left or the client has gone.
 
@@ -70,7 +97,7 @@ class Call:
         in_doubt: this node has made an attempt as a row of columns, and its outcome is unknown.
         was_tried: such an attempt has failed, with any outcome.
         waits_since: `began`, or earlier if it is a step of a call that has waited before.
-        traceparent: the header, unchecked.
+        traceparent, tracestate: the headers, unchecked.
         spans: of the traced calls that it serves; most have none.
         is_over: `end` was called.
         clearance: how its service has checked the caller; None: it has not.
@@ -86,10 +113,12 @@ class Call:
         "is_forwarded",
         "is_over",
         "is_repeated",
+        "metadata",
         "spans",
         "stream",
         "timeout_s",
         "traceparent",
+        "tracestate",
         "waits_since",
         "was_tried",
     )
@@ -104,10 +133,16 @@ class Call:
             allowed_s = _MAX_S
         self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
         self.is_forwarded = self.is_repeated = self.in_doubt = self.was_tried = self.is_over = False
-        self.traceparent = b""
+        self.traceparent = self.tracestate = b""
+        self.metadata: Metadata | None = None
         self.clearance: Clearance | None = None
         self.spans: tuple[Span, ...] = ()
         self._at_end: tuple[Callable[[], object], ...] = ()
+
+    @property
+    def idempotency_key(self) -> str:
+        """Empty: it has none."""
+        return (self.metadata and self.metadata.idempotency_key) or ""
 
     def finish(self, outcome: bytes | StatusError | None) -> None:
         """Sends the response of a unary call, or the status. None: a stream has ended well."""

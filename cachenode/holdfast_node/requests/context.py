@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
+from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast.units import HASH_BYTES
 
@@ -42,6 +43,7 @@ class NodeContext:
         wall_ms: wall clock in ms, used only for groups that have no clock of their own yet.
         address_of: the gRPC address of a node; empty if unknown.
         is_connected: whether this node has a connection to the given node.
+        is_cut_off: whether it hears no other node, on any port.
         closing: the node is shutting down and refuses new requests with STOPPED.
         feature_level: the active one.
         incarnation: of the cluster; 0: it is new and has none yet, see `formed`.
@@ -65,6 +67,7 @@ class NodeContext:
     address_of: Callable[[int], str]
     closing: bool = False
     is_connected: Callable[[int], bool] = lambda _: True
+    is_cut_off: Callable[[], bool] = lambda: False
     feature_level: int = 0
     incarnation: int = FIRST_INCARNATION
     stored: tuple[tuple[str, bytes], ...] = ()
@@ -82,6 +85,13 @@ class NodeContext:
 
     def __post_init__(self) -> None:
         self.tenants = Tenants(self.now, lambda name: self.routing.map.at(name, b"") is not None)
+
+    def cut_off_refusal(self, entry: MapEntry) -> HoldfastError | None:
+        """The error if this node hears no other, and the shard needs one."""
+        if self.is_cut_off() and any(replica.node != self.node for replica in entry.replicas):
+            message = f"node {self.node} hears no other node: call another one, or start those that are down"
+            return error(Reason.NO_QUORUM, message)
+        return None
 
     def check_watch(self, watches: Watches, namespace: str, *, resumes: bool) -> None:
         """Raises BUSY if the namespace may not have another watch."""

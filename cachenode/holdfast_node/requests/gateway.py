@@ -10,7 +10,8 @@ session. A shard applies each identity once, so a write can be retried after an 
 Invariants:
 - A request ends once, by its own deadline. A shorter one in its batch does not affect it.
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
-  unknown outcome.
+  unknown outcome, unless it has an idempotency key.
+- A node that is cut off makes only one attempt, at its own replica, and only for reads that need no leader.
 - Only operations of the same caller share a batch.
 - A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
   this node, wherever it is carried out.
@@ -38,11 +39,11 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operations, restamped
 from holdfast_node.cache.estimates import answers_values
 from holdfast_node.cache.op import INT64_MAX, QUEUE_KINDS, Op
-from holdfast_node.cache.sessions import is_below_mark
+from holdfast_node.cache.sessions import IDEMPOTENT, is_below_mark
 from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.answers import Answers
-from holdfast_node.requests.call import Call
+from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.requests.peer_links import PeerLinks
@@ -78,6 +79,7 @@ class Gateway:
         self._executor = Executor(context)
         self.session = os.urandom(limits.SESSION_ID_BYTES)
         self._links = PeerLinks(channels, self.session, self, context.now, context.wall_ms())
+        self.probe, self.has_contact = self._links.probe, self._links.has_contact
         self._answers = Answers(context, self._take_answers_soon, for_gateway=True)
         self._deadlines: Deadlines[Request] = Deadlines(context.now, self._call_at)
         self._sequence = 0
@@ -115,6 +117,21 @@ class Gateway:
             self._count_refusal(asked, refusal)
             raise
 
+    def checked(self, asked: Asked, call: Call) -> Op:
+        """Decodes a write that will be submitted in parts, and checks the right. Raises HoldfastError."""
+        operation = pb.Operation(sequence=1, not_after_ms=INT64_MAX)
+        operation.MergeFrom(asked.operation)
+        request = Request(asked._replace(operation=operation), call, lambda _: None, self._expire)
+        try:
+            if self._context.gate.is_active:
+                call.caller.enter(asked.namespace)
+            self._decode(request)
+            self._executor.check(call.caller, asked.namespace, request.op)
+        except HoldfastError as refusal:
+            self._count_refusal(asked, refusal)
+            raise
+        return request.op
+
     def _count_refusal(self, asked: Asked, refusal: HoldfastError) -> None:
         if not asked.is_once:  # otherwise its caller goes on
             self._context.count_refusal(asked.namespace, refusal)
@@ -125,8 +142,10 @@ class Gateway:
             call.caller.enter(asked.namespace)
         if not asked.session:
             self._sequence = operation.sequence = self._sequence + 1
-            if operation.WhichOneof("kind") not in _READS:
-                operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
+        if (not asked.session or asked.session.startswith(IDEMPOTENT)) and operation.WhichOneof(
+            "kind"
+        ) not in _READS:
+            operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
         request = Request(asked, call, done, self._expire)
         self._decode(request)
         if asked.token and request.op.level != Level.SESSION:  # the executor would not look at it
@@ -234,11 +253,15 @@ class Gateway:
         caller = request.call.caller
         self._executor.check(caller, namespace, request.op)
         shard = self._locate(request)
+        if context.is_cut_off():
+            self._check_alone(request, shard)
         address = self._choose(request, shard)
         left_ms = max(0, int(1000 * (request.call.deadline - context.now())))
         if self._may_stamp(request):
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
             request.data, request.op = restamped(operation, request.op, not_after_ms)
+            if session:  # after the clock was read: a pause can begin at any moment
+                _check_recent(request.call, context.now())
         op = request.op
         # Writes that return values are apart, because a lack of memory for one refuses the later ones.
         # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
@@ -275,6 +298,14 @@ class Gateway:
         request.attempt_count += 1
         if request.call.spans:
             self._start_spans(request, batch)
+
+    def _check_alone(self, request: Request, shard: Shard | None) -> None:
+        """Raises NO_QUORUM if the request needs another node."""
+        may_be_local = shard is not None and request.op.level not in (0, Level.LINEARIZABLE)
+        if (request.attempts or not may_be_local) and (
+            refusal := self._context.cut_off_refusal(request.entry)
+        ):
+            raise refusal
 
     def _locate(self, request: Request) -> Shard | None:
         """Sets the request's map entry, and returns the local replica. Raises the final error."""
@@ -325,9 +356,10 @@ class Gateway:
         return [address for address in dict.fromkeys(alive or known) if address not in request.tried]
 
     def _may_stamp(self, request: Request) -> bool:
-        """Whether not_after may change: only in this node's session, and while no outcome is unknown."""
-        is_own_write = not (request.op.level or request.asked.session)
-        return is_own_write and not (request.attempts and request.attempts.in_doubt)
+        """Whether not_after may change: with an idempotency key, or in this node's session without doubt."""
+        if request.asked.session:
+            return request.asked.session.startswith(IDEMPOTENT)
+        return not (request.op.level or (request.attempts and request.attempts.in_doubt))
 
     def _stamp_ms(self, request: Request, shard: Shard | None, address: str) -> int:
         """The time of the request's group. After a wrong one, it is that of the node which is asked."""
@@ -511,7 +543,9 @@ class Gateway:
 
     def _give_up(self, request: Request) -> None:
         failure = self._attempts_of(request).error()
-        if request.asked.session:
+        if request.asked.session.startswith(IDEMPOTENT):
+            failure = _under_idempotency_key(failure)
+        elif request.asked.session:
             failure = _under_request_id(failure)
         self._note_failure(request, failure)
         self.cancel(request)
@@ -575,6 +609,27 @@ class Gateway:
         if self._context.slow.admits(request.asked.namespace, began, now):
             parts = [(slow.RETRY if request.attempt_count else slow.QUEUE, now)]
             self._context.slow.add(request.timed(failure.reason.name, began, parts))
+
+
+def _check_recent(call: Call, now: float) -> None:
+    """Refuses a write if the record of an earlier attempt under its idempotency key may have expired."""
+    if call.metadata is not None and call.metadata.may_be_old():
+        message = "the node was paused and cannot tell how old this request is: repeat it, at any node"
+        raise error(Reason.STOPPED, message, retry_after_ms=1000)
+    if now > call.deadline:
+        raise error(Reason.DEADLINE, "the time of this attempt is over: repeat it")
+
+
+def _under_idempotency_key(failure: HoldfastError) -> HoldfastError:
+    """The caller knows nothing of sequences and not_after."""
+    if failure.reason is Reason.SEQUENCE_REUSED:
+        message = f"{IDEMPOTENCY_KEY} was used for another write of this key: make a new one for each write"
+        return error(failure.reason, message, outcome=failure.outcome, field=IDEMPOTENCY_KEY)
+    if retry.has_wrong_time(failure):
+        return error(
+            Reason.DEADLINE, "the write came too late to its shard: repeat it", outcome=failure.outcome
+        )
+    return failure
 
 
 def _under_request_id(failure: HoldfastError) -> HoldfastError:

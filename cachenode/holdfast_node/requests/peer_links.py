@@ -10,6 +10,7 @@ ended before its frame was sent. Choosing nodes and retrying is the job of gatew
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, Protocol
@@ -31,6 +32,7 @@ BACKLOG_S: Final = 0.3
 """After this time without a welcome, waiting frames go to another node."""
 UNRESPONSIVE_S: Final = 1.0
 """How long a node counts as unresponsive after it did not answer."""
+CONTACT_S: Final = 1.5
 
 
 class Sender(Protocol):
@@ -45,7 +47,9 @@ class Sender(Protocol):
 
 def _traces_of(batch: RequestBatch) -> list[bytes]:
     return [
-        pb.OperationTrace(sequence=sequence, traceparent=span.forward()).SerializeToString()
+        pb.OperationTrace(
+            sequence=sequence, traceparent=span.forward(), tracestate=span.state
+        ).SerializeToString()
         for sequence, spans in (batch.spans or {}).items()
         for span in spans
     ]
@@ -69,20 +73,32 @@ class PeerLinks:
         self._tasks: set[asyncio.Task[None]] = set()
         self._failed_at: dict[str, float] = {}  # by address, until the node answers again
         self._is_closed = False
+        self.heard_at = -math.inf
 
     def send(self, batch: RequestBatch, session: bytes = b"") -> None:
         """Sends a batch to its address. session: of the link; by default the node's own."""
         key = batch.address, session or self.session
         link = self._links.get(key)
-        if link is None:
-            if self._is_closed:
-                self.sender.on_lost(batch, "this node is shutting down")
-                return
-            link = self._links[key] = PeerLink(self, *key)
-            link.liveness.slack = SLACK_MAX if batch.address in self._failed_at else 1.0
-            self._tasks.add(task := asyncio.create_task(link.run()))
-            task.add_done_callback(self._tasks.discard)
-        link.push(batch)
+        if link is None and self._is_closed:
+            self.sender.on_lost(batch, "this node is shutting down")
+        else:
+            (link or self._open(*key)).push(batch)
+
+    def _open(self, address: str, session: bytes) -> PeerLink:
+        link = self._links[address, session] = PeerLink(self, address, session)
+        link.liveness.slack = SLACK_MAX if address in self._failed_at else 1.0
+        self._tasks.add(task := asyncio.create_task(link.run()))
+        task.add_done_callback(self._tasks.discard)
+        return link
+
+    def probe(self, address: str) -> None:
+        """Asks a node for a sign of life, for `has_contact`."""
+        if not self._is_closed:
+            (self._links.get((address, self.session)) or self._open(address, self.session)).probe()
+
+    def has_contact(self) -> bool:
+        """Whether any node has sent something lately."""
+        return self.now() < self.heard_at + CONTACT_S
 
     def is_unresponsive(self, address: str) -> bool:
         """Whether the node at this address has failed to answer a moment ago."""
@@ -163,6 +179,7 @@ class PeerLink(Link):
 
     def _on_welcome(self, welcome: Any) -> None:
         owner = self._owner
+        owner.heard_at = owner.now()
         owner.note_answer(self.address, has_answered=True)
         for stamp in welcome.stamps:
             owner.clocks.learn(stamp.group, stamp.stamp_ms, 1000 * owner.now())
@@ -176,6 +193,7 @@ class PeerLink(Link):
 
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
         owner = self._owner
+        owner.heard_at = owner.now()
         for answers in response.answers:
             batch = self._sent.get(answers.tag) if answers.tag else self._untagged(answers)
             if batch is None:

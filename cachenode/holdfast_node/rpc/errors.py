@@ -6,21 +6,23 @@ client (grpc-status-details-bin), and as holdfast.v1.Error for the SDK (holdfast
 
 Invariant: the trailers of a call stay below 8 KiB, the default limit of gRPC clients. Above it a client
 gets neither reason nor outcome. So long messages are cut, and map entries are included only while they fit.
+The error says so.
 """
 
 from __future__ import annotations
 
 from google.protobuf.any_pb2 import Any as AnyMessage
+from holdfast._shared import retry
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 from holdfast_node.requests import messages
-from holdfast_node.requests.call import Code, StatusError, Trailers
+from holdfast_node.requests.call import PUSHBACK_KEY, Code, StatusError, Trailers
 from holdfast_node.v1 import frame_pb2 as private
 
 ERROR_KEY = "holdfast-error-bin"
 RETRY_KEY = "holdfast-retry-after-ms"  # as text, for clients that decode no error
-SEQUENCE_KEY = "holdfast-sequence"  # the same, after the late report of a device
+SEQUENCE_KEY = "holdfast-sequence"  # as text, after the late report of a device
 DETAILS_KEY = "grpc-status-details-bin"
 ERROR_TYPE_URL = "type.googleapis.com/holdfast.v1.Error"
 
@@ -30,6 +32,7 @@ MESSAGE_BYTES_MAX = 400
 ERROR_BYTES_MAX = 2900
 DETAIL_BYTES_MAX = 900
 
+_RETRIED = (Code.UNAVAILABLE, Code.ABORTED, Code.UNKNOWN, Code.RESOURCE_EXHAUSTED)  # by service_config.json
 _CODES: dict[Reason, Code] = {
     Reason.INVALID: Code.INVALID_ARGUMENT,
     Reason.NOT_LEADER: Code.UNAVAILABLE,
@@ -69,10 +72,19 @@ def code_of(problem: HoldfastError) -> Code:
     return code
 
 
-def status_of(problem: HoldfastError, code: Code | None = None) -> StatusError:
-    """The status that ends a call with this error. code: if it differs from the error's own."""
+def status_of(problem: HoldfastError, code: Code | None = None, *, may_repeat: bool = True) -> StatusError:
+    """The status that ends a call with this error.
+
+    code: if it differs from the error's own. may_repeat: False: a retry policy must not send the call again.
+    """
     status, message = code or code_of(problem), _cut(str(problem))
-    return StatusError(status, message, _trailers(problem, status, message), problem.reason)
+    trailers = _trailers(problem, status, message)
+    may_repeat = may_repeat and not retry.is_unstored(problem)  # its value would be just as old later
+    if status in _RETRIED and not (may_repeat and (problem.retry_after_ms or retry.may_pass(problem.reason))):
+        trailers += ((PUSHBACK_KEY, "-1"),)
+    elif problem.retry_after_ms:
+        trailers += ((PUSHBACK_KEY, str(problem.retry_after_ms)),)
+    return StatusError(status, message, trailers, problem.reason)
 
 
 def unimplemented(path: str) -> StatusError:
@@ -98,17 +110,21 @@ def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
 def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
     """The encoded error, with as many map entries as fit."""
     message = messages.error_message(problem)
-    message.message = _cut(message.message)
+    texts = message.message, message.field
+    message.message, message.field = map(_cut, texts)
+    message.text_truncated = texts != (message.message, message.field)
     room = bytes_max - message.ByteSize()
     if room < 0:
         entries = list(message.shards)
         del message.shards[:]
+        message.shards_omitted = len(entries)
         room = bytes_max - message.ByteSize()
         for entry in entries:
             room -= entry.ByteSize() + 4  # its tag and length
             if room < 0:
                 break
             message.shards.append(entry)
+            message.shards_omitted -= 1
     return message.SerializeToString()
 
 

@@ -24,7 +24,7 @@ from holdfast_node.config import Config
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method
-from holdfast_node.rpc import convert, errors, rights
+from holdfast_node.rpc import convert, errors, metadata, rights
 from holdfast_node.tracing.spans import SAMPLED_DIGITS, Tracer
 
 log = logging.getLogger(__name__)
@@ -63,6 +63,12 @@ class Handlers:
         tracer = self._context.tracer
         if tracer is not None and (call.traceparent[54:55] in SAMPLED_DIGITS or tracer.has_ratio):
             self._trace(tracer, method, call)
+        if call.metadata is not None and method.serve is not None and method.path.startswith(OURS):
+            try:
+                data = metadata.applied(call.metadata, self._names[method.path], method, data)
+            except HoldfastError as problem:
+                self._finish(method, call, problem)
+                return
         if method.is_quick and (self._is_formed or self._check_formed()) and not self._gate.is_in_doubt():
             if method.shortcut is None or call.caller.has_node_secret:
                 self._start_quick(method, data, call)
@@ -77,7 +83,7 @@ class Handlers:
         """A node starts traces only for keys and devices, not for probes or the calls of other nodes."""
         if method.gives_stream or not (call.traceparent or method.is_quick):
             return
-        if (span := tracer.start(call.traceparent, call.began)) is None:
+        if (span := tracer.start(call.traceparent, call.began, call.tracestate)) is None:
             return
         call.spans = (span,)
 

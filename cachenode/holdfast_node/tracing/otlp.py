@@ -140,6 +140,7 @@ class _Collector:
         resource = Resource.create({**defaults, **OTELResourceDetector().detect().attributes})
         self._resource = OnlyResource(resource.attributes)
         self._api, self._readable, self._scope = trace, ReadableSpan, InstrumentationScope("holdfast")
+        logging.getLogger("opentelemetry.trace.span").disabled = True  # it logs each malformed tracestate
         self._sampled = trace.TraceFlags(trace.TraceFlags.SAMPLED)
         self._unset, self._failed = trace.Status(), trace.Status(trace.StatusCode.ERROR)
         self._wall_ahead_ns = time.time_ns() - time.monotonic_ns()
@@ -148,9 +149,10 @@ class _Collector:
         self._follow_wall_clock()
         ids, kinds = self._api.SpanContext, self._api.SpanKind
         has_failed = span.error not in ANSWERS and (span.error not in REDIRECTS or "rpc.method" in attributes)
+        state = self._api.TraceState.from_header([span.state.decode("latin-1")]) if span.state else None
         readable = self._readable(
             name,
-            ids(span.trace_id, span.span_id, False, self._sampled),
+            ids(span.trace_id, span.span_id, False, self._sampled, state),
             ids(span.trace_id, span.parent_id, span.is_entry, self._sampled) if span.parent_id else None,
             self._resource,
             {**attributes, "error.type": span.error} if span.error else attributes,

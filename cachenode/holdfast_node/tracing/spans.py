@@ -17,6 +17,8 @@ from holdfast_node.tracing.slow import ANSWER, APPLY, BARRIER, FORWARD, QUEUE, T
 
 TRACES_A_SECOND: Final = 200
 TRACES_BURST: Final = 400
+STATE_BYTES_MAX: Final = 512
+"""What W3C asks to pass on of a tracestate. Whole entries are dropped from its end."""
 BRIEF_S: Final = {QUEUE: 500e-6, APPLY: 500e-6, BARRIER: 100e-6, ANSWER: math.inf}
 """A shorter part gets no span, because each span costs as much CPU as several operations."""
 SAMPLED_DIGITS: Final = frozenset(bytes((digit,)) for digit in b"13579bdf")
@@ -37,6 +39,7 @@ class Span:
         is_entry: it is the first span of a call on this node.
         has_attempt: it is the span of a call, and has a child.
         forward_id: of its part `forward`, which is the parent of another node's span.
+        state: the caller's tracestate.
     """
 
     trace_id: int
@@ -48,6 +51,7 @@ class Span:
     error: str = ""
     has_attempt: bool = False
     forward_id: int = 0
+    state: bytes = b""
 
     def forward(self) -> bytes:
         """The traceparent for the node to which its operation is forwarded."""
@@ -82,26 +86,28 @@ class Tracer:
         self._now = now
         self._paid_until = 0.0
 
-    def start(self, traceparent: bytes, began: float) -> Span | None:
+    def start(self, traceparent: bytes, began: float, state: bytes = b"") -> Span | None:
         """The first span of a call. None: it is not traced. A malformed header counts as none."""
         if not traceparent or not (ids := _HEADER.match(traceparent)):
             if (lower := random.getrandbits(64)) >= self._bound:
                 return None
-            trace_id, parent_id = _new_id() << 64 | lower, 0
+            trace_id, parent_id, state = _new_id() << 64 | lower, 0, b""
         elif self._is_parent_based and traceparent[54:55] not in SAMPLED_DIGITS:
             return None
         else:
             trace_id, parent_id = int(ids["trace"], 16), int(ids["parent"], 16)
             if not self._is_parent_based and trace_id % 2**64 >= self._bound:
                 return None
-        return Span(trace_id, parent_id, _new_id(), began, is_entry=True) if self._pay() else None
+        if len(state) > STATE_BYTES_MAX:
+            state = state[: STATE_BYTES_MAX + 1].rpartition(b",")[0]
+        return Span(trace_id, parent_id, _new_id(), began, True, state=state) if self._pay() else None
 
     def start_attempt(self, call: Span, began: float) -> Span | None:
         """The span of one attempt at an operation of the call. Each but the first counts as a trace."""
         if call.has_attempt and not self._pay():
             return None
         call.has_attempt = True
-        return Span(call.trace_id, call.span_id, _new_id(), max(began, call.began))
+        return Span(call.trace_id, call.span_id, _new_id(), max(began, call.began), state=call.state)
 
     @property
     def is_exhausted(self) -> bool:
@@ -120,7 +126,9 @@ class Tracer:
             end = max(start, part_end)
             if end - start >= BRIEF_S.get(name, 0.0):
                 span_id = span.forward_id if name == FORWARD and span.forward_id else _new_id()
-                self.export(Span(span.trace_id, span.span_id, span_id, start, ended=end), name, {})
+                self.export(
+                    Span(span.trace_id, span.span_id, span_id, start, ended=end, state=span.state), name, {}
+                )
             start = end
         span.ended, span.error = start, timed.error
         attributes: dict[str, str | int] = {

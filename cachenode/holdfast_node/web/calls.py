@@ -50,6 +50,8 @@ class HttpCall(Call):
         timeout_s = None if header is None else integer(header, range(1, 10**10), "Connect-Timeout-Ms") / 1000
         super().__init__(exchange.caller, exchange.began, timeout_s)
         self.traceparent = headers.get("traceparent", "")[:64].encode("latin-1")
+        self.tracestate = headers.get("tracestate", "").encode("latin-1")
+        self.metadata = exchange.metadata
         self._outcome: asyncio.Future[bytes | StatusError | None] = asyncio.get_running_loop().create_future()
         exchange.on_end(self.end)
 

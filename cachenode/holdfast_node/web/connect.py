@@ -18,7 +18,7 @@ from google.protobuf.message_factory import GetMessageClass
 from holdfast._shared.network.direct import EOF
 from holdfast.errors import HoldfastError
 
-from holdfast_node.requests.call import StatusError
+from holdfast_node.requests.call import Code, StatusError
 from holdfast_node.requests.events import Divisible, Events
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Method, Methods
@@ -35,6 +35,10 @@ _COMPRESSED, _END = 1, 2
 _ONE_EVENT: Final = Events([b""]).as_field()  # marks where shared events go in the JSON of a response
 _EVENTS: Final = b'"events":['
 _REPEATED_BYTES_MAX: Final = 2048
+_NO_GRPC_WEB: Final = (
+    "gRPC-Web is not served: use the Connect protocol at this address (createConnectTransport), or a proxy"
+    " such as Envoy with its grpc_web filter"
+)
 # A caller who sends one of these relies on it. Ignoring it would lose or double an update, or keep a key.
 _OF_PLAIN_PATHS: Final = {
     "If-Match": "ifRevision",
@@ -47,6 +51,10 @@ _OF_PLAIN_PATHS: Final = {
 async def serve(methods: Methods, method: Method, exchange: Exchange) -> None:
     """Answers a POST. Raises HoldfastError or StatusError, unless a response has begun."""
     kind = _content_type(exchange.request)
+    if kind.startswith("application/grpc-web"):  # its clients show only these headers
+        head = ("grpc-status", f"{Code.UNIMPLEMENTED:d}"), ("grpc-message", _NO_GRPC_WEB)
+        exchange.respond(error_response(methods.status_of(invalid("", _NO_GRPC_WEB)), 415, *head))
+        return
     if kind not in (kinds := _content_types(method)):
         problem = invalid("Content-Type", f"of this method must be {' or '.join(kinds)}, is {kind!r:.60}")
         exchange.respond(error_response(methods.status_of(problem), 415, ("accept-post", ", ".join(kinds))))

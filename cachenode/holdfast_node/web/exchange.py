@@ -10,12 +10,14 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError
 
+from holdfast_node.requests.call import Metadata
 from holdfast_node.requests.caller import Caller
 
 _T = TypeVar("_T")
 
 OFF: Final = (
-    'this port serves gRPC; the console and JSON need the main port and web.mode "on", or "auto" with rights,'
+    "this port serves gRPC; the console, JSON and Connect (for gRPC-Web clients) need the main port and"
+    ' web.mode "on", or "auto" with rights,'
     " and health and metrics are on the HTTP port"
 )
 
@@ -67,6 +69,7 @@ class Exchange(Protocol):
     request: Request
     body: bytes
     caller: Caller
+    metadata: Metadata | None
     began: float
     gives_stream: bool
     interrupt: Callable[[HoldfastError], None] | None

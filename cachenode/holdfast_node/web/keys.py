@@ -21,7 +21,7 @@ from holdfast.errors import Reason, error
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
-from holdfast_node.requests.call import Code, StatusError
+from holdfast_node.requests.call import IDEMPOTENCY_KEY, Code, StatusError
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.methods import Methods
 from holdfast_node.web.bodies import Bodies
@@ -187,10 +187,12 @@ class _Key:
 
     async def write(self) -> Response:
         conditions, request_id = self._conditions, _request_id(self._request)
-        if request_id and not conditions.needs_one_attempt:  # a repeat must be the same operation
-            raise invalid(
-                "Holdfast-Request-Id", "allows only If-Match with * or one ETag, or If-None-Match: *"
-            )
+        has_key = IDEMPOTENCY_KEY in self._request.headers
+        if (
+            request_id or has_key
+        ) and not conditions.needs_one_attempt:  # a repeat must be the same operation
+            header = "Idempotency-Key" if has_key else "Holdfast-Request-Id"
+            raise invalid(header, "allows only If-Match with * or one ETag, or If-None-Match: *")
         put = await self._put() if self._request.method == "PUT" else None
         if conditions.has_etags and self._may_read():
             item = (await self._call(pb.GetRequest)).item

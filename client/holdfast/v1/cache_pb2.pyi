@@ -2533,19 +2533,22 @@ class OperationTrace(_message.Message):
 
     SEQUENCE_FIELD_NUMBER: _builtins.int
     TRACEPARENT_FIELD_NUMBER: _builtins.int
+    TRACESTATE_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Of the operation. For a row: of its GetMany or PutMany."""
     traceparent: _builtins.bytes
     """As the header of W3C Trace Context. Ignored if it is malformed or not sampled."""
+    tracestate: _builtins.bytes
     def __init__(
         self,
         *,
         sequence: _builtins.int = ...,
         traceparent: _builtins.bytes = ...,
+        tracestate: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["sequence", b"sequence", "traceparent", b"traceparent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["sequence", b"sequence", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -38,6 +38,7 @@ from holdfast_raft.node.outbox import Outbox
 from holdfast_raft.node.replicas import Replicas
 from holdfast_raft.node.sleep import Nap
 from holdfast_raft.node.wal_sync import WalSync
+from holdfast_raft.node.wall_clocks import ASK_EVERY
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import Runner
 from holdfast_raft.snapshots.files import SnapshotStore
@@ -108,6 +109,7 @@ class Driver:
         # Set by the owner; called within a turn.
         self.on_sync: Callable[[float], None] = lambda _seconds: None
         self.on_stall: Callable[[float], None] = lambda _seconds: None
+        self.on_silence: Callable[[], None] = lambda: None  # repeatedly, while all peers are overdue
         self.on_leadership: Callable[[bool], None] = lambda _leads: None
         self.on_data: Callable[[int, bytes], None] = lambda _node, _data: None
         self.fits_twice: Callable[[int], bool] = lambda _group: True
@@ -117,6 +119,7 @@ class Driver:
         self._runner = runner
         self._fatal = fatal
         self._inbox: deque[tuple[int, PeerMessage]] = deque()
+        self._silent_ticks = 0
         self._events: deque[Callable[[], None]] = deque()
         self._outbox = Outbox(wal, transport, self.disk)
         self.post: Post = self._outbox.post
@@ -342,6 +345,10 @@ class Driver:
         """Sleeping groups whose state is proven to be less than that many seconds old."""
         return self._heartbeats.naps(within)
 
+    def is_cut_off(self) -> bool:
+        """Whether the messages of all peers are overdue by an election timeout. Own pauses do not count."""
+        return self._silent_ticks * self.timing.heartbeat > ASK_EVERY + self.timing.timeout_max
+
     def wall_offsets_ms(self) -> dict[int, float]:
         """The wall clocks of this node and its connected peers, each minus this node's `Clock.elapsed`."""
         walls = self._heartbeats.walls
@@ -353,6 +360,7 @@ class Driver:
 
     def received(self, peer: int, message: PeerMessage) -> None:
         self._inbox.append((peer, message))
+        self._silent_ticks = 0
         if not self._turn_soon:
             self.wake_soon()
 
@@ -474,6 +482,9 @@ class Driver:
 
     def _tick(self, now: float) -> None:
         self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
+        self._silent_ticks += 1
+        if self._silent_ticks % 4 == 0 and self._silent_ticks * self.timing.heartbeat > ASK_EVERY:
+            self.on_silence()
         self._tick_put_off = False
         self._tick_at(now + self.timing.heartbeat)
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -112,11 +112,12 @@ class Runner:
                 self.context.traffic.failed(row.reason)
             result.sequence = first_sequence and first_sequence + at
         headers = {row.header for row in found if isinstance(row, Success)}
-        self._merge([pb.GetResponse.FromString(header).header for header in headers], response.header)
+        self.merge(headers, response.header)
         return response
 
-    def _merge(self, headers: list[pb.Header], merged: pb.Header) -> None:
-        context = self.context
+    def merge(self, encoded: Iterable[bytes], merged: pb.Header) -> None:
+        """Fills one header for the answers of several shards. encoded: results of `header_of`."""
+        context, headers = self.context, [pb.GetResponse.FromString(each).header for each in encoded]
         merged.node = context.node
         merged.stamp_ms = min((header.stamp_ms for header in headers), default=context.wall_ms())
         if headers:

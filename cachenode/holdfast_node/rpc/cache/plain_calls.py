@@ -32,6 +32,7 @@ from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
 from holdfast_node.access.rights import KeyRights
+from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.feature_levels import COLUMNS_LEVEL
 from holdfast_node.quotas.tenants.queue import CALL_COST, PIECE_COST
 from holdfast_node.requests.call import Call
@@ -312,7 +313,13 @@ class PlainPuts(_PlainCalls):
             request = pb.PutRequest.FromString(data) if len(data) < 2 * VALUE_BYTES_MAX else None
         except DecodeError:
             request = None
-        if request is None or call.is_forwarded or call.is_repeated or request.text:
+        if (
+            request is None
+            or call.is_forwarded
+            or call.is_repeated
+            or request.text
+            or (call.metadata and call.idempotency_key)
+        ):
             general(data, call)
             return
         name, put = request.key, request.put
@@ -409,7 +416,9 @@ def _namespace_of(name: str | bytes) -> str:
 
 def _is_valid(name: pb.RequestId) -> bool:
     """The decoder of the columns checks the rest."""
-    return len(name.session) == limits.SESSION_ID_BYTES and name.answered_below <= name.sequence
+    session = name.session
+    is_free = len(session) == limits.SESSION_ID_BYTES and not session.startswith(IDEMPOTENT)
+    return is_free and name.answered_below <= name.sequence
 
 
 def _each(rows: list[Row], general: General) -> None:

@@ -1,12 +1,13 @@
 """The service holdfast.v1.Cache: one stream for SDK clients, and a unary method for each operation.
 
 Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
-another one, and this module builds the response. many.py runs the rows of GetMany and PutMany.
+another one, and this module builds the response. many.py runs the rows of GetMany and PutMany, and ranges.py
+the calls that go from shard to shard.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -17,21 +18,18 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.node.forwarder import Forwarder
-from holdfast_node.requests.call import Call, Code, StatusError
+from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done, Handler, Method, QuickHandler, methods_of
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.cache import many, unary
+from holdfast_node.rpc.cache import idempotency, many, ranges, unary
 from holdfast_node.rpc.cache.history import HistoryCalls
 from holdfast_node.rpc.cache.plain_calls import PlainGets, PlainPuts
 from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.rpc.text import add_text
 
-# Stops a gRPC client from retrying a write by itself when the retry would be refused. The caller would see
-# that refusal instead of the original error.
-NO_REPEAT = (("grpc-retry-pushback-ms", "-1"),)
 # Reasons that stay true after a retry: the first attempt was refused too, or the outcome is known.
 _SURE = frozenset(
     (Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT)
@@ -117,12 +115,20 @@ class CacheService:
 
     def _unary(self, shape: Shape, request: Any, call: Call, done: Done) -> None:
         asked = unary.asked(request)
+        if call.metadata and call.idempotency_key and shape not in (_get, _scan):
+            asked = idempotency.identified(asked, call, self._context)
         if call.is_repeated and not asked.session and (refusal := unary.repeat_problem(asked.operation)):
             raise refusal
+        answer = partial(self._answer, shape, request, asked, call, done)
         try:
-            self._gateway.submit(asked, call, partial(self._answer, shape, request, asked, call, done))
+            if shape is _scan and not call.is_forwarded:
+                ranges.ScanWalk(self._context, self._gateway, asked, call, answer).start()
+            elif shape is _delete and request.delete.paged and not (asked.operation.key or call.is_forwarded):
+                ranges.DeleteWalk(self._context, self._gateway, asked, call, answer).start()
+            else:
+                self._gateway.submit(asked, call, answer)
         except HoldfastError as problem:
-            self._answer(shape, request, asked, call, done, problem.with_traceback(None))
+            answer(problem.with_traceback(None))
 
     def _answer(
         self,
@@ -132,7 +138,9 @@ class CacheService:
         call: Call,
         done: Done,
         found: Answered | HoldfastError,
+        earlier: Sequence[pb.Answers] = (),
     ) -> None:
+        """earlier: of the shards that the call has passed."""
         if isinstance(found, HoldfastError):
             problem = unary.as_given(found, request)
             if call.in_doubt and problem.outcome is not None:
@@ -143,7 +151,9 @@ class CacheService:
         response = shape(asked.operation, result)
         if getattr(request, "text", False):
             add_text(response, keys_only=asked.operation.scan.keys_only)
-        done(self._header(answers) + response.SerializeToString())
+        if earlier:
+            self._rows.merge(map(self._header, (*earlier, answers)), response.header)
+        done((b"" if earlier else self._header(answers)) + response.SerializeToString())
 
     def _header(self, answers: pb.Answers) -> bytes:
         """The field `header`, which is the first of every response."""
@@ -186,7 +196,10 @@ class CacheService:
             return self._counted(response.SerializeToString(), call)
 
         rows = unary.rows_of_put(request)
-        if call.is_repeated and (refusal := unary.repeat_problem_of_rows(request)):
+        if call.idempotency_key:
+            plain = rows.asked
+            rows = rows._replace(asked=lambda at: idempotency.identified(plain(at), call, self._context))
+        elif call.is_repeated and (refusal := unary.repeat_problem_of_rows(request)):
             raise refusal
         try:
             self._rows.start(rows, call, answer, done)
@@ -237,11 +250,9 @@ def _may_repeat(request: Any) -> bool:
 
 def _status_of_write(request: Any, call: Call, problem: HoldfastError) -> StatusError:
     """Allows for the attempts that a gRPC client makes by itself."""
-    code = errors.code_of(problem)
-    status = errors.status_of(_of_all_attempts(problem, call), code)
-    if code is Code.UNAVAILABLE and not _may_repeat(request):
-        status.trailers += NO_REPEAT
-    return status
+    # Of a retry that is refused, the caller would see that refusal instead of this error.
+    may_repeat = bool(call.idempotency_key) or _may_repeat(request)
+    return errors.status_of(_of_all_attempts(problem, call), errors.code_of(problem), may_repeat=may_repeat)
 
 
 # ---- answers --------------------------------------------------------------------------

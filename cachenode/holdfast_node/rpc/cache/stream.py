@@ -32,6 +32,7 @@ from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import Op, row_count
+from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.feature_levels import QUEUES_LEVEL
 from holdfast_node.quotas.tenants.queue import REST_FACTOR, WAITING_COST_MAX
 from holdfast_node.quotas.tenants.tenants import Tenant
@@ -181,10 +182,17 @@ class CacheStream:
         if raw.ping and self._session:
             self._notify(_PONG)
         refusal = convert.frame_problem(len(data), raw) or self._greet(raw) or admission.stopped(context)
+        if refusal is None and (raw.session or self._session).startswith(IDEMPOTENT):
+            refusal = self._reserved_session_problem()
         if refusal is not None:
             self._refuse(self._frame(raw, context.tenants.strangers), len(data), raw.operations, refusal)
         elif raw.operations:
             self._admit(self._frame(raw, self._tenant(raw)), data, raw)
+
+    def _reserved_session_problem(self) -> HoldfastError | None:
+        """Without rights, a node need not have proved who it is."""
+        is_node = self._is_node or (self._caller.has_node_secret and not self._context.gate.enabled)
+        return None if is_node else messages.invalid("session", "is reserved: use 16 random bytes")
 
     def _tenant(self, raw: private.RawStreamRequest) -> Tenant:
         context, namespace = self._context, raw.namespace or DEFAULT_NAMESPACE
@@ -398,7 +406,7 @@ class CacheStream:
             for data in raw.traces[:TRACES_MAX]:
                 with contextlib.suppress(WireError):
                     found = parse(pb.OperationTrace, data)
-                    if span := tracer.start(found.traceparent, frame.began):
+                    if span := tracer.start(found.traceparent, frame.began, found.tracestate):
                         frame.spans.setdefault(found.sequence, []).append(span)
 
     def _note(self, reply: Reply, now: float) -> None:

@@ -20,6 +20,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
+from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.requests import messages
 from holdfast_node.requests.request import Asked
 from holdfast_node.rpc import convert
@@ -62,12 +63,14 @@ def _check_name(name: pb.RequestId, rows: int = 1) -> None:
         raise messages.invalid(
             "request_id.session", f"must have {limits.SESSION_ID_BYTES} bytes, but has {found}"
         )
+    if name.session.startswith(IDEMPOTENT):
+        raise messages.invalid("request_id.session", "is reserved: use 16 random bytes")
     if not 1 <= name.sequence <= limits.SEQUENCE_MAX - (rows - 1):
         raise messages.invalid("request_id.sequence", "is required, at least 1 and below 2^63")
     if not 1 <= name.not_after_ms < 2**63:
         raise messages.invalid(
             "request_id.not_after_ms",
-            "is required: header.stamp_ms of an earlier answer, plus the time for retries",
+            "is required: stamp_ms of GetTime or of an earlier answer, plus the time for retries",
         )
     if name.answered_below > name.sequence:
         raise messages.invalid(
@@ -343,7 +346,9 @@ def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
         if not (has_condition or part.return_previous):
             return None
     why = f"the gRPC client repeats this {kind} by itself, and an earlier attempt may have taken effect"
-    return messages.invalid("request_id", f"is needed: {why}").under(Outcome.UNKNOWN)
+    return messages.invalid("request_id", f"is needed, or the metadata idempotency-key: {why}").under(
+        Outcome.UNKNOWN
+    )
 
 
 def as_given(problem: HoldfastError, request: Any) -> HoldfastError:

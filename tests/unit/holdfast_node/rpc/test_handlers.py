@@ -20,7 +20,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method
 from holdfast_node.requests.request import Answered
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.cache.service import NO_REPEAT, CacheService
+from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
 
 KEY = pb.Key(key=b"k")
@@ -146,8 +146,10 @@ def test_a_write_whose_repeat_would_be_refused_is_not_repeated() -> None:
     status, problem = refused(Traffic(), error(Reason.NO_QUORUM, "m"), data=once)
 
     assert (problem.reason, problem.outcome) == (Reason.NO_QUORUM, Outcome.REFUSED)
-    assert NO_REPEAT[0] in status.trailers
-    assert NO_REPEAT[0] not in refused(Traffic(), error(Reason.NO_QUORUM, "m"), data=named)[0].trailers
+    assert ("grpc-retry-pushback-ms", "-1") in status.trailers
+    assert ("grpc-retry-pushback-ms", "-1") not in refused(
+        Traffic(), error(Reason.NO_QUORUM, "m"), data=named
+    )[0].trailers
     assert isinstance(serve(Traffic(), None, data=named, is_repeated=True), bytes)
 
 

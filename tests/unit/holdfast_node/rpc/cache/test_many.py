@@ -23,7 +23,7 @@ from holdfast_node.requests.call import Code, StatusError
 from holdfast_node.requests.request import Request, RequestBatch
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import many
-from holdfast_node.rpc.cache.service import NO_REPEAT, CacheService
+from holdfast_node.rpc.cache.service import CacheService
 
 from tests import counted_time
 from tests.unit.holdfast_node.requests.gateways import Node
@@ -224,8 +224,8 @@ def test_conditions_are_repeated_by_the_grpc_client_only_with_a_request_id() -> 
 
     assert (refused.field, refused.outcome, others.sent) == ("request_id", Outcome.UNKNOWN, [])
     assert others.ask(puts(2, NAME, if_absent=True), is_repeated=True).failed == 0
-    assert NO_REPEAT[0] in no_quorum.ask(puts(2, if_absent=True)).trailers
-    assert NO_REPEAT[0] not in no_quorum.ask(puts(2)).trailers
+    assert ("grpc-retry-pushback-ms", "-1") in no_quorum.ask(puts(2, if_absent=True)).trailers
+    assert ("grpc-retry-pushback-ms", "-1") not in no_quorum.ask(puts(2)).trailers
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,47 @@
+"""Turns an idempotency key into the request id of a write.
+
+The user decides the session, so nobody can get another's answer. The idempotency key and the key that is
+written decide the sequence. So the record is always in the shard of that key, however shards are cut.
+
+See docs/design/state-machine.md#idempotency-keys.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.sessions import IDEMPOTENT
+from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
+from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.messages import invalid
+from holdfast_node.requests.request import Asked
+
+
+def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
+    """The write under the call's idempotency key. Shortens the call's deadline. Raises HoldfastError."""
+    assert call.metadata is not None, "it has the key"
+    if asked.session:
+        raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
+    if context.feature_level < IDEMPOTENCY_LEVEL:
+        advice = "finish `holdfast cluster upgrade`, or send a request id"
+        raise invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
+    call.deadline = min(call.deadline, call.metadata.arrived + limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000)
+    scope = call.idempotency_key.encode() + b"\0" + _written_key(asked.operation)
+    asked.operation.sequence = int.from_bytes(_hash(scope)) >> 1 or 1
+    return asked._replace(session=IDEMPOTENT + _hash(f"{call.caller.name}/{call.caller.device}".encode()))
+
+
+def _hash(data: bytes) -> bytes:
+    return blake2b(data, digest_size=8).digest()
+
+
+def _written_key(operation: pb.Operation) -> bytes:
+    """Of a transaction it is the lowest, and of a range its prefix or start."""
+    if operation.HasField("txn"):
+        steps = (*operation.txn.then, *operation.txn.otherwise)
+        return min((step.key for step in steps if not step.HasField("get")), default=b"")
+    return operation.key or operation.delete.range.prefix or operation.delete.range.start

@@ -1,0 +1,164 @@
+"""Carries a unary Scan or a paged Delete from shard to shard, so that callers need not know where they end.
+
+Invariants:
+- The keys of a scan's page come from one shard. Its header covers the skipped shards too.
+- All parts of a Delete have the call's request id. Where a page ends depends only on the map and on results
+  that shards record. So a repeat gets the same page, and a late one deletes nothing beyond it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.keys import KeyRange
+from holdfast.types import Outcome
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.sessions import is_below_mark
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.request import Answered, Asked
+
+STEPS_MAX: Final = 64
+"""Operations for one page, if the caller can go on from `next`."""
+SCAN_TIME_SHARE: Final = 0.25
+"""After this share of its time, a scan answers with an empty page."""
+
+Finished = Callable[[Answered | HoldfastError, list[pb.Answers]], None]
+"""Takes the result for the caller, and the answers before the last one."""
+
+
+class _Walk:
+    """One call, as a series of operations."""
+
+    def __init__(
+        self, context: NodeContext, gateway: Gateway, asked: Asked, call: Call, done: Finished
+    ) -> None:
+        self._context = context
+        self._gateway = gateway
+        self._asked = asked
+        self._call = call
+        self._done = done
+        self._earlier: list[pb.Answers] = []
+
+    def _submit(self, operation: pb.Operation, take: Callable[[Answered | HoldfastError], None]) -> None:
+        try:
+            if not self._call.is_over:
+                self._gateway.submit(self._asked._replace(operation=operation), self._call, take)
+        except HoldfastError as problem:
+            take(problem.with_traceback(None))
+
+
+class ScanWalk(_Walk):
+    """Reads pages until one has a key."""
+
+    _empty: Answered | None = None
+
+    def start(self) -> None:
+        self._submit(self._asked.operation, self._take)
+
+    def _take(self, found: Answered | HoldfastError) -> None:
+        if isinstance(found, HoldfastError):  # after progress, the next call meets the error
+            self._done(self._empty or found, self._earlier)
+            return
+        call, page = self._call, found.result.page
+        is_late = self._context.now() - call.began > SCAN_TIME_SHARE * (call.deadline - call.began)
+        is_search = self._asked.operation.scan.device_search  # its empty pages have counts
+        if page.items or not page.next or is_search or is_late or len(self._earlier) + 1 >= STEPS_MAX:
+            self._done(found, self._earlier)
+            return
+        self._empty = found
+        self._earlier.append(found.answers)
+        setattr(self._asked.operation.scan, "from", page.next)
+        self.start()
+
+
+class DeleteWalk(_Walk):
+    """Deletes in one shard after the other, until the page is full."""
+
+    def start(self) -> None:
+        """Raises HoldfastError if the range as a whole is refused."""
+        namespace, operation = self._asked[:2]
+        keys = operation.delete.range
+        self._is_hashed = self._context.routing.hashed_by(namespace) is not None
+        # Without places, a caller of an ordered namespace repeats its request, and so starts over each time.
+        self._resumes = self._is_hashed or keys.HasField("places")
+        within = KeyRange(keys.places.start, keys.places.end)
+        if within.end and within.is_empty():
+            raise messages.invalid("delete.range.places.end", "must be after start")
+        if not self._is_hashed:
+            keys.ClearField("places")
+        whole = self._gateway.checked(self._asked, self._call).range
+        assert whole is not None, "only a range has pages"
+        self._whole, self._left = whole, whole if self._is_hashed else whole.intersect(within)
+        if self._left.is_empty() and not whole.is_empty():
+            raise messages.invalid(
+                "delete.range.places", "is outside the range: send `next` of its last page"
+            )
+        self._total = pb.Result()
+        self._step()
+
+    def _step(self, shard: KeyRange | None = None) -> None:
+        """shard: the range of the next one, if another node has named it."""
+        entry = self._context.routing.map.at(self._asked.namespace, self._left.start)
+        shard = shard or (entry and entry.range)
+        self._part = part = self._left.intersect(shard) if shard else self._left
+        operation = pb.Operation()
+        operation.CopyFrom(self._asked.operation)
+        if part != self._whole and not part.is_empty():  # else its bytes stay, as earlier releases send them
+            keys = operation.delete.range
+            if self._is_hashed:
+                keys.places.start, keys.places.end = part
+            else:
+                keys.prefix, (keys.start, keys.end) = b"", part
+        self._submit(operation, self._take)
+
+    def _take(self, found: Answered | HoldfastError) -> None:
+        if isinstance(found, HoldfastError):
+            self._failed(found)
+            return
+        result, total = found.result, self._total
+        total.deleted += result.deleted
+        total.revision = result.revision or total.revision
+        self._earlier.append(found.answers)
+        if result.more:
+            self._finish(result.next or (self._part.start if len(self._earlier) > 1 else b""))
+        elif self._part.end == self._left.end or self._part.is_empty():
+            self._finish(None)
+        elif total.deleted >= limits.DELETE_KEYS_MAX or (self._resumes and len(self._earlier) >= STEPS_MAX):
+            self._finish(self._part.end)
+        else:
+            self._left = KeyRange(self._part.end, self._left.end)
+            self._step()
+
+    def _finish(self, following: bytes | None) -> None:
+        """following: the field `next`; None: no key is left."""
+        self._total.more, self._total.next = following is not None, following or b""
+        self._done(Answered(self._earlier[-1], self._total), self._earlier[:-1])
+
+    def _failed(self, problem: HoldfastError) -> None:
+        first = next((each.range for each in problem.shards if self._part.start in each.range), None)
+        if problem.reason is Reason.CROSS_SHARD and first and not first.covers(self._part):
+            if problem.outcome is Outcome.REFUSED:  # the shard has just been split
+                self._step(first)
+                return
+            problem = _reshaped()
+        elif problem.reason is Reason.SEQUENCE_REUSED and not is_below_mark(problem.reason, problem.message):
+            if self._earlier:  # a merge has brought the record of an earlier part
+                self._finish(self._part.start)
+                return
+            advice = "Or the shards have changed since an earlier attempt: send this page with a new id"
+            problem = error(
+                problem.reason, f"{problem.message}. {advice}", outcome=Outcome.UNKNOWN, field=problem.field
+            )
+        self._done(problem.under(Outcome.UNKNOWN) if self._total.deleted else problem, [])
+
+
+def _reshaped() -> HoldfastError:
+    message = "a shard was split while its answer was missing: send this page again"
+    return error(Reason.LEADERSHIP_LOST, message, outcome=Outcome.UNKNOWN)
