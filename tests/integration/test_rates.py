@@ -19,9 +19,11 @@ from holdfast_node.node.forwarder import FORWARDED_KEY
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command
 from tests.one_node import error_of, opened_stream, results_of
+from tests.repo.sources import ROOT
 
 NAMESPACES = {
     "slow": "--max-rate 200",
+    "burst": "--max-rate 15",
     "narrow": "--max-bandwidth 1KiB",
     "stubs": "--max-bandwidth 1KiB",
     "header": "--max-bandwidth 1KiB",
@@ -59,6 +61,17 @@ def test_an_sdk_gets_everything_through_a_limit(cluster):
         assert [reading.value for reading in readings] == [b"%d" % n for n in range(100)]
 
     run(cluster, "slow", act)
+
+
+def test_a_stub_with_the_service_config_gets_a_burst_through_a_limit(cluster):
+    """Its five attempts would be over after 3 s if all callers were told the same wait."""
+    config = (ROOT / "proto/holdfast/v1/service_config.json").read_text()
+    target = "ipv4:" + ",".join(node.address for node in cluster.nodes.values())
+    with grpc.insecure_channel(target, [("grpc.service_config", config)]) as channel:
+        keys = [pb.Key(namespace="burst", key=b"%d" % number) for number in range(80)]
+        calls = [CacheStub(channel).Put.future(pb.PutRequest(key=key, value_text="v")) for key in keys]
+
+        assert sorted(call.result().revision for call in calls) == list(range(1, 81))
 
 
 def test_a_tenant_at_its_bytes_is_told_the_limit_and_keeps_its_leases(cluster):

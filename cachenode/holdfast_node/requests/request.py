@@ -138,7 +138,7 @@ class QueuedRequest(Work):
     ) -> None:
         super().__init__(request.rows, request.size_bytes, now, request.call.deadline)
         self._request, self._attempt, self._refuse = request, attempt, refuse
-        self.calls = request.rows
+        self.calls, self.unary = request.rows, request.op
         self._has_left = False
 
     def is_over(self) -> bool:

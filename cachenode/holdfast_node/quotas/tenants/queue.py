@@ -84,14 +84,17 @@ class Work(ABC):
     Attributes:
         cost: an estimate, without decoding.
         calls: how many a piece of it answers.
+        unary: the operation of a unary call. None: a frame, whose client spreads its retries by itself.
         limit_at, late_at: when it stops waiting for a limit, and for its turn.
         refusal: once a part is refused, so is the rest. Otherwise later writes would overtake that part.
     """
 
     calls = 1
+    unary: Op | None = None
 
     def __init__(self, operations: int, size_bytes: int, now: float, deadline: float) -> None:
         self.cost = operations + size_bytes // KEY_COST_BYTES
+        self.deadline = deadline
         self.late_at = now + WAIT_SHARE * (deadline - now)
         self.limit_at = min(self.late_at, now + LIMIT_WAIT_S)
         self.refusal: HoldfastError | None = None
@@ -216,7 +219,14 @@ class Queue:
     def _refuse_hurried(self, work: Work) -> None:
         while not work.is_over() and work is not self._waiting[0]:
             exhausted = self.rates.exhausted(now := self._now())
-            work.refuse(self.rates.refusal(exhausted, now) if exhausted else _BEYOND_SHARE)
+            work.refuse(self._limit_refusal(work, exhausted, now) if exhausted else _BEYOND_SHARE)
+
+    def _limit_refusal(self, work: Work, exhausted: Bucket, now: float) -> HoldfastError:
+        if work.unary is None:
+            return self.rates.refusal(exhausted, now)
+        operations, reads, written_bytes, _ = _measure([work.unary])
+        at = self.rates.return_at(operations, written_bytes, reads, now, work.deadline - LIMIT_WAIT_S / 2)
+        return self.rates.refusal(exhausted, now, at - max(now, self._rest_until))  # it rests first
 
     def end(self, piece: Piece) -> None:
         """The piece is answered, or its caller has gone. Call it once."""
@@ -286,7 +296,7 @@ class Queue:
             bucket.take(1, now)
             return self._start(work, now, is_charged=True)
         if work.refusal is not None:
-            return work.refuse(work.refusal)
+            return work.refuse(self._limit_refusal(work, exhausted, now) if exhausted else work.refusal)
         assert exhausted is not None
         wait_s = min(work.limit_at - now, -exhausted.balance(now) / exhausted.rate)
         self._run_after(min(wait_s, PIECE_S) if work.upkeep() else wait_s)  # its own bucket fills meanwhile

@@ -6,12 +6,13 @@ need not be known in advance, and a request of any size passes some time.
 Invariant: deletes and lease renewals never wait for bytes. If the operations are used up or have no limit,
 each of the two kinds has a bucket of its own.
 
-Pure: `now` is monotonic seconds. placement/policies/shares.py computes the slices.
+No I/O: `now` is monotonic seconds. placement/policies/shares.py computes the slices.
 """
 
 from __future__ import annotations
 
 import math
+import random
 from enum import Enum, auto
 from typing import Final
 
@@ -34,6 +35,8 @@ MEASURE_S_MIN: Final = 0.2
 FIRST_READ_BYTES: Final = 64 * KIB
 """What a read is expected to return before any has been answered."""
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 3600.0
+RESERVED_S_MAX: Final = 30.0
+"""Times to return are given out this far ahead. Callers that ignore theirs use up no more."""
 
 
 class Upkeep(Enum):
@@ -67,6 +70,10 @@ class Bucket:
         self._balance = min(capacity, self._balance + (now - self._at) * self.rate)
         self._at = now
         return self._balance
+
+    def seconds_for(self, amount: float) -> float:
+        """How long the node takes for it. A small slice grows to an equal one when there is demand."""
+        return amount / max(self.rate, self._equal_part)
 
     def set_rate(self, rate: float, now: float) -> None:
         self.balance(now)
@@ -112,6 +119,7 @@ class Rates:
         self.buckets: list[Bucket] = []
         self._upkeep: dict[Upkeep, Bucket] = {}
         self._reads, self._read_bytes = 1.0, float(FIRST_READ_BYTES)  # of the latest thousand or so
+        self._reserved_until = 0.0
 
     def set_limits(self, operations_per_s: int, bytes_per_s: int, nodes: int, now: float) -> None:
         """A new or changed limit begins with an equal slice for each node, and without debt."""
@@ -123,7 +131,9 @@ class Rates:
 
         self.operations = bucket(self.operations, "operations_per_s", operations_per_s)
         self.bytes = bucket(self.bytes, "bytes_per_s", bytes_per_s)
-        self.buckets = [each for each in (self.operations, self.bytes) if each is not None]
+        buckets = [each for each in (self.operations, self.bytes) if each is not None]
+        if buckets != self.buckets:
+            self.buckets, self._reserved_until = buckets, 0.0
 
     def exhausted(self, now: float) -> Bucket | None:
         """The bucket that must be waited for."""
@@ -181,9 +191,25 @@ class Rates:
             if self._reads > 1000:
                 self._reads, self._read_bytes = self._reads / 2, self._read_bytes / 2
 
-    def refusal(self, bucket: Bucket, now: float) -> HoldfastError:
-        """BUSY, with the time that the debt takes at least."""
-        wait_s = min(max(RETRY_S_MIN, -bucket.balance(now) / bucket.limit), RETRY_S_MAX)
+    def return_at(self, operations: int, written_bytes: int, reads: int, now: float, latest: float) -> float:
+        """When a refused call should come back: after those that were refused before it have been served.
+
+        gRPC adds no jitter to a wait that a server names, so with equal waits a burst would return as one.
+        If no time before `latest` is free, it is a random one: others may not come back.
+        """
+        at, latest = max(self._reserved_until, now), min(latest, now + RESERVED_S_MAX)
+        if at > latest:
+            return now + random.random() * (latest - now) / 2
+        size_bytes = written_bytes + reads * self._read_bytes / self._reads
+        needs_s = max(
+            each.seconds_for(size_bytes if each is self.bytes else operations) for each in self.buckets
+        )
+        self._reserved_until = at + min(needs_s, RESERVED_S_MAX)
+        return at
+
+    def refusal(self, bucket: Bucket, now: float, wait_s: float = 0.0) -> HoldfastError:
+        """BUSY, with this wait, or the time that the debt takes at least."""
+        wait_s = min(max(RETRY_S_MIN, wait_s, -bucket.balance(now) / bucket.limit), RETRY_S_MAX)
         limit = f"{bucket.limit} {bucket.name.removesuffix('_per_s')} a second"
         return limit_refusal(self.namespace, bucket.name, limit, wait_s)
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 import random
+from collections import Counter
 
 import pytest
 from holdfast_node.cache.op import DELETE, GET, PUT, TOUCH, Op
@@ -23,6 +25,7 @@ from holdfast_node.quotas.tenants.queue import (
 )
 from holdfast_node.quotas.tenants.rates import UPKEEP_PER_S_MIN, UPKEEP_PER_S_WITHOUT_LIMIT, Upkeep
 from holdfast_node.quotas.tenants.tenants import ACTIVE_S, Tenants
+from holdfast_node.requests.gateway import REFUSAL_S
 
 from tests import counted_time
 
@@ -93,6 +96,8 @@ class Cluster:
 class Frame(Work):
     """Equal operations. size: of the value that each writes or returns."""
 
+    problem = None
+
     def __init__(self, cluster, node, tenant, count, how, timeout_s):
         super().__init__(count, 0, now(), now() + timeout_s)
         self.cluster, self.node, self.tenant, self.left = cluster, node, tenant, count
@@ -127,8 +132,12 @@ class Frame(Work):
 
     def refuse(self, problem):
         count, self.left = self.left, 0
+        self.problem = problem
         self.cluster.refusals.append(problem)
-        asyncio.get_running_loop().call_later(0.001, self.done.set)
+        delay_s = 0.001
+        if self.unary:  # as in the gateway
+            delay_s = min(self.tenant.queue.rest_until(REFUSAL_S) - now(), (self.deadline - now()) / 2)
+        asyncio.get_running_loop().call_later(delay_s, self.done.set)
         return count
 
 
@@ -299,6 +308,50 @@ async def test_a_hurried_request_is_refused_in_time_behind_patient_ones():
 
     assert now() < 0.1 < LIMIT_WAIT_S
     assert cluster.refusals[-1].retry_after_ms == pytest.approx(100_000, rel=0.01)
+
+
+async def stub_put(cluster, nodes, size):
+    """Retries as gRPC does with service_config.json. Returns how it has ended."""
+    deadline = now() + 10
+    for _ in range(5):
+        if now() >= deadline:
+            return "late"
+        call = cluster.send(next(nodes), size=size, timeout_s=deadline - now())
+        call.unary = Op(1, PUT, b"", value=bytes(size))
+        await call.done.wait()
+        if call.problem is None:
+            return "ok"
+        await asyncio.sleep(call.problem.retry_after_ms / 1000)
+    return "refused"
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize(
+    ("limits", "count"),
+    [({"operations_per_s": 5}, 45), ({"operations_per_s": 100}, 900), ({"bytes_per_s": 35_000}, 315)],
+)
+def test_a_burst_of_stubs_gets_through_a_limit_within_five_attempts(limits, count, nodes):
+    """It needs 9 of their 10 seconds."""
+
+    async def burst():
+        cluster, in_turn = Cluster(**limits), itertools.cycle(range(nodes))
+        ends = await asyncio.gather(*(stub_put(cluster, in_turn, 1000) for _ in range(count)))
+        assert Counter(ends) == {"ok": count}
+
+    random.seed(1)
+    counted_time.run(burst())
+
+
+@simulated
+async def test_a_burst_beyond_a_limit_uses_it_up_and_is_mostly_refused_in_time():
+    """DEADLINE_EXCEEDED would hide both the cause and that the write was refused."""
+    random.seed(1)
+    cluster, in_turn = Cluster(operations_per_s=10), itertools.cycle(range(3))
+
+    ends = Counter(await asyncio.gather(*(stub_put(cluster, in_turn, 1) for _ in range(300))))
+
+    assert ends["ok"] >= 90, ends
+    assert ends["late"] <= 30, ends
 
 
 @simulated
