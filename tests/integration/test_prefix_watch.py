@@ -12,13 +12,15 @@ from contextlib import ExitStack, closing, contextmanager
 import grpc
 import holdfast
 import pytest
+from holdfast.v1 import devices_pb2
 from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
 
 from bench import exposition
 from tests.integration.http_channel import HttpChannel
 from tests.integration.placement_calls import Placement
-from tests.integration.prefix_client import PrefixClient
+from tests.integration.prefix_client import WITHIN_S, PrefixClient
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import all_connected
 
@@ -269,6 +271,41 @@ def test_a_frozen_replica_is_left_and_a_node_that_is_cut_off_sends_its_client_aw
         with frozen(*(cluster.nodes[number] for number in others)):
             for status, message in (near.end(), far.end()):
                 assert (status, f"no changes of group {shard.group}" in message) == ("UNAVAILABLE", True)
+
+
+@pytest.mark.parametrize("has_replica", [True, False])
+def test_a_node_that_hears_no_other_ends_its_watches(cluster, placement, channels, has_replica):
+    """Of keys, of a device and of a fleet; open ones and new ones. A snapshot gets what the node has."""
+    name = f"alone-{int(has_replica)}"
+    with created(cluster, placement, name, eviction="EVICTION_NOEVICT") as client:
+        client.put("k", "1")
+    (shard,) = shards_of(placement, name)
+    lonely = nodes_of(shard)[0] if has_replica else outside(shard)
+    channel, devices = channels[lonely], DevicesStub(channels[lonely])
+    resumed = PrefixClient(namespace=name, or_snapshot=True).open(channel).catch_up()
+    starts = (
+        lambda: resumed.open(channel).call,
+        lambda: PrefixClient(namespace=name).open(channel).call,
+        lambda: devices.Watch(devices_pb2.DevicesWatchRequest(namespace=name, device="d"), timeout=WITHIN_S),
+        lambda: devices.WatchFleet(devices_pb2.DevicesWatchFleetRequest(namespace=name), timeout=WITHIN_S),
+    )
+
+    def check_end(read, call):
+        with pytest.raises(grpc.RpcError, match="hears no other node") as ended:
+            read(call)
+        assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
+
+    calls = [start() for start in starts]
+    for call in calls:
+        next(call)
+    with frozen(*(node for node in cluster.nodes.values() if node.number != lonely)):
+        for call in calls:
+            check_end(list, call)
+        for start in starts:
+            check_end(next, start())
+        late = PrefixClient(namespace=name, or_snapshot=True).open(channel)
+        assert (late.end()[0], late.is_caught_up) == ("UNAVAILABLE", False)
+        assert late.table == ({b"k": b"1"} if has_replica else {})
 
 
 @pytest.mark.parametrize("has_replica", [True, False])

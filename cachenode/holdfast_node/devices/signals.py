@@ -19,6 +19,7 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.limits import WATCHES_PER_STREAM_MAX
+from holdfast_node.network.pacer import in_steps
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.watch_link import WatchLink, relay
@@ -28,6 +29,7 @@ from holdfast_node.shard.watcher import WatchBatch
 BEHIND_MS: Final = 3000
 """A replica that cannot prove to be younger may be cut off. Its signals then fire every few seconds."""
 PROBE_S: Final = 5.0
+CUT_OFF_CHECK_S: Final = 0.5
 
 
 class Signal(asyncio.Event):
@@ -46,9 +48,31 @@ class Signals:
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context, self._forwarder = context, forwarder
         self._remotes: list[_Remote] = []
+        self._open: set[Signal] = set()
+        self._timer: asyncio.TimerHandle | None = None
 
-    def open(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
+    @contextlib.contextmanager
+    def open(self, namespace: str, key: bytes) -> Iterator[Signal]:
         """The signal fires once it is in place. Raises HoldfastError."""
+        with self._at_a_replica(namespace, key) as signal:
+            if not self._open:
+                self._fire_if_cut_off(was_cut_off=False)
+            self._open.add(signal)
+            try:
+                yield signal
+            finally:
+                self._open.remove(signal)
+                if not self._open and self._timer is not None:
+                    self._timer.cancel()
+
+    def _fire_if_cut_off(self, *, was_cut_off: bool) -> None:
+        """The reads that follow are refused, so the devices go to another node."""
+        if (is_cut_off := self._context.is_cut_off()) and not was_cut_off:
+            in_steps(list(self._open), Signal.set)
+        again = partial(self._fire_if_cut_off, was_cut_off=is_cut_off)
+        self._timer = asyncio.get_running_loop().call_later(CUT_OFF_CHECK_S, again)
+
+    def _at_a_replica(self, namespace: str, key: bytes) -> contextlib.AbstractContextManager[Signal]:
         context, units = self._context, self._context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
         found = context.routing.locate(namespace, place)
@@ -56,6 +80,8 @@ class Signals:
             return self._local(found, place)
         if not found.shards:
             raise found
+        if refusal := context.cut_off_refusal(found.shards[0]):
+            raise refusal
         nodes = [replica.node for replica in found.shards[0].replicas if context.is_connected(replica.node)]
         if not nodes:
             raise error(Reason.NO_QUORUM, "this node reaches no replica of the device's shard")

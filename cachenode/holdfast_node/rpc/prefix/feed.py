@@ -258,6 +258,7 @@ class Feed:
         self._handle_failures()
         self._join_parts()
         self._start_watches()
+        self._end_if_cut_off()
         if self._now() >= self._probe_at():
             self._probe()
         if rest_s > 0.001:
@@ -388,6 +389,22 @@ class Feed:
         self._parts = joined
 
     # ---- failures ----
+
+    def wake(self) -> None:
+        """Makes it look at the state of the node."""
+        self._wake.set()
+
+    def _end_if_cut_off(self) -> None:
+        """Snapshots of the node's own replicas are completed first: it may be the last node that is up."""
+        context = self._context
+        if not context.is_cut_off():
+            return
+        local = (part for part in self._parts if part.link is not None and part.node == context.node)
+        if self.or_snapshot and any(part.position is None for part in local):
+            return
+        for part in self._parts:
+            if part.shard is not None and (refusal := context.cut_off_refusal(part.shard)):
+                raise refusal
 
     def _probe_at(self) -> float:
         is_awaited = self.waiting and all(part.position for part in self._parts)
