@@ -68,7 +68,8 @@ def delete(
     """Deletes a key or a range of keys.
 
     A range is deleted atomically. It must lie in one shard and have at most 1000 keys; --paged removes these
-    limits. A range that covers the whole namespace, such as an empty --prefix, needs --confirm.
+    limits. Only the keys of one unit always share a shard: see `holdfast namespace create --unit`.
+    A range that covers the whole namespace, such as an empty --prefix, needs --confirm.
     """
     given = {"prefix": prefix, "start": start, "end": end}
     bounds = {name: parse_bytes(text) for name, text in given.items() if text is not None}

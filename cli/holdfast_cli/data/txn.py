@@ -45,8 +45,9 @@ def txn(
     """Runs a transaction described in a JSON file.
 
     If all `compares` in SPEC (-: stdin) are true, runs the steps in `then`, otherwise those in `otherwise`.
-    The transaction is atomic, and all its keys must lie in one shard. Prints the results as JSON. Exit code
-    1: a compare was false.
+    The transaction is atomic, and all its keys must lie in one shard. Shards are split at any time, and only
+    the keys of one unit stay together: see `holdfast namespace create --unit`. Prints the results as JSON.
+    Exit code 1: a compare was false.
 
     \b
     A compare has a key and either revision (0: no such key) or exists.

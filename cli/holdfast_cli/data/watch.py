@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -82,7 +81,7 @@ def watch(
     note_pattern(prefix)
     of = " ".join(f"{name} {bytes_text(bound)}" for name, bound in bounds.items() if bound) or "all keys"
     keys = f"{of} in {namespace}"
-    points = read_points(resume_file, keys) if resume_file is not None else ()
+    points = read_points(resume_file, keys, or_snapshot=snapshot) if resume_file is not None else ()
 
     async def work() -> None:
         async with (
@@ -92,7 +91,13 @@ def watch(
             ) as changes,
         ):
             note(f"watching {bytes_text(parse_bytes(prefix)) if prefix else 'all keys'} ...")
-            async with saving(resume_file, lambda: changes.points, partial(write_points, keys=keys)):
+
+            def save(file: Path, reached: tuple[WatchPoint, ...]) -> None:
+                if changes.parts or not points:  # otherwise it has not begun, and the file stays
+                    has_gap = bool(snapshot or reached) and len(reached) < len(changes.parts)
+                    write_points(file, reached, keys, has_gap=has_gap)
+
+            async with saving(resume_file, lambda: changes.points, save):
                 await _print_changes(options, changes, previous, count)
 
     with suppress(InterruptedCommandError):  # Ctrl-C is the normal end of a watch
@@ -104,6 +109,9 @@ async def _print_changes(options: Options, changes: Watch, with_previous: bool, 
     try:
         async for change in changes:
             _print_change(options, change, with_previous)
+            is_end = isinstance(change, Mark) and change.kind is MarkKind.CAUGHT_UP  # of one shard's snapshot
+            if is_end and not options.is_json and len(changes.points) == len(changes.parts):
+                note("end of the snapshot; changes follow")
             seen += isinstance(change, Event)
             if count is not None and seen >= count:
                 return
@@ -123,8 +131,6 @@ def _print_change(options: Options, change: Event | Mark, with_previous: bool) -
                     **bytes_field("end", change.end),
                 }
             )
-        elif change.kind is MarkKind.CAUGHT_UP:
-            note("end of the snapshot; changes follow")
         return
     if options.is_json:
         fields: dict[str, Any] = {"event": change.kind.name, **bytes_field("key", change.key)}
@@ -144,7 +150,7 @@ def _print_change(options: Options, change: Event | Mark, with_previous: bool) -
     click.echo("\t".join(cells))
 
 
-def read_points(file: Path, keys: str) -> tuple[WatchPoint, ...]:
+def read_points(file: Path, keys: str, *, or_snapshot: bool = False) -> tuple[WatchPoint, ...]:
     """Reads the position of an earlier watch of the same keys. Empty if there is no file. Raises
     CommandError.
     """
@@ -173,13 +179,19 @@ def read_points(file: Path, keys: str) -> tuple[WatchPoint, ...]:
         raise CommandError(
             f"{file} is the position of a watch of other keys ({watched}, not {keys}): use another file"
         )
+    if document.get("has_gap") and not or_snapshot:
+        raise CommandError(
+            f"{file} is from a watch that ended before it had a position in every shard, so changes would be"
+            " missing: add --snapshot, or delete the file to watch from now on"
+        )
     return points
 
 
-def write_points(file: Path, points: Iterable[WatchPoint], keys: str) -> None:
-    """Stores the position of a watch of `keys`. Raises CommandError."""
+def write_points(file: Path, points: Iterable[WatchPoint], keys: str, *, has_gap: bool = False) -> None:
+    """Stores the position of a watch of `keys`. has_gap: a shard has no point. Raises CommandError."""
     document = {
         "keys": keys,
+        **({"has_gap": True} if has_gap else {}),
         "points": [
             {
                 "group": p.group,

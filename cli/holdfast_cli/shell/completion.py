@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 from collections.abc import AsyncGenerator, Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import click
@@ -170,8 +171,9 @@ class ShellCompleter(Completer):
         """Existing keys that start with the typed text."""
         namespace = context.params.get("namespace") or self._interpreter.namespace
         reader = client_of(client, namespace, level=Level.ANY, timeout_s=LIMIT_S)
-        try:
-            page = await reader.scan_page(prefix=typed, limit=KEYS_MAX, keys_only=True)
-        except HoldfastError:
-            return []
-        return [bytes_text(item.key) for item in page.items]
+        found: list[str] = []
+        with suppress(HoldfastError, TimeoutError):
+            async with asyncio.timeout(LIMIT_S):
+                async for item in reader.scan(prefix=typed, limit=KEYS_MAX, keys_only=True):
+                    found.append(bytes_text(item.key))  # noqa: PERF401 - a timeout keeps these
+        return found

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from contextlib import suppress
 from typing import Any
 
@@ -52,7 +53,7 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
         raise invalid("limit", f"may be {PAGE_MAX}, is {request.limit}")
     search, tally = Search(asked := DeviceSearch(selection=request.selection)), Tally()
     response, size, limit = pb.DevicesFindResponse(next=request.page), 0, request.limit or PAGE_DEFAULT
-    for _ in range(PAGE_SCANS):
+    for scans in itertools.count(1):
         asked.limit = min(SCAN_KEYS, limit - len(response.documents))
         items, response.next = await _scan(store, asked, search, response.next, tally)
         for item in items:
@@ -64,7 +65,9 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
                 response.documents.append(message := document.message(with_fields=request.with_fields))
                 size += message.ByteSize()
         is_full = len(response.documents) >= limit or size >= PAGE_BYTES
-        if is_full or not response.next or store.elapsed_ms >= PAGE_MS:
+        # Each shard takes a scan, also an empty one. So their number alone ends no empty page.
+        is_due = store.elapsed_ms >= PAGE_MS or (scans >= PAGE_SCANS and size > 0)
+        if is_full or is_due or not response.next:
             break
     response.doubts.extend(tally.message().doubts)
     return response

@@ -106,6 +106,8 @@ class Lock(_Lock, Semaphore):
 
     async with Lock(client, "job/7/lock").hold() as lease:
         await client.txn([lease.fence], [Step.put("job/7/state", "done")])
+
+    Such a transaction needs a namespace with `--unit 2`. Otherwise a split may separate its keys.
     """
 
 

@@ -1,7 +1,10 @@
 """Finding, counting and watching a fleet, on the fake."""
 
+from unittest import mock
+
 import holdfast
 import pytest
+from holdfast._shared.documents import listing, methods
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.devices._fake import FakeDevices
 from holdfast.errors import Reason, error
@@ -30,6 +33,17 @@ def test_a_listing_tells_whom_it_could_not_judge(client, caplog):
     assert not caplog.text
     assert not [*client.devices.list("f", where="reported/firmware<1.2")]
     assert "1 device left out" in caplog.text
+
+
+def test_a_page_goes_on_while_it_is_empty_and_has_time(client, monkeypatch):
+    """Scans of one key stand for shards without a match."""
+    monkeypatch.setattr(listing, "SCAN_KEYS", 1)
+    monkeypatch.setattr(listing, "PAGE_SCANS", 2)
+    monkeypatch.setitem(methods.UNARY, "Find", find := mock.AsyncMock(wraps=listing.find))
+    client.devices.update("z", {"on": False})
+
+    assert [each.name for each in client.devices.list(where="desired/on=false")] == ["z"]
+    assert find.call_count == 1
 
 
 def test_a_misspelled_field_does_not_find_nobody_in_silence(client, caplog):
