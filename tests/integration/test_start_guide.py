@@ -1,0 +1,67 @@
+"""The commands of docs/start.md print what it shows, on the cluster that `make run` starts."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.integration.dev_cluster import dev, free_base_port
+from tests.integration.test_http_guide import COMMAND
+from tests.repo.sources import ROOT
+
+GUIDE = (ROOT / "docs/start.md").read_text()
+
+
+@contextmanager
+def terminal(command, folder, base):
+    """Runs a command of a page, with the ports of the test's cluster."""
+    (export,) = re.findall(r"(?m)^export .*", GUIDE)
+    script = re.sub(r":740(\d)", lambda port: f":{base + int(port[1])}", f"{export}; {command}")
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen(
+        ["timeout", "90", "bash", "-c", script], cwd=folder, env=environment, **output
+    ) as shell:
+        try:
+            yield shell
+        finally:
+            shell.terminate()
+
+
+def check(printed, shown):
+    """Three dots match any text, and the width of spaces does not count."""
+    pattern = re.escape(" ".join(shown.split())).replace(r"\.\.\.", ".*")
+    assert re.fullmatch(pattern, " ".join(printed.split())), f"{printed}\nis not\n{shown}"
+
+
+def check_next_lines(shell, shown):
+    check("".join(shell.stdout.readline() for _ in shown.splitlines()), shown)
+
+
+def test_the_guide_is_short():
+    """Details belong to the other guides."""
+    assert len(GUIDE.split()) <= 900
+
+
+@pytest.mark.slow
+def test_the_commands_print_what_the_guide_shows(tmp_path):
+    """In order and without pauses. The watch stays open."""
+    base = free_base_port()
+    with dev(tmp_path / ".holdfast", base) as cluster, ExitStack() as stack:
+        for command, shown in COMMAND.findall(GUIDE):
+            leader = cluster.json("shard", "list")[0]["leader"] if command.startswith("kill") else 1
+            shell = stack.enter_context(terminal(command.replace("node-1", f"node-{leader}"), tmp_path, base))
+            if command.startswith("holdfast watch"):
+                check_next_lines(watch := shell, shown)
+            else:
+                check(shell.stdout.read(), shown)
+                assert shell.wait() == 0
+        (later,) = re.findall(r"(?s)```text\n(.*?)```", GUIDE)
+        check_next_lines(watch, later)
+        assert "SIGKILL" in cluster.said("restarting it")
