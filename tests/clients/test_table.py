@@ -25,13 +25,13 @@ from holdfast.v1 import types_pb2
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.host_network import obstacle
 from holdfast_chaos.cluster.layout import free_ports
-from SECURED import command, secured
 
 from tests.certificates import Certificates, variables
 from tests.clients import faults
 from tests.clients.driving import PACKAGES, Driver, Failed, chosen, environment, install
 from tests.integration.example_programs import ROOT, Missing, run
 from tests.integration.process_cluster import eventually, running
+from tests.integration.secured_cluster import command, secured
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first installation takes most of it
 
@@ -88,7 +88,7 @@ def cluster(tmp_path_factory):
         for words in ("shop --hashed --shards 16 --unit 2", "slow --max-rate 20", "ordered --cut b --cut m"):
             started.run(f"namespace create {words} --replicas 1")
         rights = ("shop", "slow", "ordered --prefix a", "ordered --prefix z")
-        token = started.user("tenant", *(f"read write watch -n {right}" for right in rights))
+        token = started.user("tenant", *(f"read write -n {right}" for right in rights))
         started.tenant = variables(started.certificates.client("nobody")._asdict()) | {
             "HOLDFAST_TOKEN": token
         }
@@ -437,7 +437,7 @@ def test_the_program_of_the_readme_runs(name, installed, plain):
 
 
 def test_a_stub_with_the_service_config_waits_out_a_limit(name, start, plain, key):
-    """Without its retry policy, half of these calls would fail. A repeat under a key gets the first answer."""
+    """Without its retry policy, many of these calls fail. A repeat under a key gets the first answer."""
     stub = start(name, plain.endpoints).connect_bare(plain.endpoints)
     calls = [{"key": key, "namespace": "slow", "idempotency_key": f"call-{number}"} for number in range(60)]
     first = stub("bare_increment", **calls[0])
