@@ -19,7 +19,7 @@ from holdfast.v1 import tracing_pb2
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.tracing_pb2_grpc import TracingStub
 from holdfast_chaos.cluster.control_client import command
-from opentelemetry import trace
+from opentelemetry import propagate, trace
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
@@ -186,6 +186,20 @@ def test_the_sdk_traces_keys_lists_and_devices(cluster, collector, program):
         "request > holdfast.increment WRONG_TYPE > increment WRONG_TYPE",
     )
     assert paths(collector, trace_id).count("request > holdfast.put") == 1
+
+
+def test_the_sdk_passes_on_tracestate(cluster, collector, program):
+    """Vendors keep their sampling decisions there."""
+    trace_id, headers = new_header()
+    parent = propagate.extract({**dict(headers), "tracestate": "vendor=x y"})
+    with (
+        holdfast.connect_blocking(cluster.endpoints, timeout_s=20) as client,
+        program.start_as_current_span("request", parent),
+    ):
+        client.put("secret", "secret")
+
+    wait_for(collector, trace_id, "request > holdfast.put > put > disk")
+    assert {span.state for span in collector.spans(trace_id)} == {"vendor=x y"}
 
 
 def test_the_blocking_client_traces_on_its_own_thread_and_on_the_loop(cluster, collector, program):

@@ -108,8 +108,10 @@ class Tracer:
 
 
 def _traceparent(span: trace.Span) -> bytes:
+    """With its tracestate, for `wire.trace_headers`."""
     ids = span.get_span_context()
-    return b"00-%032x-%016x-%02x" % (ids.trace_id, ids.span_id, ids.trace_flags)
+    parent = b"00-%032x-%016x-%02x" % (ids.trace_id, ids.span_id, ids.trace_flags)
+    return b"%b %b" % (parent, ids.trace_state.to_header().encode()) if ids.trace_state else parent
 
 
 def _end(span: trace.Span, problem: BaseException | None) -> None:

@@ -13,6 +13,7 @@ from holdfast._session.router import Router
 from holdfast._session.streams.stream_pool import StreamPool
 from holdfast._shared.any_node import call_any
 from holdfast._shared.network.channels import Channels, describe, refusal_of
+from holdfast._shared.protocol.wire import trace_headers
 from holdfast._shared.retry import Policy
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -65,10 +66,14 @@ async def call(
         began = clock()
         limit_s = min(left_s, waits_s + min(ATTEMPT_S_MAX, max(ATTEMPT_S_MIN, ATTEMPT_SHARE * timeout_s)))
         data = repeated(1 + int(1000 * (began - doubt_began))) if repeated and doubt_began else request
-        parent = tracer.traceparent().decode() if tracer else ""
+        traced = trace_headers(tracer.traceparent()) if tracer else {}
         try:
             return await session.channels.call(
-                address, method, data, limit_s, (("traceparent", parent),) if parent else ()
+                address,
+                method,
+                data,
+                limit_s,
+                tuple((name, value.decode()) for name, value in traced.items()),
             )
         except (aio.AioRpcError, asyncio.CancelledError) as problem:
             failure = failure_of(session, address, problem)

@@ -101,9 +101,14 @@ def kind_name(kind: Kind) -> str:
     )
 
 
+def trace_headers(parent: bytes) -> dict[str, bytes]:
+    """parent: empty, or a traceparent that a space and a tracestate may follow."""
+    return dict(zip(("traceparent", "tracestate"), parent.split(maxsplit=1), strict=False))
+
+
 def traces(found: Iterable[tuple[int, bytes]]) -> bytes:
     """StreamRequest.traces, to append to a frame. found: sequences, each with a traceparent."""
-    listed = [pb.OperationTrace(sequence=sequence, traceparent=parent) for sequence, parent in found]
+    listed = [pb.OperationTrace(sequence=sequence, **trace_headers(parent)) for sequence, parent in found]
     return StreamRequest(traces=listed).SerializeToString()
 
 
