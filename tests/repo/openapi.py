@@ -28,6 +28,7 @@ SCALARS = {
     **dict.fromkeys((Field.TYPE_UINT64, Field.TYPE_FIXED64), UINT64),
 }
 FAILURE = {"$ref": "#/components/responses/Failure"}
+IDEMPOTENCY_KEY = {"$ref": "#/components/parameters/IdempotencyKey"}
 TIMEOUT = {"$ref": "#/components/parameters/Timeout"}
 BY_HAND = Path(__file__).with_name("openapi.yaml").read_text()
 EXAMPLES = yaml.safe_load(BY_HAND)["x-examples"]
@@ -114,12 +115,13 @@ def operation(service, method, comment, example):
         "content": {kind: {"schema": reference(method.output_type)}},
     }
     body = {"schema": reference(method.input_type)} | ({} if example is None else {"example": example})
+    writes_keys = service.name == "Cache" and "request_id" in method.input_type.fields_by_name
     found = {
         "operationId": service.name + method.name,
         "summary": re.split(r"(?<=\.)\s", comment)[0].replace("\n", " "),
         "description": comment,
         "tags": [service.name],
-        "parameters": [TIMEOUT],
+        "parameters": [TIMEOUT, IDEMPOTENCY_KEY] if writes_keys else [TIMEOUT],
         "requestBody": {"required": True, "content": {kind: body}},
         "responses": {"200": success, "default": FAILURE},
     }

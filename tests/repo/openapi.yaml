@@ -98,6 +98,7 @@ paths:
           in: header
           description: SESSION:SEQUENCE:NOT_AFTER_MS makes the write safe to repeat. See the schema RequestId.
           schema: {type: string, pattern: "^[0-9a-fA-F]{32}:[0-9]{1,19}:[0-9]{1,18}$"}
+        - &idempotency_key {$ref: "#/components/parameters/IdempotencyKey"}
       requestBody: {required: true, content: *value}
       responses:
         "201":
@@ -110,7 +111,7 @@ paths:
       operationId: KeysDelete
       summary: Deletes a key.
       tags: [Keys]
-      parameters: [*request_id]
+      parameters: [*request_id, *idempotency_key]
       responses:
         "204":
           description: The key does not exist any more, or never did.
@@ -157,6 +158,11 @@ components:
   securitySchemes:
     token: {type: http, scheme: bearer, description: An API token. Not needed while rights are off.}
   parameters:
+    IdempotencyKey:
+      name: Idempotency-Key
+      in: header
+      description: A new random text for each write. Its repeats within 60 s take effect once. Excludes a request id.
+      schema: {type: string, pattern: "^[!-~]{1,255}$"}
     Timeout:
       name: Connect-Timeout-Ms
       in: header
