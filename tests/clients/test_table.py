@@ -376,7 +376,7 @@ def test_the_file_of_the_token_is_read_again(name, installed, cluster, tmp_path)
         client = driver.connect(namespace="shop")
         assert refusal(client, "get", key="k") in {"PERMISSION_DENIED", "UNKNOWN_NAMESPACE"}
         token.write_text(cluster.tenant["HOLDFAST_TOKEN"])
-        cluster.run(f"user delete stranger-{name} --yes")
+        cluster.run(f"user delete stranger-{name}")
         eventually(lambda: not client.send("get", key="k").exception(), "the new token is used")
 
 

@@ -7,6 +7,7 @@ raft/holdfast_raft/v1.
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -16,11 +17,16 @@ import openapi
 
 ROOT = Path(__file__).resolve().parents[2]
 OPENAPI = ROOT / "cachenode/holdfast_node/web/openapi.json"
+GO_STUBS = ROOT / "client/go/holdfastv1"
 HOMES = {"holdfast": "client", "holdfast_raft": "raft", "holdfast_node": "cachenode"}
 # Generated code runs on runtimes that are no older than its generator, and for Python on later major versions
 # too (protobuf.dev/support/cross-version-runtime-guarantee). So this is the generator of the lowest grpcio
 # and protobuf in pyproject.toml. It needs protobuf 5 and has no wheels for Python 3.13, so uv runs it apart.
 GENERATOR = ("--python", "3.11", "--with", "grpcio-tools==1.64.1")
+PROTOC = (
+    sys.executable, "-m", "uv", "run", "--quiet", "--isolated", "--no-project", *GENERATOR,
+    "python", "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}",
+)  # fmt: skip
 
 
 def generate(target: Path) -> None:
@@ -28,8 +34,7 @@ def generate(target: Path) -> None:
     sources = sorted(str(p.relative_to(ROOT / "proto")) for p in (ROOT / "proto").rglob("*.proto"))
     subprocess.run(
         [
-            sys.executable, "-m", "uv", "run", "--quiet", "--isolated", "--no-project", *GENERATOR,
-            "python", "-m", "grpc_tools.protoc", f"-I{ROOT / 'proto'}",
+            *PROTOC,
             f"--python_out={target}", f"--grpc_python_out={target}",
             f"--descriptor_set_out={target / 'descriptors'}", "--include_source_info",
             f"--mypy_out=quiet:{target}", f"--mypy_grpc_out=quiet:{target}", *sources,
@@ -37,6 +42,21 @@ def generate(target: Path) -> None:
         check=True,
         env={**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"},  # mypy-protobuf
     )  # fmt: skip
+
+
+def go_differences(made: Path, *, write: bool) -> list[Path]:
+    """The stubs of the Go module that differ. Its go.mod names the plugins."""
+    if not shutil.which("go"):
+        print("SKIPPED: the stubs of client/go: Go is not installed", file=sys.stderr)
+        return []
+    subprocess.run(["go", "build", "-trimpath", "-o", f"{made}/", "tool"], cwd=GO_STUBS.parent, check=True)
+    flags = [f for n in ("go", "go-grpc") for f in (f"--plugin={made}/protoc-gen-{n}", f"--{n}_out={made}")]
+    subprocess.run([*PROTOC, *flags, *sorted(ROOT.glob("proto/holdfast/v1/*.proto"))], check=True)
+    old, new = ({p.name: p.read_bytes() for p in top.rglob("*.pb.go")} for top in (GO_STUBS, made))
+    if write:
+        shutil.rmtree(GO_STUBS, ignore_errors=True)
+        shutil.copytree(made / "holdfast/v1", GO_STUBS)
+    return [GO_STUBS / name for name in sorted(old | new) if old.get(name) != new.get(name)]
 
 
 def is_wanted(path: Path) -> bool:
@@ -50,10 +70,10 @@ def is_wanted(path: Path) -> bool:
 def main() -> int:
     """Entry point. Exit status 1: a committed stub differs."""
     write = "--write" in sys.argv
-    differing = []
     with tempfile.TemporaryDirectory() as folder:
         made = Path(folder)
         generate(made)
+        differing = go_differences(made / "go", write=write)
         text = openapi.document((made / "descriptors").read_bytes())
         if not OPENAPI.exists() or OPENAPI.read_text() != text:
             differing.append(OPENAPI)

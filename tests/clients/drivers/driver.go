@@ -1,0 +1,246 @@
+// The driver of the Go module and of its generated stub. See ../README.md.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+
+	"holdfast.invalid/holdfast"
+	pb "holdfast.invalid/holdfast/holdfastv1"
+)
+
+type object = map[string]any
+
+// latin is bytes, which JSON has as Latin-1.
+type latin string
+
+func (l *latin) UnmarshalText(text []byte) error {
+	*l = latin(each([]rune(string(text)), func(r rune) byte { return byte(r) }))
+	return nil
+}
+
+func (l latin) MarshalText() ([]byte, error) {
+	return []byte(string(each([]byte(l), func(b byte) rune { return rune(b) }))), nil
+}
+
+func each[A, B any](all []A, convert func(A) B) []B {
+	converted := []B{}
+	for _, one := range all {
+		converted = append(converted, convert(one))
+	}
+	return converted
+}
+
+type request struct {
+	ID, Count                                                                      int
+	Client, Op, Endpoints, Namespace, Level, Call, Service_config, Idempotency_key string
+	Key, Value, Prefix                                                             latin
+	Keys                                                                           []latin
+	Items                                                                          map[latin]latin
+	Token                                                                          []byte
+	Timeout_ms, Bound_ms                                                           time.Duration
+	TTL_ms                                                                         *float64
+	If_absent, If_present                                                          bool
+	Exists                                                                         *bool
+	Compares, Then, Otherwise                                                      []request
+	By                                                                             int64                `json:",string"`
+	Revision                                                                       uint64               `json:",string"`
+	If_revision                                                                    *holdfast.IfRevision `json:",string"`
+	Initial                                                                        *holdfast.Initial    `json:",string"`
+	Minimum                                                                        *holdfast.Minimum    `json:",string"`
+	Maximum                                                                        *holdfast.Maximum    `json:",string"`
+}
+
+func given[T any](option *T) []any {
+	if option == nil {
+		return nil
+	}
+	return []any{*option}
+}
+
+func options[T any](r request) []T {
+	all := slices.Concat(given(r.If_revision), given(r.Initial), given(r.Minimum), given(r.Maximum))
+	if r.TTL_ms != nil {
+		all = append(all, holdfast.TTL(*r.TTL_ms*1e6))
+	}
+	if r.If_absent {
+		all = append(all, holdfast.IfExists(false))
+	}
+	if r.If_present {
+		all = append(all, holdfast.IfExists(true))
+	}
+	return each(all, func(option any) T { return option.(T) })
+}
+
+func compare(r request) holdfast.Compare {
+	if r.Exists != nil {
+		return holdfast.Exists(string(r.Key), *r.Exists)
+	}
+	return holdfast.HasRevision(string(r.Key), r.Revision)
+}
+
+func step(r request) holdfast.Op {
+	key := string(r.Key)
+	return map[string]holdfast.Op{"get": holdfast.OpGet(key), "put": holdfast.OpPut(key, []byte(r.Value)),
+		"delete": holdfast.OpDelete(key), "increment": holdfast.OpIncrement(key, r.By)}[r.Op]
+}
+
+func number(value any, err error) (any, error) { return fmt.Sprint(value), err }
+
+var clients sync.Map
+
+func say(line object) { json.NewEncoder(os.Stdout).Encode(line) }
+
+func perform(ctx context.Context, r request) (_ any, err error) {
+	found, _ := clients.Load(r.Client)
+	c, _ := found.(*holdfast.Client)
+	stub, _ := found.(pb.CacheClient)
+	key, value := string(r.Key), []byte(r.Value)
+	name := &pb.Key{Namespace: r.Namespace, Name: &pb.Key_Key{Key: []byte(key)}}
+	level := map[string]holdfast.Level{"SESSION": holdfast.Session, "ANY": holdfast.Any,
+		"BOUNDED": holdfast.Bounded(r.Bound_ms * time.Millisecond)}[r.Level]
+	switch r.Op {
+	case "connect":
+		c, err = holdfast.Connect(holdfast.Config{Endpoints: r.Endpoints, Namespace: r.Namespace, Timeout: r.Timeout_ms * 1e6})
+		clients.Store(r.Client, c)
+	case "close":
+		c.Close()
+	case "get":
+		item, err := c.Get(ctx, key, level)
+		if item == nil {
+			return nil, err
+		}
+		return object{"value": latin(item.Value), "revision": fmt.Sprint(item.Revision), "ttl_ms": item.TTL / 1e6}, err
+	case "put":
+		return number(c.Put(ctx, key, value, options[holdfast.PutOption](r)...))
+	case "delete":
+		return c.Delete(ctx, key, options[holdfast.IfRevision](r)...)
+	case "increment":
+		return number(c.Increment(ctx, key, r.By, options[holdfast.IncrementOption](r)...))
+	case "compare_and_set":
+		return number(c.CompareAndSet(ctx, key, r.Revision, value, options[holdfast.TTL](r)...))
+	case "touch":
+		err = c.Touch(ctx, key, options[holdfast.TTL](r)...)
+	case "txn":
+		done, err := c.Txn(ctx, holdfast.Txn{If: each(r.Compares, compare), Then: each(r.Then, step), Else: each(r.Otherwise, step)})
+		return object{"succeeded": done.GetSucceeded(), "values": each(done.GetResults(), func(result *pb.Result) any {
+			if result.Value == nil {
+				return nil
+			}
+			return latin(result.Value)
+		})}, err
+	case "get_many":
+		items, err := c.GetMany(ctx, each(r.Keys, func(key latin) string { return string(key) }), level)
+		return each(items, func(item *holdfast.Item) any {
+			if item == nil {
+				return nil
+			}
+			return latin(item.Value)
+		}), err
+	case "put_many":
+		values := map[string][]byte{}
+		for key, value := range r.Items {
+			values[string(key)] = []byte(value)
+		}
+		err = c.PutMany(ctx, values, options[holdfast.TTL](r)...)
+	case "scan":
+		pairs := [][]latin{}
+		for item, err := range c.Scan(ctx, string(r.Prefix), level) {
+			if err != nil {
+				return nil, err
+			}
+			pairs = append(pairs, []latin{latin(item.Key), latin(item.Value)})
+		}
+		return pairs, nil
+	case "delete_prefix":
+		return c.DeletePrefix(ctx, string(r.Prefix))
+	case "export_token":
+		return c.SessionToken()
+	case "import_token":
+		err = c.MergeSessionToken(r.Token)
+	case "watch":
+		err = watch(ctx, c, r)
+	case "shards":
+		answer, err := pb.NewPlacementClient(c.Conn()).GetMap(ctx, &pb.GetMapRequest{})
+		return len(answer.GetMap().GetShards()), err
+	case "connect_bare":
+		conn, err := grpc.NewClient(r.Endpoints, grpc.WithDefaultServiceConfig(r.Service_config),
+			grpc.WithTransportCredentials(insecure.NewCredentials()))
+		clients.Store(r.Client, pb.NewCacheClient(conn))
+		return nil, err
+	case "bare_increment":
+		ctx = metadata.AppendToOutgoingContext(ctx, "idempotency-key", r.Idempotency_key)
+		answer, err := stub.Increment(ctx, &pb.IncrementRequest{Key: name, Increment: &pb.Increment{By: 1}})
+		return number(answer.GetNumber(), err)
+	case "repeat":
+		for ; r.Count > 0 && err == nil; r.Count-- {
+			switch {
+			case c != nil && r.Call == "get":
+				_, err = c.Get(ctx, key)
+			case c != nil:
+				_, err = c.Put(ctx, key, value)
+			case r.Call == "get":
+				_, err = stub.Get(ctx, &pb.GetRequest{Key: name})
+			default:
+				_, err = stub.Put(ctx, &pb.PutRequest{Key: name, Put: &pb.Put{Value: value}})
+			}
+		}
+	default:
+		panic(r.Op)
+	}
+	return nil, err
+}
+
+func watch(ctx context.Context, c *holdfast.Client, r request) error {
+	all := c.Watch(ctx, string(r.Prefix))
+	if r.Key != "" {
+		all = c.WatchKey(ctx, string(r.Key))
+	}
+	for changes, err := range all {
+		if err != nil {
+			return err
+		}
+		if changes.StartOver {
+			say(object{"id": r.ID, "event": object{"kind": "START_OVER"}})
+		}
+		for _, e := range changes.Events {
+			say(object{"id": r.ID, "event": object{"kind": short(e.Kind), "key": latin(e.Key), "value": latin(e.Value)}})
+		}
+		if changes.CaughtUp {
+			say(object{"id": r.ID, "event": object{"kind": "CAUGHT_UP"}})
+		}
+	}
+	return nil
+}
+
+func short(name fmt.Stringer) string { return strings.SplitN(name.String(), "_", 2)[1] }
+
+func main() {
+	for input := json.NewDecoder(os.Stdin); input.More(); {
+		var r request
+		if err := input.Decode(&r); err != nil {
+			panic(err)
+		}
+		go func() {
+			result, err := perform(context.Background(), r)
+			if why, ok := errors.AsType[*holdfast.Error](err); ok {
+				say(object{"id": r.ID, "error": object{"reason": short(why.Reason), "outcome": short(why.Outcome), "message": why.Message}})
+			} else if err != nil {
+				say(object{"id": r.ID, "error": object{"message": err.Error()}})
+			} else {
+				say(object{"id": r.ID, "ok": result})
+			}
+		}()
+	}
+}
