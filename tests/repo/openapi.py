@@ -115,7 +115,7 @@ def operation(service, method, comment, example):
         "content": {kind: {"schema": reference(method.output_type)}},
     }
     body = {"schema": reference(method.input_type)} | ({} if example is None else {"example": example})
-    writes_keys = service.name == "Cache" and "request_id" in method.input_type.fields_by_name
+    writes_keys = service.name == "Cache" and not method.name.startswith(("Get", "Scan", "History"))
     found = {
         "operationId": service.name + method.name,
         "summary": re.split(r"(?<=\.)\s", comment)[0].replace("\n", " "),
