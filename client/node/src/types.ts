@@ -1,0 +1,43 @@
+// What callers pass and get.
+import type { Event__Output } from "../generated/holdfast/v1/Event";
+import type { Unprefixed } from "./wire";
+
+/** A string is stored as UTF-8. */
+export type Bytes = string | Uint8Array;
+/** A number must be a safe integer. */
+export type Integer = bigint | number;
+/** Names of PEM files, and the name in the nodes' certificates if it is not the endpoint's host. */
+export type Tls = { ca?: string; cert?: string; key?: string; serverName?: string };
+/** For all attempts of one request or page together. Default: 5000, at most 300000. */
+export type Timeout = { timeoutMs?: number };
+/** The defaults are HOLDFAST_ENDPOINTS, HOLDFAST_TLS_*, HOLDFAST_TOKEN and HOLDFAST_TOKEN_FILE. */
+export type ConnectOptions = Timeout & {
+  endpoints?: string | readonly string[];
+  namespace?: string;
+  tls?: Tls | boolean;
+  apiToken?: string;
+  apiTokenFile?: string;
+};
+export type ReadOptions = Timeout &
+  ({ level?: "LINEARIZABLE" | "SESSION" | "ANY"; boundMs?: never } | { level: "BOUNDED"; boundMs: number });
+/** At least 10. Absent: the key does not expire. */
+export type Ttl = { ttlMs?: number };
+export type DeleteOptions = { ifRevision?: Integer };
+export type PutOptions = Ttl & DeleteOptions & { ifAbsent?: boolean; ifPresent?: boolean };
+/** `by` is 1 by default. `initial` and `ttlMs` count only if the key does not exist. */
+export type IncrementOptions = Ttl & { by?: Integer; initial?: Integer; minimum?: Integer; maximum?: Integer };
+/** Without the snapshot, a watch that falls too far behind fails with COMPACTED. The signal ends the loop. */
+export type WatchOptions = { snapshot?: boolean; signal?: AbortSignal };
+export type Compare = { key: Bytes; exists: boolean } | { key: Bytes; revision: Integer };
+export type Step =
+  | { op: "get"; key: Bytes }
+  | ({ op: "put"; key: Bytes; value: Bytes } & PutOptions)
+  | ({ op: "delete"; key: Bytes } & DeleteOptions)
+  | ({ op: "increment"; key: Bytes } & IncrementOptions);
+/** For each step that ran: the value that a get has found, or the sum of an increment. */
+export type TxnResult = { succeeded: boolean; results: { revision: bigint; value?: Buffer; sum?: bigint }[] };
+export type Item = { key: Buffer; value: Buffer; revision: bigint; ttlMs?: number };
+/** START_OVER: forget all keys. They follow as SNAPSHOT, and are complete at CAUGHT_UP. */
+export type WatchEvent =
+  | { kind: "START_OVER" | "CAUGHT_UP"; key?: never; value?: never }
+  | { kind: Unprefixed<Event__Output["kind"]>; key: Buffer; value?: Buffer; revision: bigint };

@@ -1,0 +1,97 @@
+// The driver of client/node: see ../README.md.
+import { createInterface } from "node:readline";
+import grpc from "@grpc/grpc-js";
+import loader from "@grpc/proto-loader";
+import { connect, Holdfast, protoDirectory } from "holdfast-client";
+
+const format = { includeDirs: [protoDirectory], longs: String, enums: String, defaults: true };
+const stubs = (file) => grpc.loadPackageDefinition(loader.loadSync(`holdfast/v1/${file}.proto`, format)).holdfast.v1;
+const insecure = grpc.credentials.createInsecure();
+const clients = new Map();
+const bytes = (text) => Buffer.from(text, "latin1");
+const text = (value) => value?.toString("latin1") ?? null;
+const print = (line) =>
+  console.log(JSON.stringify(line, (_, value) => (typeof value === "bigint" ? `${value}` : value)));
+const unary = (stub, method, ...given) =>
+  new Promise((resolve, reject) =>
+    stub[method](...given, (error, answer) => (error ? reject(error) : resolve(answer))),
+  );
+
+function converted(name, value) {
+  if (["key", "value", "prefix"].includes(name)) return bytes(value);
+  if (["revision", "if_revision", "by", "initial", "minimum", "maximum"].includes(name)) return BigInt(value);
+  return ["compares", "then", "otherwise"].includes(name) ? value.map(fields) : value;
+}
+
+function fields(request) {
+  const camel = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
+  return Object.fromEntries(Object.entries(request).map(([name, value]) => [camel(name), converted(name, value)]));
+}
+
+const operations = {
+  connect: (_, options, { client }) => void clients.set(client, connect(options)),
+  close: (client) => client.close(),
+  async get(client, { key, ...options }) {
+    const item = await client.get(key, options);
+    return item && { value: text(item.value), revision: item.revision, ttl_ms: item.ttlMs ?? 0 };
+  },
+  put: (client, { key, value, ...options }) => client.put(key, value, options),
+  delete: (client, { key, ...options }) => client.delete(key, options),
+  increment: (client, { key, ...options }) => client.increment(key, options),
+  compare_and_set: (client, { key, revision, value, ...options }) =>
+    client.compareAndSet(key, revision, value, options),
+  touch: (client, { key, ttlMs }) => client.touch(key, ttlMs),
+  async txn(client, { compares, then, otherwise }) {
+    const { succeeded, results } = await client.txn(compares, then, otherwise);
+    return { succeeded, values: results.map(({ value }) => text(value)) };
+  },
+  get_many: async (client, { keys, ...options }) =>
+    (await client.getMany(keys.map(bytes), options)).map((item) => text(item?.value)),
+  put_many: (client, { items, ...options }) =>
+    client.putMany(
+      Object.entries(items).map((pair) => pair.map(bytes)),
+      options,
+    ),
+  async scan(client, { prefix, ...options }) {
+    const pairs = [];
+    for await (const { key, value } of client.scan(prefix, options)) pairs.push([text(key), text(value)]);
+    return pairs;
+  },
+  delete_prefix: (client, { prefix }) => client.deletePrefix(prefix),
+  export_token: (client) => client.exportToken().toString("base64"),
+  import_token: (client, { token }) => client.importToken(Buffer.from(token, "base64")),
+  async watch(client, keys, { id }) {
+    for await (const { kind, key, value } of client.watch(keys)) {
+      print({ id, event: { kind, key: text(key), value: text(value) } });
+    }
+  },
+  async shards(client) {
+    const stub = new (stubs("placement").Placement)("", insecure, { channelOverride: await client.channel() });
+    return (await unary(stub, "GetMap", {})).map.shards.length;
+  },
+  connect_bare(_, { endpoints, serviceConfig }, { client }) {
+    const options = { "grpc.service_config": serviceConfig, "grpc.enable_http_proxy": 0 };
+    clients.set(client, new (stubs("cache").Cache)(endpoints, insecure, options));
+  },
+  async bare_increment(stub, { idempotencyKey, ...key }) {
+    const metadata = grpc.Metadata.fromHttp2Headers({ "idempotency-key": idempotencyKey });
+    return (await unary(stub, "Increment", { key, increment: { by: 1 } }, metadata)).number;
+  },
+  async repeat(client, { call, key, value, count }) {
+    for (let done = 0; done < count; done++) {
+      if (client instanceof Holdfast) await (call === "get" ? client.get(key) : client.put(key, value));
+      else await unary(client, call, { key: { key }, put: { value } });
+    }
+  },
+};
+
+const input = createInterface({ input: process.stdin });
+input.on("close", () => process.exit());
+input.on("line", async (line) => {
+  const { id, client, op, ...request } = JSON.parse(line);
+  try {
+    print({ id, ok: (await operations[op](clients.get(client), fields(request), { id, client })) ?? null });
+  } catch ({ reason, outcome, message }) {
+    print({ id, error: { reason, outcome, message } });
+  }
+});

@@ -1,0 +1,27 @@
+"""The npm package of client/node."""
+
+import shutil
+from pathlib import Path
+
+from tests.clients.languages import DRIVERS, Installed, readme_program
+from tests.integration.example_programs import ROOT, need, run
+
+NPM = ("npm", "--no-audit", "--no-fund", "--prefer-offline")
+
+
+def install(home: Path) -> Installed:
+    need("nodejs npm", shutil.which("node"), shutil.which("npm"))
+    checkout = home / "checkout"
+    package = checkout / "client/node"
+    outputs = shutil.ignore_patterns("node_modules", "dist", "generated")
+    shutil.copytree(ROOT / "client/node", package, ignore=outputs)
+    shutil.copytree(ROOT / "proto", checkout / "proto")
+    (home / "package.json").write_text("{}")
+    run(*NPM, "ci", "--prefix", package, cwd=home)
+    run(*NPM, "install", "--install-links", package, cwd=home)
+    (home / "first.mjs").write_text(readme_program(package / "README.md", "js"))
+    shutil.rmtree(checkout)  # the project must not need it
+    shutil.copy(DRIVERS / "driver.mjs", home)
+    return Installed(
+        ["node", f"{home}/driver.mjs"], ["node", f"{home}/first.mjs"], "SNAPSHOT device/17/mode eco"
+    )
