@@ -100,6 +100,8 @@ chaos-mqtt: setup #: 1000 MQTT devices: the time to a delta, then restarts of br
 	$(PY) -m holdfast_chaos mqtt $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 conformance: setup #: six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
+clients: setup #: the packages and bare stubs under long faults, and what a package costs; prints targets (ARGS=--help)
+	$(PY) -m tests.clients $(ARGS)
 fuzz-http: setup #: validate the OpenAPI file, and let schemathesis try it on a real node: EXAMPLES=100 of each method, SEED=
 	$(PY) -m tests.fuzz.http_api --examples $(or $(EXAMPLES),100) $(if $(SEED),--seed $(SEED)) $(ARGS)
 example: setup #: an HTTP service over PostgreSQL, without and with the cache, under load; draws the difference
@@ -128,4 +130,4 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 
 .PHONY: help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
-  chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions
+  chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions clients lint-clients

@@ -64,6 +64,7 @@ var reasons = map[codes.Code]pb.Reason{
 var transient = []pb.Reason{
 	pb.Reason_REASON_NOT_LEADER, pb.Reason_REASON_WRONG_SHARD, pb.Reason_REASON_BUSY, pb.Reason_REASON_LAGGING,
 	pb.Reason_REASON_NO_QUORUM, pb.Reason_REASON_DEADLINE, pb.Reason_REASON_STOPPED, pb.Reason_REASON_LEADERSHIP_LOST,
+	pb.Reason_REASON_DISK_FULL, // its leader hands over to another node
 }
 
 func elapsedMs() int64 { return time.Since(started).Milliseconds() }
@@ -192,9 +193,7 @@ func (c *Client) write(ctx context.Context, k *call, key *pb.Key, id **pb.Reques
 	if failure == nil {
 		return nil
 	}
-	// The shard records these two answers, so they hold for all attempts.
-	recorded := failure.Reason == pb.Reason_REASON_CONDITION_FAILED || failure.Reason == pb.Reason_REASON_WRONG_TYPE
-	if k.begun || k.doubts > 0 && !recorded {
+	if k.begun || k.doubts > 0 { // also after a failed condition: an earlier attempt may still arrive
 		failure.Outcome = Unknown
 	}
 	return failure

@@ -17,6 +17,7 @@ from tests.clients.languages import Installed
 from tests.integration.example_programs import ROOT
 
 PACKAGES = ("go", "node", "java")
+NAMES = ("python", *PACKAGES, "rust", "curl")
 SERVICE_CONFIG = (ROOT / "proto/holdfast/v1/service_config.json").read_text()
 PATIENT_MS = 60_000
 ANSWER_S = 150
@@ -25,6 +26,8 @@ ANSWER_S = 150
 def chosen(*names: str) -> list[str]:
     """Those that the variable CLIENTS permits."""
     wanted = os.environ.get("CLIENTS")
+    if wanted and not set(wanted.split(",")) <= set(NAMES):
+        raise ValueError(f"CLIENTS is {wanted!r}: choose among {','.join(NAMES)}")
     return [name for name in names if not wanted or name in wanted.split(",")]
 
 

@@ -58,6 +58,8 @@ def say(**line):
 
 async def perform(number, name, op, given):
     client = clients.get(name)
+    if "ttl_ms" in given:  # the SDK's own `ttl_ms` is the field of the proto, where 0 means no expiry
+        given["ttl"] = given.pop("ttl_ms") / 1000
     match op:
         case "connect":
             if "timeout_ms" in given:

@@ -1,0 +1,120 @@
+"""Runs the faults at full length and measures what a package costs. Prints each figure beside its target.
+
+The variable CLIENTS selects among python, go, node, java, rust and curl. Exit status 1: a target was missed,
+or a client could not be installed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import itertools
+import shutil
+import statistics
+import tempfile
+import time
+from pathlib import Path
+
+from holdfast_chaos.cluster.cluster import Cluster
+
+from tests.clients import faults
+from tests.clients.driving import PACKAGES, Client, Driver, chosen, install
+from tests.integration.example_programs import Missing
+from tests.integration.process_cluster import running
+
+PARTS = (*faults.FAULTS, "cost")
+BARE = ("python", "rust", "curl")
+PAIRS = 40
+CALLS = 50
+WARM_UP_CALLS = 3000
+
+missed: list[str] = []
+
+
+def report(part: str, client: str, figure: str, target: str, is_met: bool) -> None:
+    print(f"{part:16}{client:12}{figure:62} {target:22}{'ok' if is_met else 'MISSED'}", flush=True)  # noqa: T201
+    if not is_met:
+        missed.append(part)
+
+
+def figures(fault, stage: faults.Stage, load: faults.Load):
+    """Yields figure, target, and whether that is met."""
+    problems, ends = faults.problems(fault, load), [end for _, end in load.calls]
+    counts = f"{len(ends)} calls, {len(load.failures)} failed, {len(load.wrong_counters)} wrong counters"
+    target = "only refusals" if fault is faults.outage else "none"
+    yield counts if load.is_bare else f"{counts}, {len(load.gaps)} gaps", target, not problems
+    yield from ((problem, "", False) for problem in problems[:3])
+    if fault is faults.freeze and not load.is_bare:
+        pause = max(later - earlier for earlier, later in itertools.pairwise(ends))
+        slowest = max(end - began for began, end in load.calls)
+        yield f"longest pause {pause:.2f} s (slowest call {slowest:.2f} s)", "at most 3 s", pause <= 3
+    elif fault is faults.cut_off:
+        rate = sum(stage.began + 3 <= end < stage.ended for end in ends) / (stage.ended - stage.began - 3)
+        share = rate * faults.PACE_S / faults.CALLERS
+        yield f"{rate:.1f} calls a second after 3 s: {share:.0%} of the pace", "at least 90%", share >= 0.9
+    elif fault is faults.outage:
+        late = min(end for end in ends if end > stage.began) - stage.ended
+        yield f"first success {late:+.2f} s after a majority was ready", "at most 2 s", late <= 2
+
+
+async def run_faults(home: Path, commands: dict[str, list[str]], titles: list[str]) -> None:
+    packages, bare = (
+        {n: c for n, c in commands.items() if n in kind} for kind in (("python", *PACKAGES), BARE)
+    )
+    async with faults.staged(Cluster(home), packages, bare, is_full=True) as stage:
+        for title in titles:
+            for name, load in (await stage.run(faults.FAULTS[title])).items():
+                for figure in figures(faults.FAULTS[title], stage, load):
+                    report(title, name, *figure)
+
+
+def call_us(client: Client, call: str, count: int = CALLS) -> float:
+    began = time.perf_counter()
+    client("repeat", call=call, key="key", value="v" * 100, count=count)
+    return 1e6 * (time.perf_counter() - began) / count
+
+
+def measure_cost(name: str, command: list[str], endpoint: str) -> None:
+    """One caller and one node, where the client's share of a call is greatest."""
+    with Driver(command, endpoint) as driver:
+        both = driver.connect(None), driver.connect_bare(endpoint)
+        for client in both:
+            call_us(client, "put", WARM_UP_CALLS // 10)
+            call_us(client, "get", WARM_UP_CALLS)
+        for call in ("get", "put"):
+            orders = [1, -1] * (PAIRS // 2)
+            pairs = [[call_us(client, call) for client in both[::order]][::order] for order in orders]
+            low, more, high = statistics.quantiles(package / stub - 1 for package, stub in pairs)
+            stub_us = statistics.median(stub for _, stub in pairs)
+            figure = (
+                f"{call} {more:+.1%} over the stub's {stub_us:.0f} us (quartiles {low:+.0%}, {high:+.0%})"
+            )
+            report("cost", name, figure, "at most +10%", more <= 0.1)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="make clients ARGS=", description=__doc__)
+    parser.add_argument("parts", nargs="*", help=f"of {', '.join(PARTS)}; default: all")
+    parts = parser.parse_args().parts or PARTS
+    if unknown := set(parts) - set(PARTS):
+        parser.error(f"{', '.join(unknown)}: the parts are {', '.join(PARTS)}")
+    titles = [title for title in faults.FAULTS if title in parts]
+    home, commands = Path(tempfile.mkdtemp(prefix="holdfast-clients-")), {}
+    for name in chosen(*PACKAGES, *(BARE if titles else ())):
+        try:
+            commands[name] = install(name, home).driver
+        except Missing as missing:
+            report("install", name, str(missing), "", False)
+    if titles:
+        asyncio.run(run_faults(home / "faults", commands, titles))
+    if "cost" in parts:
+        with running(home / "cost", nodes=1) as cluster:
+            for name in filter(commands.__contains__, PACKAGES):
+                measure_cost(name, commands[name], cluster.endpoints)
+    if missed:
+        raise SystemExit(f"{len(missed)} missed. The logs of the nodes are in {home}")
+    shutil.rmtree(home)
+
+
+if __name__ == "__main__":
+    main()
