@@ -24,12 +24,17 @@ def go(home: Path) -> Command:
 
 
 def java(home: Path) -> Command:
-    return [*examples.compile_java(home, DRIVERS / "Driver.java"), "Driver"]
+    examples.need("default-jdk-headless maven", shutil.which("javac"), shutil.which("mvn"))
+    shutil.copytree(DRIVERS, home, dirs_exist_ok=True)
+    examples.run("mvn", "--batch-mode", "--quiet", "compile", cwd=home)
+    return ["java", *examples.QUICK, "-cp", f"{home}/target/classes:{home}/target/dependency/*", "Driver"]
 
 
 def node(home: Path) -> Command:
-    examples.build_node(home)
-    return ["node", str(shutil.copy(DRIVERS / "driver.js", home / "examples/node"))]
+    examples.need("nodejs npm", shutil.which("node"), shutil.which("npm"))
+    shutil.copytree(DRIVERS, home, dirs_exist_ok=True)
+    examples.run("npm", "ci", "--no-audit", "--no-fund", "--prefer-offline", "--ignore-scripts", cwd=home)
+    return ["node", str(home / "driver.js")]
 
 
 def grpcurl(_: Path) -> Command:

@@ -370,7 +370,7 @@ def test_searches_and_the_fleet_watch_need_the_right_to_read_their_prefix(guarde
 
 def program(language, home, address):
     if language == "go":
-        programs.compile_go(home, programs.EXAMPLES / "go/device")
+        programs.go(programs.EXAMPLES / "go", "build", "-o", home / "bin/device", "./device")
         return [home / "bin/device", address, "lamp-go"]
     if language == "c":
         programs.need("libcurl4-openssl-dev libcjson-dev", Path("/usr/include/cjson").exists())

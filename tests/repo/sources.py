@@ -22,6 +22,7 @@ PACKAGES = {
     "worker": "holdfast_worker",
     "chaos": "holdfast_chaos",
 }
+BUILT = {"__pycache__", "node_modules", "target", "dist", "generated"}
 TEXT = {".py", ".pyi", ".md", ".toml", ".yaml", ".yml", ".proto", ".service", ".json", ".sh", ""}
 
 
@@ -32,7 +33,7 @@ def is_generated(path: Path) -> bool:
 
 def _walk(top: Path) -> Iterator[Path]:
     for path in sorted(top.iterdir()):
-        if path.name == "__pycache__" or path.name.endswith((".egg-info", "_cache")):
+        if path.name in BUILT or path.name.endswith((".egg-info", "_cache")):
             continue
         if path.is_dir():
             yield from _walk(path)

@@ -3,6 +3,8 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"log"
@@ -14,11 +16,12 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"fleet/holdfast"
-	pb "fleet/holdfast/v1"
+	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
 const syncEvery = 5 * time.Minute
@@ -63,10 +66,31 @@ func must(err error) {
 	}
 }
 
+// security is TLS with the files that HOLDFAST_TLS_CA, _CERT and _KEY name. Plaintext if none is set.
+func security() credentials.TransportCredentials {
+	ca, cert, key := os.Getenv("HOLDFAST_TLS_CA"), os.Getenv("HOLDFAST_TLS_CERT"), os.Getenv("HOLDFAST_TLS_KEY")
+	if ca+cert+key == "" {
+		return insecure.NewCredentials()
+	}
+	settings := &tls.Config{}
+	if ca != "" {
+		roots, err := os.ReadFile(ca)
+		must(err)
+		if settings.RootCAs = x509.NewCertPool(); !settings.RootCAs.AppendCertsFromPEM(roots) {
+			log.Fatalf("%s has no certificate in PEM form", ca)
+		}
+	}
+	if cert+key != "" {
+		pair, err := tls.LoadX509KeyPair(cert, key)
+		must(err)
+		settings.Certificates = []tls.Certificate{pair}
+	}
+	return credentials.NewTLS(settings)
+}
+
 func main() {
-	security, err := holdfast.Credentials()
-	must(err)
-	conn, err := grpc.NewClient(os.Args[1], security)
+	// Not holdfast.Connect, which connects to all nodes and reconnects too quickly for a fleet.
+	conn, err := grpc.NewClient(os.Args[1], grpc.WithTransportCredentials(security()))
 	must(err)
 	devices, name, pause := pb.NewDevicesClient(conn), os.Args[2], time.Second
 	settings, point := object{}, "" // a real device keeps these two in one file

@@ -1,0 +1,88 @@
+"""The commands and the program of docs/guide/grpc.md, on real nodes."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from tests.integration.example_programs import ROOT, run
+from tests.integration.process_cluster import ProcessCluster, running
+
+pytestmark = pytest.mark.slow
+
+GUIDE = ROOT / "docs/guide/grpc.md"
+GUIDE_PORTS = {"7400": 1, "7401": 2, "7402": 3}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with running(tmp_path_factory.mktemp("guide")) as cluster:
+        yield cluster
+
+
+def blocks_of(language: str, cluster: ProcessCluster) -> list[str]:
+    """With the addresses of this cluster."""
+    text = GUIDE.read_text().replace("\\\n", "")
+    for port, number in GUIDE_PORTS.items():
+        text = text.replace(f"127.0.0.1:{port}", cluster.nodes[number].address)
+    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
+
+
+def test_the_program_of_the_guide_counts(cluster: ProcessCluster) -> None:
+    """Each run has a new idempotency key."""
+    (program,) = blocks_of("python", cluster)
+
+    printed = [
+        run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"}) for _ in range(2)
+    ]
+
+    assert printed == ["1\n", "2\n"]
+
+
+def commands(cluster: ProcessCluster) -> list[list[str]]:
+    """The plaintext grpcurl and buf commands of the guide."""
+    blocks = blocks_of("console", cluster)
+    lines = [command for block in blocks for command in re.split(r"^\$ ", block, flags=re.MULTILINE)]
+    return [shlex.split(line) for line in lines if line.startswith(("grpcurl -plaintext", "buf curl"))]
+
+
+def runnable(words: list[str]) -> list[str]:
+    """A command as this machine can run it. Without grpcurl, `buf curl` makes the same call."""
+    if words[0] == "grpcurl" and not shutil.which("grpcurl"):
+        data, address, method = words[-3:]
+        words = ["buf", "curl", "--protocol", "grpc", "--http2-prior-knowledge", "-d", data]
+        words.append(f"http://{address}/{method}")
+    return [str(ROOT / ".ci/buf"), *words[1:]] if words[0] == "buf" else words
+
+
+def test_the_commands_of_the_guide_work(cluster: ProcessCluster) -> None:
+    """Each command succeeds in the order of the page. A watch ends after its first answer."""
+    answers = [answer(runnable(words)) for words in commands(cluster)]
+
+    assert "eco" in answers[1]
+    assert len(answers) > 5
+
+
+def answer(words: list[str]) -> str:
+    """What a command prints: all of it, or of a watch the first answer."""
+    with subprocess.Popen(
+        words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, cwd=ROOT
+    ) as command:
+        assert command.stdout
+        assert command.stderr
+        if "Watch/WatchPrefix" in words[-1]:
+            first = next((line for line in command.stdout if re.search("start_over|startOver", line)), "")
+            command.kill()
+            assert first, command.stderr.read()
+            return first
+        printed, problem = command.communicate(timeout=60)
+    if "SKIPPED" in problem:
+        pytest.skip(problem.strip())
+    assert command.returncode == 0, f"{words}\n{problem}"
+    return printed
