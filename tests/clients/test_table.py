@@ -29,6 +29,7 @@ from holdfast_chaos.cluster.layout import free_ports
 from tests.certificates import Certificates, variables
 from tests.clients import faults
 from tests.clients.driving import PACKAGES, Driver, Failed, chosen, environment, install
+from tests.clients.languages import readme_program
 from tests.integration.example_programs import ROOT, Missing, run
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command, secured
@@ -421,6 +422,14 @@ def plain(tmp_path_factory):
     with running(tmp_path_factory.mktemp("plain"), nodes=1) as started:
         command(started, "namespace create slow --max-rate 20 --replicas 1")
         yield started
+
+
+@pytest.mark.parametrize("name", chosen("node"))
+def test_the_service_of_the_main_readme_runs(name, installed, plain):
+    """It ends by itself."""
+    program = re.sub(r'127\.0\.0\.1[^"]*', plain.endpoints, readme_program(ROOT / "README.md", "js"))
+    project = Path(installed(name).driver[-1]).parent
+    assert run("node", "--input-type=module", "-e", program, cwd=project) == "1n\n"
 
 
 @packages

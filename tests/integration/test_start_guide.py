@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
@@ -44,6 +46,18 @@ def check_next_lines(shell, shown):
     check("".join(shell.stdout.readline() for _ in shown.splitlines()), shown)
 
 
+def check_readme(base):
+    """Sends the JSON of its grpcurl commands by HTTP, which needs no tool. Its split is that of the guide."""
+    readme, answer = (ROOT / "README.md").read_text(), {}
+    for body, node, method in re.findall(r"grpcurl -plaintext -d '(.*)' 127.0.0.1:740(\d) (\S+)", readme):
+        url = f"http://127.0.0.1:{base + int(node)}/{method}"
+        request = Request(url, body.encode(), {"content-type": "application/json"})
+        with build_opener(ProxyHandler({})).open(request, timeout=60) as response:
+            answer = json.load(response)
+    assert answer["item"]["valueText"] == "eco"
+    assert re.search(r"(holdfast shard split .*?) +#", readme)[1] in GUIDE
+
+
 def test_the_guide_is_short():
     """Details belong to the other guides."""
     assert len(GUIDE.split()) <= 900
@@ -51,7 +65,7 @@ def test_the_guide_is_short():
 
 @pytest.mark.slow
 def test_the_commands_print_what_the_guide_shows(tmp_path):
-    """In order and without pauses. The watch stays open."""
+    """In order and without pauses. The watch stays open. The README shares the cluster."""
     base = free_base_port()
     with dev(tmp_path / ".holdfast", base) as cluster, ExitStack() as stack:
         for command, shown in COMMAND.findall(GUIDE):
@@ -65,3 +79,4 @@ def test_the_commands_print_what_the_guide_shows(tmp_path):
         (later,) = re.findall(r"(?s)```text\n(.*?)```", GUIDE)
         check_next_lines(watch, later)
         assert "SIGKILL" in cluster.said("restarting it")
+        check_readme(base)
