@@ -32,7 +32,6 @@ from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
 from holdfast_node.cache.results import VALUE_AT, OpResult, success
 from holdfast_node.limits import (
-    IDEMPOTENCY_RECORD_MS,
     REPEAT_RECORD_BYTES,
     REPEAT_SESSION_BYTES,
     REPEAT_SESSION_VALUE_BYTES_MAX,
@@ -43,6 +42,7 @@ from holdfast_node.limits import (
 IDEMPOTENT = b"\0idemkey"
 """Begins the sessions of idempotency keys. Only nodes may use them."""
 _NOT_AFTER_TAG = b"\x18"
+_SWEEP_MS = 250
 _PLAIN = success(0)[VALUE_AT:]
 
 
@@ -79,10 +79,10 @@ def is_below_mark(reason: int, message: str) -> bool:
     return reason == Reason.SEQUENCE_REUSED and " is below " in message
 
 
-def as_idempotent(op: Op, data: bytes, stamp_ms: int) -> Op:
-    """An attempt that is in time, as it is compared and recorded. data: its bytes."""
+def as_idempotent(op: Op, data: bytes, until: int) -> Op:
+    """An attempt that is in time, as it is compared and recorded. data: its bytes. until: of its record."""
     check = zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
-    return op._replace(check=check, not_after=stamp_ms + IDEMPOTENCY_RECORD_MS)
+    return op._replace(check=check, not_after=until)
 
 
 def with_ttl_checks(rows: Columns) -> Columns:
@@ -240,12 +240,24 @@ class Sessions:
         self._drop_late(session, stamp_ms)
         return session
 
-    def record(self, session: Session, op: Op, result: OpResult) -> None:
-        """Records a write that took effect."""
+    def open_idempotent(self, session_id: bytes, until: int, stamp_ms: int) -> Session:
+        """As `open`, but it drops records only now and then.
+
+        A dict finds its first entry by walking over the dropped ones, and this one may have very many.
+        """
+        session = self.table.get(session_id)
+        if session is None or session.until // _SWEEP_MS != until // _SWEEP_MS:
+            return self.open(session_id, 0, until, stamp_ms)
+        session.until = max(session.until, until)
+        return session
+
+    def record(self, session: Session, op: Op, result: OpResult, *, is_idempotent: bool = False) -> None:
+        """Records a write that took effect. is_idempotent: only the table limits the session's values."""
         kept: OpResult | None = None
         if (op.kind != PUT or result.value is not None) and result[VALUE_AT:] != _PLAIN:
             held = value_bytes(result)
-            if held > REPEAT_VALUE_BYTES_MAX or session.values + held > REPEAT_SESSION_VALUE_BYTES_MAX:
+            has_room = is_idempotent or session.values + held <= REPEAT_SESSION_VALUE_BYTES_MAX
+            if held > REPEAT_VALUE_BYTES_MAX or not has_room:
                 kept = not_kept(result.revision)
             else:
                 # `next` is not in snapshots. Replicas must answer alike, so it is not recorded.

@@ -427,7 +427,8 @@ class State:
             self._space.history.sign(first, (run.author, stamp_ms))
             return unsigned
         if run.session.startswith(IDEMPOTENT) and self._space.level >= IDEMPOTENCY_LEVEL:
-            session = self._sessions.open(run.session, 0, stamp_ms + limits.IDEMPOTENCY_RECORD_MS, stamp_ms)
+            until = stamp_ms + limits.IDEMPOTENCY_RECORD_MS
+            session = self._sessions.open_idempotent(run.session, until, stamp_ms)
             each = plain_puts.as_operations(ops) if isinstance(ops, Columns) else ops
             return [self._apply_idempotent(*pair, session) for pair in zip(each, run.operations, strict=True)]
         if isinstance(ops, Columns):
@@ -466,17 +467,20 @@ class State:
 
     def _apply_idempotent(self, op: Op | DecodeError, data: bytes, session: Session) -> OpResult:
         """Applies a write that has an idempotency key."""
-        if isinstance(op, DecodeError) or op.many is not None:
+        if isinstance(op, DecodeError) or op.many is not None or op.feature is not None:
             return self._apply_operation(op)
         stamp_ms = self._space.stamp_ms
         if not stamp_ms <= op.not_after <= stamp_ms + limits.IDEMPOTENCY_RECORD_MS:
             return _untimely(op, stamp_ms)
-        op = as_idempotent(op, data, stamp_ms)
+        op = as_idempotent(op, data, stamp_ms + limits.IDEMPOTENCY_RECORD_MS)
+        if (recorded := session.answer(op, stamp_ms)) is not None:
+            return recorded
         if self._sessions.byte_count >= limits.IDEMPOTENCY_TABLE_BYTES_MAX:
             message = "the shard has no room for more idempotency keys: split it, or send request ids"
-            busy = OpResult(int(Reason.BUSY), message=message, retry_after_ms=_BUSY_RETRY_MS)
-            return session.answer(op, stamp_ms) or busy
-        return self._apply_once(op, session)
+            return OpResult(int(Reason.BUSY), message=message, retry_after_ms=_BUSY_RETRY_MS)
+        if not (result := self._write(op)).error:
+            self._sessions.record(session, op, result, is_idempotent=True)
+        return result
 
     def _apply_once(self, op: Op | DecodeError, session: Session) -> OpResult:
         """Applies a write of a session: a repeated write gets its recorded result."""

@@ -203,7 +203,7 @@ def test_the_record_of_an_idempotency_key_outlives_its_attempts() -> None:
     state = copy_of(state)
     assert attempt(state, 100_000, by=2).error == Reason.SEQUENCE_REUSED
     assert attempt(state, 105_000).number == 1
-    assert attempt(state, 105_001, sequence=8).number == 2
+    assert attempt(state, 105_250, sequence=8).number == 2
     assert state.stats()["session_records"] == 1
 
 
@@ -213,6 +213,24 @@ def test_plain_puts_with_idempotency_keys_are_recognised_alone_and_together() ->
     apply(state, *(operation("put", b"n", n, value=b"v") for n in range(1, 41)), session=KEYED)
     assert attempt(state, 70_000, 7, "put", value=b"v").revision == 7
     assert attempt(state, 70_000, 7, "put", value=b"v", ttl_ms=50).error == Reason.SEQUENCE_REUSED
+
+
+def test_repeats_get_their_values_however_much_their_user_has_written() -> None:
+    """No mark frees these records, so the limit of a session's values would soon be reached."""
+    state, swap = at_level(5), {"value": b"v" * 1000, "return_previous": True}
+    for sequence in range(1, 1101):
+        attempt(state, 0, sequence, "put", **swap)
+    assert attempt(copy_of(state), 0, 1100, "put", **swap).value == swap["value"]
+
+
+def test_a_restored_replica_drops_idempotency_keys_when_the_others_do() -> None:
+    """They are dropped together, several times a second. Their number decides about BUSY."""
+    state, restored = at_level(5), at_level(5)
+    for sequence, after_ms in enumerate((*range(0, 700, 70), *range(105_000, 106_050, 70)), 1):
+        restored = copy_of(restored)
+        assert attempt(state, after_ms, sequence) == attempt(restored, after_ms, sequence)
+        assert state.digest() == restored.digest()
+    assert state.stats()["session_records"] == 15
 
 
 def test_idempotency_keys_leave_room_for_request_ids(monkeypatch) -> None:
