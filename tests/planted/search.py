@@ -23,6 +23,7 @@ import click
 
 from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
+from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 from tests.planted.time_bugs import TIME_BUGS
@@ -37,6 +38,7 @@ SEARCHED_IN = {
     **{bug.name: "eviction" for bug in EVICTION_BUGS},
     **{bug.name: "queues" for bug in QUEUE_BUGS},
     **{bug.name: "time" for bug in TIME_BUGS},
+    **{bug.name: "idempotency" for bug in IDEMPOTENCY_BUGS},
 }
 """Bugs that need more than 5 000 seeds of all profiles, or a profile that seeds never choose."""
 APART = 100_000

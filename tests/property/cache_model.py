@@ -12,6 +12,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from holdfast.errors import Reason
+from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
@@ -19,7 +20,7 @@ from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.cache.op import ABSENT, COMPARE_AND_SET, DELETE, GET, INCREMENT, PRESENT, PUT, Compare, Op
 from holdfast_node.cache.policy import BYTES, KEYS, Eviction, Policy, Size
 from holdfast_node.cache.results import OpResult, TxnOutcome
-from holdfast_node.cache.sessions import value_bytes
+from holdfast_node.cache.sessions import IDEMPOTENT, value_bytes
 
 
 class Held(NamedTuple):
@@ -160,6 +161,8 @@ class Model:
     # ---- operations
 
     def run(self, run: commands.Run) -> list[OpResult]:
+        if run.session.startswith(IDEMPOTENT):
+            return self.idempotent_run(run)
         ops = [decode(data) for data in run.operations]
         session = None
         if run.session:
@@ -170,6 +173,19 @@ class Model:
             session["until"] = max(session["until"], latest)
             session["mark"] = max(session["mark"], run.answered_below)
         return [self.operation(op, data, session) for op, data in zip(ops, run.operations, strict=True)]
+
+    def idempotent_run(self, run: commands.Run) -> list[OpResult]:
+        """An attempt that is in time is compared without its not_after, and recorded for a fixed time."""
+        session = self.sessions.setdefault(run.session, {"mark": 0, "until": 0, "done": {}})
+        session["until"] = until = self.stamp + limits.IDEMPOTENCY_RECORD_MS
+        results = []
+        for data in run.operations:
+            op, message = decode(data), pb.Operation.FromString(data)
+            message.ClearField("not_after_ms")
+            if op and op.not_after >= self.stamp:
+                op = op._replace(not_after=until) if op.not_after <= until else None
+            results.append(self.operation(op, message.SerializeToString(), session))
+        return results
 
     def operation(self, op: Op | None, data: bytes, session: dict[str, Any] | None) -> OpResult:
         if op is None:

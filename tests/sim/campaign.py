@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from tests.sim.crash_points import crash_points
 from tests.sim.evictions import EVICTIONS_SEEN
+from tests.sim.idempotency import KEYS_SEEN
 from tests.sim.ledger import QUEUES_SEEN
 from tests.sim.plan import PROFILES, SPREAD, Profile, make_plan
 from tests.sim.reshape_schedule import schedule_of
@@ -189,6 +190,8 @@ def problems(total: Result, profile: str | None) -> list[str]:
 
 def _events_of(profile: Profile) -> tuple[str, ...]:
     """What a campaign of this profile must have counted."""
+    if profile is PROFILES["idempotency"]:
+        return KEYS_SEEN
     if profile.consumers:
         return QUEUES_SEEN
     if profile.settings:

@@ -209,6 +209,16 @@ PROFILES["time"] = Profile(  # all clocks are right
     reshapes={"split": 4, "merge": 5, "move": 2, "at-phase": 2},
     reshape_acts=(4, 7),
 )  # fmt: skip
+PROFILES["idempotency"] = Profile(
+    {"kill": 3, "power": 3, "power-all": 2, "isolate": 3, "pause": 3, "slow-disk": 2, "transfer": 2,
+     "snapshot": 3},
+    Workload(reads=0.1, think_seconds=0.07, attempt_seconds=0.15, again=0.2, read_backs=0.0),
+    seconds=3.5,
+    log_limits=LogLimits(snapshot_after_bytes=4000, trailing_bytes=0),
+    wal=WalOptions(segment_bytes=48 << 10, segments_max=3),
+    reshapes={"split": 4, "merge": 5, "move": 2},
+    reshape_acts=(5, 8),
+)  # fmt: skip
 PROFILES["sparse"] = Profile(  # groups often sleep when a fault begins
     {"isolate": 4, "stall": 4, "silence": 8, "pause": 3, "cut": 1, "transfer": 1, "power": 1},
     Workload(think_seconds=0.15, levels=(1, 1, 3, 1), ttls=0.05),

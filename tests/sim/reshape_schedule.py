@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from holdfast_node.cache.encoding.commands import encode_expire
 from holdfast_node.cache.policy import Consumer, Policy
-from holdfast_node.feature_levels import EVICTION_LEVEL, QUEUES_LEVEL, REAL_TIME_LEVEL
+from holdfast_node.feature_levels import EVICTION_LEVEL, IDEMPOTENCY_LEVEL, QUEUES_LEVEL, REAL_TIME_LEVEL
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.commands import SetNamespace, SetPlanning
@@ -23,7 +23,7 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.shard import leader_tasks
 
-from tests.sim import consumers, evictions
+from tests.sim import consumers, evictions, idempotency
 from tests.sim import violation as rule
 from tests.sim.clients import Client
 from tests.sim.cluster import SimNode
@@ -248,6 +248,22 @@ class TimeSchedule(ReshapeSchedule):
         return {"policy": Policy(), "level": REAL_TIME_LEVEL}
 
 
+class IdempotencySchedule(ReshapeSchedule):
+    """Reshapes under writes with idempotency keys. One client has request ids."""
+
+    def run(self) -> Report:
+        """Raises Violation."""
+        with patch("holdfast_node.limits.IDEMPOTENCY_RECORD_MS", idempotency.RECORD_MS):
+            return super().run()
+
+    def _settings(self, rng: random.Random) -> dict[str, Any]:
+        return {"policy": Policy(), "level": IDEMPOTENCY_LEVEL}
+
+    def _make_client(self, number: int, profile: Profile) -> Client:
+        kind = Roamer if number == 2 else idempotency.KeyedWriter
+        return kind(self.cluster, number, f"{self.plan.seed}", profile.workload)
+
+
 class QueueSchedule(ReshapeSchedule):
     """Reshapes of a namespace whose changes go to a database and to a copy."""
 
@@ -350,6 +366,8 @@ def schedule_of(plan: Plan, trace: Callable[[str], None] | None = None) -> Sched
         return QueueSchedule(plan, trace)
     if plan.profile == "time":
         return TimeSchedule(plan, trace)
+    if plan.profile == "idempotency":
+        return IdempotencySchedule(plan, trace)
     if profile.settings:
         return EvictionSchedule(plan, trace)
     return (ReshapeSchedule if profile.reshapes else Schedule)(plan, trace)

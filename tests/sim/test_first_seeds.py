@@ -17,6 +17,7 @@ BEYOND_THE_SLOW_TESTS = 1000
         Chunk(BEYOND_THE_SLOW_TESTS, 4, "reshape", None),
         Chunk(BEYOND_THE_SLOW_TESTS, 2, "eviction", None),
         Chunk(BEYOND_THE_SLOW_TESTS, 2, "queues", None),
+        Chunk(BEYOND_THE_SLOW_TESTS, 1, "idempotency", None),
     ],
     ids=lambda chunk: chunk.profile or "faults",
 )
