@@ -7,6 +7,8 @@ import contextlib
 import signal
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 
 import grpc
@@ -26,6 +28,7 @@ from tests.integration.secured_cluster import secured
 from tests.observed_node import observed_node
 from tests.one_node import config_of, error_of
 
+SERVICE_CONFIG = Path(__file__).parents[2] / "proto/holdfast/v1/service_config.json"
 SPREAD = ("ordered", "hashed")
 
 
@@ -42,10 +45,10 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture
 def call(cluster):
-    def call(request, *, at=1, once=None, namespace=None, token=cluster.token, stub=CacheStub):
+    def call(request, *, at=1, once=None, namespace=None, token=cluster.token, stub=CacheStub, more=()):
         given = {"authorization": f"Bearer {token}", "idempotency-key": once, "holdfast-namespace": namespace}
         name = request.DESCRIPTOR.name.removesuffix("Request").removeprefix("Devices")
-        metadata = [each for each in given.items() if each[1] is not None]
+        metadata = [each for each in (*given.items(), *more) if each[1] is not None]
         return vars(stub(cluster.channels[at]))[name](request, metadata=metadata, timeout=30)
 
     return call
@@ -114,6 +117,13 @@ def test_a_late_repeat_does_not_undo_a_later_write(call, write):
     assert (item.value, item.ttl_ms) == (b"new", 0)
 
 
+def test_attempts_at_the_same_time_take_effect_once(call):
+    """As with hedging. All get the answer, also those that share a node."""
+    with ThreadPoolExecutor(6) as pool:
+        numbers = pool.map(lambda node: call(add("hedged"), at=node, once="x").number, (1, 2, 3) * 2)
+    assert list(numbers) == [1] * 6
+
+
 def test_the_scope_of_an_idempotency_key_is_user_namespace_and_key(cluster, call, refused):
     """Within it, another write is refused."""
     assert call(add("user/1n", 5), namespace="ordered", once="x").number == 5
@@ -130,6 +140,7 @@ def test_an_idempotency_key_that_cannot_be_honoured_is_refused(call, refused):
     problems = [
         *(refused(add("never"), once=once) for once in ("", "x" * 256)),
         refused(add("never", request_id=request_id), once="x"),
+        refused(add("never"), once="x", more=[("idempotency-key", "x")]),
         refused(devices_pb2.DevicesUpdateRequest(), once="x", stub=DevicesStub),
     ]
     assert {(each.reason, each.field) for each in problems} == {(types.REASON_INVALID, "idempotency-key")}
@@ -238,6 +249,28 @@ def test_a_scan_skips_shards_that_have_nothing(call, namespace):
 # ---- refusals ----
 
 
+def test_a_wait_beyond_the_deadline_stops_the_retry_policy(tmp_path, monkeypatch):
+    """So the caller learns the cause. A shorter wait is obeyed."""
+    monkeypatch.setattr("holdfast_node.limits.IDEMPOTENCY_TABLE_BYTES_MAX", 0)
+    options = [("grpc.service_config", SERVICE_CONFIG.read_text())]
+
+    async def refusal(stub, wait_ms):
+        monkeypatch.setattr("holdfast_node.cache.state._BUSY_RETRY_MS", wait_ms)
+        with pytest.raises(grpc.RpcError, match="no room for more idempotency keys") as raised:
+            await stub.Increment(add("n"), metadata=[("idempotency-key", "x")])
+        return raised.value.trailing_metadata()["grpc-retry-pushback-ms"], error_of(raised.value).outcome
+
+    async def main():
+        async with (
+            observed_node(config_of(tmp_path)) as node,
+            grpc.aio.insecure_channel(node.address, options) as channel,
+        ):
+            assert await refusal(CacheStub(channel), 60_000) == ("-1", types.OUTCOME_REFUSED)
+            assert await refusal(CacheStub(channel), 5) == ("5", types.OUTCOME_UNKNOWN)  # of a repeat
+
+    asyncio.run(main())
+
+
 def test_grpc_web_is_refused_with_the_alternative(cluster):
     """In the headers that its clients show."""
     with HttpChannel(cluster.address(1), cluster.tls) as web:
@@ -259,6 +292,7 @@ def test_a_node_that_hears_no_other_refuses_without_an_attempt(cluster, call, re
         problem = refused(add("alone"))
         assert (problem.reason, problem.outcome) == (types.REASON_NO_QUORUM, types.OUTCOME_REFUSED)
         assert "hears no other" in problem.message
+        assert "hears no other" in refused(pb.HistoryRequest(key=read.key)).message
         assert call(pb.GetRequest(key=read.key, get={"level": "LEVEL_ANY"})).item.value == b"1"
     finally:
         for node in others:

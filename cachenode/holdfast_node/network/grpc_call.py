@@ -256,6 +256,12 @@ class GrpcCall(Call, Divisible):
             raise self._invalid("a compressed message is cut off, or has bytes after its end", Code.INTERNAL)
         return plain
 
+    def _left_s(self) -> float:
+        """The caller's time. gRPC's C core keeps to the timeout of a service config, but does not send it."""
+        if self.timeout_s is not None:
+            return self.began + self.timeout_s - self._owner.port.now()
+        return math.inf if self.method.gives_stream else self.deadline - self._owner.port.now()
+
     def _too_large(self, size: str) -> StatusError:
         message = f"a message may have {self._owner.port.message_bytes_max} bytes, this one has {size}"
         return self._invalid(message, Code.RESOURCE_EXHAUSTED)
@@ -357,8 +363,7 @@ class GrpcCall(Call, Divisible):
         if type(outcome) is bytes:
             owner.h2.respond(self._number, _HEAD, _PREFIX.pack(0, len(outcome)) + outcome, _OK)
         else:
-            left_s = math.inf if self.timeout_s is None else self.began + self.timeout_s - owner.port.now()
-            trailers = _trailers(outcome, left_s) if isinstance(outcome, StatusError) else _OK
+            trailers = _trailers(outcome, self._left_s()) if isinstance(outcome, StatusError) else _OK
             if self._has_head:
                 owner.h2.send_trailers(self._number, trailers)
             else:  # "trailers only": a gRPC client may retry such a call by itself

@@ -142,9 +142,8 @@ class Gateway:
             call.caller.enter(asked.namespace)
         if not asked.session:
             self._sequence = operation.sequence = self._sequence + 1
-        if (not asked.session or asked.session.startswith(IDEMPOTENT)) and operation.WhichOneof(
-            "kind"
-        ) not in _READS:
+        is_stamped_here = not asked.session or asked.session.startswith(IDEMPOTENT)
+        if is_stamped_here and operation.WhichOneof("kind") not in _READS:
             operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
         request = Request(asked, call, done, self._expire)
         self._decode(request)

@@ -110,9 +110,8 @@ def _trailers(problem: HoldfastError, code: int, message: str) -> Trailers:
 def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
     """The encoded error, with as many map entries as fit."""
     message = messages.error_message(problem)
-    texts = message.message, message.field
-    message.message, message.field = map(_cut, texts)
-    message.text_truncated = texts != (message.message, message.field)
+    message.message, message.field = _cut(message.message), _cut(message.field)
+    message.text_truncated = any(map(_is_cut, (message.message, message.field)))
     room = bytes_max - message.ByteSize()
     if room < 0:
         entries = list(message.shards)
@@ -126,6 +125,11 @@ def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
             message.shards.append(entry)
             message.shards_omitted -= 1
     return message.SerializeToString()
+
+
+def _is_cut(text: str) -> bool:
+    """Whether `_cut` has shortened it, on this node or on the one that the error comes from."""
+    return text.endswith("...") and len(text.encode()) >= MESSAGE_BYTES_MAX - 3  # a character may be dropped
 
 
 def _cut(text: str) -> str:

@@ -66,8 +66,9 @@ class Handlers:
         if call.metadata is not None and method.serve is not None and method.path.startswith(OURS):
             try:
                 data = metadata.applied(call.metadata, self._names[method.path], method, data)
-            except HoldfastError as problem:
-                self._finish(method, call, problem)
+            except HoldfastError as problem:  # an earlier attempt may have had other metadata
+                is_in_doubt = call.is_repeated and method.refusal
+                self._finish(method, call, problem.under(Outcome.UNKNOWN) if is_in_doubt else problem)
                 return
         if method.is_quick and (self._is_formed or self._check_formed()) and not self._gate.is_in_doubt():
             if method.shortcut is None or call.caller.has_node_secret:

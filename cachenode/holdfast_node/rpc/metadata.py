@@ -1,7 +1,7 @@
 """Applies the metadata `holdfast-namespace` and checks `idempotency-key`, before a handler sees the call.
 
-Invariant: a method of holdfast.v1 honours them or refuses them. Other services ignore them, because grpcurl
-sends its headers to server reflection too.
+Invariant: a method of holdfast.v1 honours them or refuses them; only those about the whole cluster ignore
+the namespace. Other services ignore both, because grpcurl sends its headers to server reflection too.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ def applied(metadata: Metadata, name: str, method: Method, data: bytes) -> bytes
 def _check_text(name: str, text: str, length_max: int) -> None:
     if not (0 < len(text) <= length_max and text.isascii() and text.isprintable()):
         raise invalid(name, f"must have 1 to {length_max} printable ASCII characters, but is {text!r:.60}")
+    if "," in text:  # it joins repeated headers; a retry that adds its key again would count as another write
+        raise invalid(name, f"must be sent once and have no comma, but is {text!r:.80}")
 
 
 def _fill(name: str, request: Any, namespace: str) -> str:

@@ -188,9 +188,7 @@ class _Key:
     async def write(self) -> Response:
         conditions, request_id = self._conditions, _request_id(self._request)
         has_key = IDEMPOTENCY_KEY in self._request.headers
-        if (
-            request_id or has_key
-        ) and not conditions.needs_one_attempt:  # a repeat must be the same operation
+        if (request_id or has_key) and not conditions.needs_one_attempt:  # a repeat must be the same write
             header = "Idempotency-Key" if has_key else "Holdfast-Request-Id"
             raise invalid(header, "allows only If-Match with * or one ETag, or If-None-Match: *")
         put = await self._put() if self._request.method == "PUT" else None

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from typing import Any
 
+from holdfast._shared import retry
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import cache_pb2 as pb
@@ -17,6 +19,7 @@ from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.gateway import POLICY
 from holdfast_node.rpc.callbacks import caught_up
 from holdfast_node.shard.shard import Shard
 
@@ -34,6 +37,20 @@ class HistoryCalls:
         self._one_at_a_time = asyncio.Lock()  # each search holds a list of all events
 
     async def history(self, request: pb.HistoryRequest, call: Call) -> Any:
+        """Waits out a reshape or an election, as the gateway does."""
+        attempts = retry.Attempts(POLICY, call.began, call.deadline, is_write=False)
+        while True:
+            try:
+                return await self._attempt(request, call)
+            except HoldfastError as problem:
+                is_changing = bool(problem.shards)
+                step = attempts.failed(problem, self._context.now(), random.random(), is_changing=is_changing)
+                is_alone = problem.reason is Reason.NO_QUORUM and self._context.is_cut_off()
+                if isinstance(step, retry.GiveUp) or call.is_forwarded or is_alone:
+                    raise
+            await asyncio.sleep(step.after_ms / 1000)
+
+    async def _attempt(self, request: pb.HistoryRequest, call: Call) -> Any:
         context, namespace = self._context, request.key.namespace or DEFAULT_NAMESPACE
         await context.formed()
         key = request.key.key or request.key.key_text.encode()
@@ -44,6 +61,8 @@ class HistoryCalls:
             raise messages.invalid("limit", f"may be {CHANGES_MAX}, is {request.limit}")
         units = context.routing.hashed_by(namespace)
         place = key if units is None else units.placed(key)
+        if (found := context.routing.map.at(namespace, place)) and (alone := context.cut_off_refusal(found)):
+            raise alone
         shard = context.routing.locate(namespace, place)
         if not isinstance(shard, HoldfastError):
             async with self._one_at_a_time:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
@@ -28,7 +29,9 @@ def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
     if context.feature_level < IDEMPOTENCY_LEVEL:
         advice = "finish `holdfast cluster upgrade`, or send a request id"
-        raise invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
+        problem = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
+        # An older node ignores the key, and another one may have reached the level already.
+        raise problem.under(Outcome.UNKNOWN) if call.is_repeated else problem
     call.deadline = min(call.deadline, call.metadata.arrived + limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000)
     scope = call.idempotency_key.encode() + b"\0" + _written_key(asked.operation)
     asked.operation.sequence = int.from_bytes(_hash(scope)) >> 1 or 1

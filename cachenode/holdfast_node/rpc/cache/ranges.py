@@ -24,8 +24,9 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Answered, Asked
 
-STEPS_MAX: Final = 64
-"""Operations for one page, if the caller can go on from `next`."""
+SCAN_STEPS_MAX: Final = 64
+DELETE_STEPS_MAX: Final = 16
+"""For a page, if the caller can go on from `next`. Each is a commit, and all must fit into one attempt."""
 SCAN_TIME_SHARE: Final = 0.25
 """After this share of its time, a scan answers with an empty page."""
 
@@ -69,7 +70,7 @@ class ScanWalk(_Walk):
         call, page = self._call, found.result.page
         is_late = self._context.now() - call.began > SCAN_TIME_SHARE * (call.deadline - call.began)
         is_search = self._asked.operation.scan.device_search  # its empty pages have counts
-        if page.items or not page.next or is_search or is_late or len(self._earlier) + 1 >= STEPS_MAX:
+        if page.items or not page.next or is_search or is_late or len(self._earlier) + 1 >= SCAN_STEPS_MAX:
             self._done(found, self._earlier)
             return
         self._empty = found
@@ -127,10 +128,13 @@ class DeleteWalk(_Walk):
         total.revision = result.revision or total.revision
         self._earlier.append(found.answers)
         if result.more:
-            self._finish(result.next or (self._part.start if len(self._earlier) > 1 else b""))
+            names_start = self._resumes or len(self._earlier) > 1  # an empty one could widen the range
+            self._finish(result.next or (self._part.start if names_start else b""))
         elif self._part.end == self._left.end or self._part.is_empty():
             self._finish(None)
-        elif total.deleted >= limits.DELETE_KEYS_MAX or (self._resumes and len(self._earlier) >= STEPS_MAX):
+        elif total.deleted >= limits.DELETE_KEYS_MAX or (
+            self._resumes and len(self._earlier) >= DELETE_STEPS_MAX
+        ):
             self._finish(self._part.end)
         else:
             self._left = KeyRange(self._part.end, self._left.end)

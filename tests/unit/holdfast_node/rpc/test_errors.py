@@ -17,6 +17,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Code
 from holdfast_node.rpc import errors
 from holdfast_node.v1 import frame_pb2 as private
+from holdfast_node.web.calls import error_json
 
 
 def failure(code: grpc.StatusCode, *metadata: tuple[str, bytes]) -> grpc.aio.AioRpcError:
@@ -90,6 +91,38 @@ def test_trailers_stay_below_the_client_limit(message: str, shards: tuple[Shard,
     assert binary + percent_encoded < 7500
     assert (told.reason, told.outcome) == (Reason.CROSS_SHARD, Outcome.REFUSED)
     assert bool(told.shards) == bool(shards)
+    (detail,) = private.RpcStatus.FromString(pairs[errors.DETAILS_KEY]).details
+    for each in (told, types.Error.FromString(detail.value)):
+        assert len(each.shards) + each.shards_omitted == len(shards)
+
+
+@pytest.mark.parametrize("text", ["wait...", "x" * 400, "x" * 401, *("x" * n + "𝄞" * 200 for n in range(4))])
+def test_an_error_says_whether_its_text_is_cut(text: str) -> None:
+    """Also after another node has passed it on, and in JSON."""
+    first = errors.status_of(error(Reason.INVALID, text))
+    passed_on = errors.status_of(error_of(failure(grpc.StatusCode.ABORTED, *first.trailers), is_write=False))
+
+    for status in (first, passed_on):
+        told = error_json(status)["details"][0]["debug"]
+        assert told.get("textTruncated", False) == (told["message"] != text)
+
+
+@pytest.mark.parametrize(
+    ("problem", "may_repeat", "pushback"),
+    [
+        (error(Reason.BUSY, "m", retry_after_ms=70), True, "70"),
+        (error(Reason.BUSY, "m", retry_after_ms=70), False, "-1"),
+        (error(Reason.BUSY, "m", retry_after_ms=70, field="cached"), True, "-1"),
+        (error(Reason.OUT_OF_SPACE, "m"), True, "-1"),
+        (error(Reason.NO_QUORUM, "m"), True, None),
+        (error(Reason.STOPPED, "m", outcome=Outcome.UNKNOWN), False, "-1"),
+    ],
+)
+def test_pushback_names_the_wait_or_stops_a_useless_retry(problem, may_repeat, pushback) -> None:
+    """Without it, the client chooses its pause."""
+    trailers = dict(errors.status_of(problem, may_repeat=may_repeat).trailers)
+
+    assert trailers.get("grpc-retry-pushback-ms") == pushback
 
 
 def test_trailers_hold_a_google_rpc_status() -> None:

@@ -15,7 +15,7 @@ from holdfast.v1 import devices_pb2
 from holdfast.v1 import types_pb2 as types
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import DEVICES_LEVEL
-from holdfast_node.requests.call import Call, Code
+from holdfast_node.requests.call import Call, Code, Metadata
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.errors import ERROR_KEY
@@ -75,6 +75,24 @@ def test_a_node_that_waits_for_its_cluster_allows_for_repeats(
     found = types.Error.FromString(trailers[ERROR_KEY])
     assert (status.code, found.reason, found.outcome) == (Code.UNAVAILABLE, Reason.NO_QUORUM, outcome)
     assert ("grpc-retry-pushback-ms" in trailers) == stops_repeats
+
+
+@pytest.mark.parametrize("key", ["x", "x, x"], ids=["before the upgrade", "sent twice"])
+@pytest.mark.parametrize(("is_repeated", "outcome"), [(False, Outcome.REFUSED), (True, Outcome.UNKNOWN)])
+def test_a_refused_idempotency_key_allows_for_repeats(tmp_path: Path, key, is_repeated, outcome) -> None:
+    """Another node may have accepted the first attempt."""
+    config = config_of(tmp_path)
+
+    async def main() -> Any:
+        node = Node(ENTRY, Replica1())
+        service, call = CacheService(node.context, node.gateway, node.channels), Started(node)
+        call.is_repeated, call.metadata = is_repeated, Metadata(key, None, call.began, lambda: False)
+        handlers = Handlers(node.context, config, service.methods())
+        return await call.at(handlers, "Cache/Increment", pb.IncrementRequest(key=KEY)).ending
+
+    found = types.Error.FromString(dict(counted_time.run(main()).trailers)[ERROR_KEY])
+
+    assert (found.field, found.outcome) == ("idempotency-key", outcome)
 
 
 @pytest.mark.parametrize("turns", range(4))
