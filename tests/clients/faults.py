@@ -114,7 +114,8 @@ class Load:
 
 
 async def asked(client: Client, op: str, **fields):
-    return await asyncio.wait_for(asyncio.wrap_future(client.send(op, **fields)), ANSWER_S)
+    async with asyncio.timeout(ANSWER_S):  # `wait_for` of Python 3.11 can swallow a cancellation
+        return await asyncio.wrap_future(client.send(op, **fields))
 
 
 class Stage:
@@ -156,7 +157,8 @@ class Stage:
                     for number in range(1 if load.is_bare else CALLERS):
                         callers.create_task(load.call_in_turn(number * PACE_S / CALLERS))
                 await eventually(
-                    lambda: all(len(load.calls) >= CALLERS for load in loads), "all clients are served"
+                    lambda: all(len(load.calls) >= CALLERS or load.failures for load in loads),
+                    "all clients are served",
                 )
                 await fault(self)
                 await self.progress()
@@ -170,6 +172,8 @@ class Stage:
 async def staged(cluster: Cluster, packages: dict, bare: dict, *, is_full: bool = False):
     """Starts the cluster and the drivers. packages, bare: their commands, by name."""
     async with cluster, AsyncExitStack() as stack:
+        for node in cluster.nodes.values():
+            node.environment["HOLDFAST_WEB_MODE"] = "on"  # for curl
         await cluster.start(init=True)
         await cluster.admin.pause_planner()
         words = (

@@ -104,7 +104,9 @@ def leads_somewhere(link: str, start: Path) -> bool:
 @pytest.mark.parametrize("path", MARKDOWN, ids=shown)
 def test_links_between_pages_work(path):
     """Every linked file and heading exists."""
-    assert [link for link in LINK.findall(path.read_text()) if not leads_somewhere(link, path)] == []
+    links = LINK.findall(FENCED_CODE.sub("", path.read_text()))
+
+    assert [link for link in links if not leads_somewhere(link, path)] == []
 
 
 def test_only_headings_are_anchors(tmp_path):
