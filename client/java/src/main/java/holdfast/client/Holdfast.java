@@ -1,0 +1,297 @@
+package holdfast.client;
+
+import static holdfast.client.Options.require;
+import static holdfast.v1.Types.Outcome.OUTCOME_UNKNOWN;
+import static holdfast.v1.Types.Reason.REASON_SEQUENCE_REUSED;
+
+import com.google.protobuf.ByteString;
+import holdfast.client.Options.ForIncrement;
+import holdfast.client.Options.ForPut;
+import holdfast.client.Options.Read;
+import holdfast.client.Options.Ttl;
+import holdfast.v1.CacheGrpc.CacheBlockingStub;
+import holdfast.v1.CacheOuterClass.Delete;
+import holdfast.v1.CacheOuterClass.DeleteRequest;
+import holdfast.v1.CacheOuterClass.DeleteResponse;
+import holdfast.v1.CacheOuterClass.GetManyRequest;
+import holdfast.v1.CacheOuterClass.GetRequest;
+import holdfast.v1.CacheOuterClass.IncrementRequest;
+import holdfast.v1.CacheOuterClass.Key;
+import holdfast.v1.CacheOuterClass.KeyValue;
+import holdfast.v1.CacheOuterClass.Put;
+import holdfast.v1.CacheOuterClass.PutManyRequest;
+import holdfast.v1.CacheOuterClass.PutRequest;
+import holdfast.v1.CacheOuterClass.PutRow;
+import holdfast.v1.CacheOuterClass.RequestId;
+import holdfast.v1.CacheOuterClass.ScanPage;
+import holdfast.v1.CacheOuterClass.ScanRequest;
+import holdfast.v1.CacheOuterClass.Touch;
+import holdfast.v1.CacheOuterClass.TouchRequest;
+import holdfast.v1.Types.Level;
+import holdfast.v1.Types.Token;
+import io.grpc.CallOptions;
+import io.grpc.Channel;
+import io.grpc.ClientCall;
+import io.grpc.MethodDescriptor;
+import java.time.Duration;
+import java.util.*;
+import java.util.function.BiFunction;
+import java.util.function.Function;
+import java.util.function.UnaryOperator;
+import java.util.stream.Stream;
+
+/**
+ * The keys of one namespace. All threads can share one client. Calls block, and throw {@link HoldfastException}, or
+ * IllegalArgumentException before anything is sent.
+ */
+public final class Holdfast<K, V> implements AutoCloseable {
+    private static final int ROWS_MAX = 1000;
+    private static final int LOST_PAGES_MAX = 10;
+    private static final int BATCH_BYTES = 2 << 20; // one more row still fits a request
+
+    final Session session;
+    final Codec<K> keys;
+    final Codec<V> values;
+    private final String namespace;
+
+    /** ttl: what remains, if the key expires. */
+    public record Item<K, V>(K key, V value, long revision, Optional<Duration> ttl) {}
+
+    Holdfast(Session session, String namespace, Codec<K> keys, Codec<V> values) {
+        this.session = session;
+        this.namespace = namespace;
+        this.keys = keys;
+        this.values = values;
+    }
+
+    public static Builder builder() {
+        return new Builder();
+    }
+
+    public Optional<Item<K, V>> get(K key) {
+        return get(key, Options.LINEARIZABLE);
+    }
+
+    public Optional<Item<K, V>> get(K key, Read read) {
+        var request = GetRequest.newBuilder().setKey(key(key)).setGet(read.get());
+        token(read).ifPresent(request::setToken);
+        var answer = session.read(stub -> stub.get(request.build()));
+        return session.learn(answer.getHeader(), answer.getFound())
+                ? Optional.of(item(answer.getItem()))
+                : Optional.empty();
+    }
+
+    /** Returns the new revision. A condition that does not hold is CONDITION_FAILED. */
+    public long put(K key, V value, ForPut... options) {
+        var request = PutRequest.newBuilder().setKey(key(key)).setPut(putOf(value, options));
+        var answer = write(
+                request.getKey(),
+                (stub, id) -> stub.put(request.setRequestId(id).build()));
+        return session.learn(answer.getHeader(), answer.getRevision());
+    }
+
+    /** Writes if the key has this revision; 0: if it does not exist. */
+    public long compareAndSet(K key, long revision, V value, Ttl ttl) {
+        return put(key, value, revision == 0 ? Options.IF_ABSENT : Options.ifRevision(revision), ttl);
+    }
+
+    /** Returns whether the key existed. */
+    public boolean delete(K key) {
+        return remove(key(key), Delete.newBuilder()).getDeleted() > 0;
+    }
+
+    public boolean delete(K key, long ifRevision) {
+        return remove(key(key), Delete.newBuilder().setIfRevision(ifRevision)).getDeleted() > 0;
+    }
+
+    /** Returns the sum. */
+    public long increment(K key, long by, ForIncrement... options) {
+        var request = IncrementRequest.newBuilder().setKey(key(key)).setIncrement(Options.increment(by, options));
+        var answer = write(
+                request.getKey(),
+                (stub, id) -> stub.increment(request.setRequestId(id).build()));
+        return session.learn(answer.getHeader(), answer.getNumber());
+    }
+
+    /** Gives an existing key a new time to live. */
+    public void touch(K key, Ttl ttl) {
+        var request = TouchRequest.newBuilder()
+                .setKey(key(key))
+                .setTouch(Touch.newBuilder().setTtlMs(ttl.ms));
+        var answer = write(
+                request.getKey(),
+                (stub, id) -> stub.touch(request.setRequestId(id).build()));
+        session.learn(answer.getHeader(), answer);
+    }
+
+    public Transaction<K, V> txn() {
+        return new Transaction<>(this);
+    }
+
+    /** Those of any number of keys that exist, not read at one moment. Fails if one of them cannot be read. */
+    public Map<K, Item<K, V>> getMany(Collection<K> wanted, Read read) {
+        var open = new ArrayDeque<>(wanted);
+        var items = new HashMap<K, Item<K, V>>();
+        while (!open.isEmpty()) { // this ends, because a call fails unless one of its rows succeeds
+            var request = GetManyRequest.newBuilder().setNamespace(namespace).setGet(read.get());
+            open.stream().limit(ROWS_MAX).map(keys.encode()).forEach(request::addKeys);
+            token(read).ifPresent(request::setToken);
+            var answer = session.read(stub -> stub.getMany(request.build()));
+            for (var row : session.learn(answer.getHeader(), answer.getResultsList())) {
+                var key = open.remove();
+                if (row.hasError()) open.add(key);
+                else if (row.hasValue()) items.put(key, item(key, row.getValue(), row.getRevision(), row.getTtlMs()));
+            }
+        }
+        return items;
+    }
+
+    /** Writes any number of keys, but not atomically. If only some are stored, the outcome is UNKNOWN. */
+    public void putMany(Map<K, V> entries, Ttl ttl) {
+        var rows = new ArrayList<PutRow>();
+        entries.forEach((key, value) -> rows.add(PutRow.newBuilder()
+                .setKey(key(key).getKey())
+                .setPut(putOf(value, ttl))
+                .build()));
+        for (int start = 0, end = 0; start < rows.size(); start = end) {
+            int size = 0;
+            while (end < rows.size() && end - start < ROWS_MAX && size < BATCH_BYTES) {
+                size += rows.get(end++).getSerializedSize();
+            }
+            try {
+                putRows(rows.subList(start, end));
+            } catch (HoldfastException error) {
+                throw start > 0 ? error.under(OUTCOME_UNKNOWN) : error;
+            }
+        }
+    }
+
+    /** A retry begins at the first row that has failed, and each row keeps its sequence. */
+    private void putRows(List<PutRow> rows) {
+        var open = new ArrayDeque<>(rows);
+        var first = Key.newBuilder().setNamespace(namespace).setKey(rows.get(0).getKey());
+        session.write(first.build(), rows.size(), (stub, write) -> {
+            var id = write.id().toBuilder().setSequence(write.id().getSequence() + rows.size() - open.size());
+            var request = PutManyRequest.newBuilder().setNamespace(namespace).setRequestId(id);
+            var answer = stub.putMany(request.addAllRows(open).build());
+            write.doubts().incrementAndGet(); // some rows are stored
+            for (var row : session.learn(answer.getHeader(), answer.getResultsList())) {
+                if (row.hasError()) throw new HoldfastException(row.getError());
+                open.remove();
+            }
+            return answer;
+        });
+    }
+
+    /** The keys with a prefix, fetched as they are needed. Each page is consistent, but the whole is no snapshot. */
+    public Stream<Item<K, V>> scan(K prefix, Read read) {
+        var request = ScanRequest.newBuilder().setNamespace(namespace);
+        var scan = request.getScanBuilder().setLimit(ROWS_MAX);
+        scan.setLevel(read.get().getLevel()).setBoundMs(read.get().getBoundMs());
+        scan.setOrLinearizable(read.get().getOrLinearizable());
+        scan.getRangeBuilder().setPrefix(keys.encode().apply(prefix));
+        Function<ByteString, ScanPage> fetch = from -> {
+            scan.setFrom(from);
+            token(read).ifPresent(request::setToken);
+            var answer = session.read(stub -> stub.scan(request.build()));
+            return session.learn(answer.getHeader(), answer.getPage());
+        };
+        UnaryOperator<ScanPage> next = page -> page.getNext().isEmpty() ? null : fetch.apply(page.getNext());
+        var pages = Stream.iterate(fetch.apply(ByteString.EMPTY), Objects::nonNull, next);
+        return pages.flatMap(page -> page.getItemsList().stream()).map(this::item);
+    }
+
+    /** Deletes page by page, and returns the number of keys. That is too low if an answer is lost during a split. */
+    public long deletePrefix(K prefix) {
+        var key = key(prefix);
+        require(!key.getKey().isEmpty(), "the prefix is empty, which would delete all keys");
+        var delete = Delete.newBuilder().setPaged(true);
+        var places = delete.getRangeBuilder().setPrefix(key.getKey()).getPlacesBuilder();
+        for (long count = 0, lost = 0; ; ) {
+            try {
+                var page = remove(key.toBuilder().clearKey().build(), delete);
+                count += page.getDeleted();
+                if (!page.getMore()) return count;
+                if (!page.getNext().isEmpty()) places.setStart(page.getNext());
+            } catch (HoldfastException error) {
+                // The page's shards have changed between two attempts.
+                if (error.reason() == REASON_SEQUENCE_REUSED && lost++ < LOST_PAGES_MAX) continue;
+                throw count + lost > 0 ? error.under(OUTCOME_UNKNOWN) : error;
+            }
+        }
+    }
+
+    public Watch<K, V> watch(K prefix) {
+        return new Watch<>(this, key(prefix), false);
+    }
+
+    public Watch<K, V> watchKey(K key) {
+        return new Watch<>(this, key(key), true);
+    }
+
+    /** What this client has read and written, for a client in any language. */
+    public byte[] exportToken() {
+        return session.token.export();
+    }
+
+    /** SESSION reads now also see what the token's client has seen. */
+    public void importToken(byte[] token) {
+        session.token.merge(token);
+    }
+
+    /** For the stubs of other services. It has TLS and the API token, waits for a node, and repeats no call. */
+    public Channel channel() {
+        return new Channel() {
+            @Override
+            public <I, O> ClientCall<I, O> newCall(MethodDescriptor<I, O> method, CallOptions options) {
+                return session.read(CacheBlockingStub::getChannel).newCall(method, options);
+            }
+
+            @Override
+            public String authority() {
+                return session.read(CacheBlockingStub::getChannel).authority();
+            }
+        };
+    }
+
+    /** Ends all calls and watches. */
+    @Override
+    public void close() {
+        session.nodes.close();
+    }
+
+    Key key(K key) {
+        return Key.newBuilder()
+                .setNamespace(namespace)
+                .setKey(keys.encode().apply(key))
+                .build();
+    }
+
+    Put putOf(V value, ForPut... options) {
+        return Options.put(values.encode().apply(value), options);
+    }
+
+    <T> T write(Key key, BiFunction<CacheBlockingStub, RequestId, T> attempt) {
+        return session.write(key, 1, (stub, write) -> attempt.apply(stub, write.id()));
+    }
+
+    private DeleteResponse remove(Key key, Delete.Builder delete) {
+        var request = DeleteRequest.newBuilder().setKey(key).setDelete(delete);
+        var answer =
+                write(key, (stub, id) -> stub.delete(request.setRequestId(id).build()));
+        return session.learn(answer.getHeader(), answer);
+    }
+
+    private Optional<Token> token(Read read) {
+        return read.get().getLevel() == Level.LEVEL_SESSION ? Optional.of(session.token.message()) : Optional.empty();
+    }
+
+    private Item<K, V> item(KeyValue found) {
+        return item(keys.decode().apply(found.getKey()), found.getValue(), found.getRevision(), found.getTtlMs());
+    }
+
+    private Item<K, V> item(K key, ByteString value, long revision, long ttlMs) {
+        var ttl = Optional.ofNullable(ttlMs == 0 ? null : Duration.ofMillis(ttlMs));
+        return new Item<>(key, values.decode().apply(value), revision, ttl);
+    }
+}

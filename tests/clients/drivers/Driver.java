@@ -1,0 +1,224 @@
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.google.gson.*;
+import com.google.protobuf.ByteString;
+import holdfast.client.*;
+import holdfast.v1.CacheGrpc;
+import holdfast.v1.CacheOuterClass.*;
+import holdfast.v1.PlacementGrpc;
+import holdfast.v1.PlacementOuterClass.GetMapRequest;
+import io.grpc.ManagedChannelBuilder;
+import io.grpc.Metadata;
+import io.grpc.stub.MetadataUtils;
+import java.io.*;
+import java.time.Duration;
+import java.util.*;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** The driver of client/java: see ../README.md. An instance is one request, or one part of a transaction. */
+public record Driver(JsonObject fields) {
+    static final Gson JSON = new GsonBuilder().serializeNulls().create();
+    static final PrintStream OUT = new PrintStream(System.out, true, UTF_8);
+    static final Codec<String> LATIN =
+            new Codec<>(text -> ByteString.copyFrom(text, ISO_8859_1), bytes -> bytes.toString(ISO_8859_1));
+    static final Map<String, Holdfast<String, String>> CLIENTS = new ConcurrentHashMap<>();
+    static final Map<String, CacheGrpc.CacheBlockingStub> STUBS = new ConcurrentHashMap<>();
+
+    public static void main(String[] arguments) {
+        var lines = new BufferedReader(new InputStreamReader(System.in, UTF_8)).lines();
+        lines.forEach(line -> new Thread(new Driver(JSON.fromJson(line, JsonObject.class))::answer).start());
+        System.exit(0);
+    }
+
+    void answer() {
+        try {
+            var stub = STUBS.get(text("client"));
+            print("ok", stub != null ? bare(stub) : call(CLIENTS.get(text("client"))));
+        } catch (HoldfastException error) {
+            fail(
+                    error.reason().name().replace("REASON_", ""),
+                    error.outcome().name().replace("OUTCOME_", ""),
+                    error);
+        } catch (IllegalArgumentException error) {
+            fail("INVALID", "REFUSED", error);
+        } catch (RuntimeException error) {
+            fail("", "", error);
+        }
+    }
+
+    Object call(Holdfast<String, String> client) {
+        var key = text("key");
+        return switch (text("op")) {
+            case "get" -> client.get(key, read()).map(Driver::item).orElse(null);
+            case "put" -> "" + client.put(key, text("value"), putOptions());
+            case "delete" -> has("if_revision") ? client.delete(key, number("if_revision")) : client.delete(key);
+            case "increment" -> "" + client.increment(key, number("by"), incrementOptions());
+            case "compare_and_set" -> "" + client.compareAndSet(key, number("revision"), text("value"), ttl());
+            case "txn" -> txn(client.txn());
+            case "get_many" -> {
+                var keys = List.of(JSON.fromJson(fields.get("keys"), String[].class));
+                var found = client.getMany(keys, read());
+                yield keys.stream()
+                        .map(found::get)
+                        .map(item -> item == null ? null : item.value())
+                        .toList();
+            }
+            case "scan" -> client.scan(text("prefix"), read())
+                    .map(item -> List.of(item.key(), item.value()))
+                    .toList();
+            case "delete_prefix" -> client.deletePrefix(text("prefix"));
+            case "export_token" -> Base64.getEncoder().encodeToString(client.exportToken());
+            case "shards" -> PlacementGrpc.newBlockingStub(client.channel())
+                    .getMap(GetMapRequest.getDefaultInstance())
+                    .getMap()
+                    .getShardsCount();
+            default -> {
+                perform(client, key);
+                yield null;
+            }
+        };
+    }
+
+    @SuppressWarnings("unchecked")
+    void perform(Holdfast<String, String> client, String key) {
+        switch (text("op")) {
+            case "connect" -> {
+                var builder = Holdfast.builder();
+                if (has("endpoints")) builder.endpoints(text("endpoints"));
+                if (has("namespace")) builder.namespace(text("namespace"));
+                if (has("timeout_ms")) builder.timeout(duration("timeout_ms"));
+                CLIENTS.put(text("client"), builder.connect(LATIN, LATIN));
+            }
+            case "connect_bare" -> {
+                var channel = ManagedChannelBuilder.forTarget(text("endpoints")).usePlaintext();
+                channel.defaultServiceConfig(JSON.fromJson(text("service_config"), Map.class));
+                STUBS.put(text("client"), CacheGrpc.newBlockingStub(channel.build()));
+            }
+            case "close" -> client.close();
+            case "touch" -> client.touch(key, ttl());
+            case "put_many" -> client.putMany(JSON.fromJson(fields.get("items"), Map.class), ttl());
+            case "import_token" -> client.importToken(Base64.getDecoder().decode(text("token")));
+            case "watch" -> {
+                try (var watch = has("key") ? client.watchKey(key) : client.watch(text("prefix"))) {
+                    for (var change : watch) print("event", change);
+                }
+            }
+            case "repeat" -> repeat(() -> client.get(key), () -> client.put(key, text("value")));
+            default -> throw new UnsupportedOperationException(text("op"));
+        }
+    }
+
+    Object bare(CacheGrpc.CacheBlockingStub stub) {
+        var key = Key.newBuilder().setKey(LATIN.encode().apply(text("key")));
+        if (text("op").equals("repeat")) {
+            var put = Put.newBuilder().setValue(LATIN.encode().apply(has("value") ? text("value") : ""));
+            repeat(
+                    () -> stub.get(GetRequest.newBuilder().setKey(key).build()),
+                    () -> stub.put(
+                            PutRequest.newBuilder().setKey(key).setPut(put).build()));
+            return null;
+        }
+        var metadata = new Metadata();
+        metadata.put(Metadata.Key.of("idempotency-key", Metadata.ASCII_STRING_MARSHALLER), text("idempotency_key"));
+        var request = IncrementRequest.newBuilder().setKey(key.setNamespace(text("namespace")));
+        request.getIncrementBuilder().setBy(1);
+        var keyed = stub.withInterceptors(MetadataUtils.newAttachHeadersInterceptor(metadata));
+        return "" + keyed.increment(request.build()).getNumber();
+    }
+
+    void repeat(Runnable get, Runnable put) {
+        var call = text("call").equals("get") ? get : put;
+        for (long left = number("count"); left > 0; left--) call.run();
+    }
+
+    Object txn(Transaction<String, String> txn) {
+        for (var compare : parts("compares")) {
+            if (compare.has("exists")) txn.ifExists(compare.text("key"), compare.flag("exists"));
+            else txn.ifRevision(compare.text("key"), compare.number("revision"));
+        }
+        for (var step : parts("then")) step.addTo(txn);
+        for (var step : parts("otherwise")) step.addTo(txn.otherwise());
+        var done = txn.commit();
+        var values = new String[done.results().size()];
+        Arrays.setAll(values, step -> done.value(step).orElse(null));
+        return Map.of("succeeded", done.succeeded(), "values", values);
+    }
+
+    void addTo(Transaction<String, String> txn) {
+        switch (text("op")) {
+            case "get" -> txn.get(text("key"));
+            case "put" -> txn.put(text("key"), text("value"));
+            case "delete" -> txn.delete(text("key"));
+            default -> txn.increment(text("key"), number("by"));
+        }
+    }
+
+    Options.ForPut[] putOptions() {
+        var options = new ArrayList<Options.ForPut>(List.of(ttl()));
+        if (flag("if_absent")) options.add(Options.IF_ABSENT);
+        if (flag("if_present")) options.add(Options.IF_PRESENT);
+        if (has("if_revision")) options.add(Options.ifRevision(number("if_revision")));
+        return options.toArray(Options.ForPut[]::new);
+    }
+
+    Options.ForIncrement[] incrementOptions() {
+        var options = new ArrayList<Options.ForIncrement>(List.of(ttl()));
+        if (has("initial")) options.add(Options.initial(number("initial")));
+        long minimum = has("minimum") ? number("minimum") : Long.MIN_VALUE;
+        options.add(Options.between(minimum, has("maximum") ? number("maximum") : Long.MAX_VALUE));
+        return options.toArray(Options.ForIncrement[]::new);
+    }
+
+    Options.Read read() {
+        return switch (has("level") ? text("level") : "") {
+            case "SESSION" -> Options.SESSION;
+            case "BOUNDED" -> Options.bounded(duration("bound_ms"));
+            case "ANY" -> Options.ANY;
+            default -> Options.LINEARIZABLE;
+        };
+    }
+
+    static Object item(Holdfast.Item<String, String> item) {
+        long ttlMs = item.ttl().orElse(Duration.ZERO).toMillis();
+        return Map.of("value", item.value(), "revision", "" + item.revision(), "ttl_ms", ttlMs);
+    }
+
+    Options.Ttl ttl() {
+        return has("ttl_ms") ? Options.ttl(duration("ttl_ms")) : Options.FOREVER;
+    }
+
+    boolean has(String name) {
+        return fields.has(name);
+    }
+
+    boolean flag(String name) {
+        return "true".equals(text(name));
+    }
+
+    String text(String name) {
+        return has(name) ? fields.get(name).getAsString() : null;
+    }
+
+    long number(String name) {
+        return fields.get(name).getAsLong();
+    }
+
+    Duration duration(String name) {
+        return Duration.ofNanos((long) (fields.get(name).getAsDouble() * 1e6));
+    }
+
+    List<Driver> parts(String name) {
+        return Arrays.stream(JSON.fromJson(fields.get(name), JsonObject[].class))
+                .map(Driver::new)
+                .toList();
+    }
+
+    void fail(String reason, String outcome, Exception error) {
+        print("error", Map.of("reason", reason, "outcome", outcome, "message", error.toString()));
+    }
+
+    void print(String name, Object value) {
+        OUT.println("{\"id\": " + fields.get("id") + ", \"" + name + "\": " + JSON.toJson(value) + "}");
+    }
+}
