@@ -54,7 +54,9 @@ export const INCREMENT = { ttlMs, by: int64, initial: int64, minimum: int64, max
 /** Returns the options as the protos want them. */
 export function options<Known extends Record<string, Check<unknown>>>(given: unknown, known: Known) {
   const checked: Record<string, unknown> = {};
-  if (Object.prototype.toString.call(given) !== "[object Object]") wrong("options", "a plain object", given);
+  if (Object.prototype.toString.call(given) !== "[object Object]") {
+    wrong("options", `an object { ${Object.keys(known).join(", ")} }`, given);
+  }
   for (const name in given as object) {
     const value = (given as typeof checked)[name];
     if (!Object.hasOwn(known, name)) invalid(name, `is not an option here: use ${Object.keys(known).join(", ")}`);
@@ -62,6 +64,11 @@ export function options<Known extends Record<string, Check<unknown>>>(given: unk
     if (value !== undefined || name === "ifRevision") checked[name] = known[name](value, name);
   }
   return checked as { [Name in keyof Known]?: ReturnType<Known[Name]> };
+}
+
+/** The same for the rest of a call's arguments. */
+export function last<Known extends Record<string, Check<unknown>>>([given = {}, ...more]: unknown[], known: Known) {
+  return more.length ? invalid("options", "must be one object, and the last argument") : options(given, known);
 }
 
 export function compare(given: unknown) {

@@ -24,9 +24,8 @@ const partly = (done: number, error: Error) =>
   Promise.reject(done ? Object.assign(error, { outcome: "UNKNOWN" }) : error);
 
 /** Returns at once: each call waits for a node within its own timeout. One client serves a whole process. */
-export function connect(options: t.ConnectOptions = {}, ...more: never[]): Holdfast {
-  if (more.length || typeof options === "string") check.invalid("connect", "takes one object: { endpoints, ... }");
-  return new Holdfast(options);
+export function connect(...options: [t.ConnectOptions?]): Holdfast {
+  return new Holdfast(...options);
 }
 
 /** The keys of one namespace. Every failure is a HoldfastError. */
@@ -34,14 +33,14 @@ export class Holdfast {
   readonly #namespace: string;
   readonly #session: Session;
 
-  constructor(options: t.ConnectOptions = {}) {
+  constructor(...options: [t.ConnectOptions?]) {
     const found = settings(options);
     this.#namespace = found.namespace;
     this.#session = new Session(new Nodes(found), found.timeoutMs);
   }
 
-  async get(key: t.Bytes, options: t.ReadOptions = {}): Promise<t.Item | undefined> {
-    const { timeoutMs, ...get } = check.options(options, check.READ);
+  async get(key: t.Bytes, ...options: [t.ReadOptions?]): Promise<t.Item | undefined> {
+    const { timeoutMs, ...get } = check.last(options, check.READ);
     const answer = await this.#session.read(
       Cache.Get,
       { key: this.#key(key), get, token: this.#token(get) },
@@ -51,35 +50,35 @@ export class Holdfast {
   }
 
   /** Returns the new revision. A condition that does not hold is CONDITION_FAILED. */
-  async put(key: t.Bytes, value: t.Bytes, options: t.PutOptions & t.Timeout = {}): Promise<bigint> {
-    const { timeoutMs, ...rest } = check.options(options, { ...check.PUT, ...check.TIMEOUT });
+  async put(key: t.Bytes, value: t.Bytes, ...options: [(t.PutOptions & t.Timeout)?]): Promise<bigint> {
+    const { timeoutMs, ...rest } = check.last(options, { ...check.PUT, ...check.TIMEOUT });
     const put = { value: check.bytes(value, "value"), ...rest };
     return BigInt((await this.#write(Cache.Put, key, { put }, timeoutMs)).revision);
   }
 
   /** Writes if the key has this revision; 0: if it does not exist. */
-  async compareAndSet(key: t.Bytes, revision: t.Integer, value: t.Bytes, options: t.Ttl & t.Timeout = {}) {
-    const { timeoutMs, ttlMs } = check.options(options, { ttlMs: check.ttlMs, ...check.TIMEOUT });
+  async compareAndSet(key: t.Bytes, revision: t.Integer, value: t.Bytes, ...options: [(t.Ttl & t.Timeout)?]) {
+    const { timeoutMs, ttlMs } = check.last(options, { ttlMs: check.ttlMs, ...check.TIMEOUT });
     const compareAndSet = { revision: check.revision(revision, "revision"), value: check.bytes(value, "value"), ttlMs };
     return BigInt((await this.#write(Cache.CompareAndSet, key, { compareAndSet }, timeoutMs)).revision);
   }
 
   /** Returns whether the key existed. */
-  async delete(key: t.Bytes, options: t.DeleteOptions & t.Timeout = {}): Promise<boolean> {
-    const { timeoutMs, ...rest } = check.options(options, { ...check.DELETE, ...check.TIMEOUT });
+  async delete(key: t.Bytes, ...options: [(t.DeleteOptions & t.Timeout)?]): Promise<boolean> {
+    const { timeoutMs, ...rest } = check.last(options, { ...check.DELETE, ...check.TIMEOUT });
     return (await this.#write(Cache.Delete, key, { delete: rest }, timeoutMs)).deleted !== "0";
   }
 
   /** Returns the sum. */
-  async increment(key: t.Bytes, options: t.IncrementOptions & t.Timeout = {}): Promise<bigint> {
-    const { timeoutMs, ...rest } = check.options(options, { ...check.INCREMENT, ...check.TIMEOUT });
+  async increment(key: t.Bytes, ...options: [(t.IncrementOptions & t.Timeout)?]): Promise<bigint> {
+    const { timeoutMs, ...rest } = check.last(options, { ...check.INCREMENT, ...check.TIMEOUT });
     return BigInt((await this.#write(Cache.Increment, key, { increment: { by: 1, ...rest } }, timeoutMs)).number);
   }
 
   /** Gives an existing key a new time to live. */
-  async touch(key: t.Bytes, ttlMs: number | "forever", options: t.Timeout = {}): Promise<void> {
+  async touch(key: t.Bytes, ttlMs: number | "forever", ...options: [t.Timeout?]): Promise<void> {
     const touch = { ttlMs: ttlMs === "forever" ? 0 : check.ttlMs(ttlMs, "ttlMs") };
-    await this.#write(Cache.Touch, key, { touch }, check.options(options, check.TIMEOUT).timeoutMs);
+    await this.#write(Cache.Touch, key, { touch }, check.last(options, check.TIMEOUT).timeoutMs);
   }
 
   /** Runs `then` if all compares hold, else `otherwise`, atomically. All keys must be in one shard. */
@@ -87,9 +86,9 @@ export class Holdfast {
     compares: t.Compare[],
     then: t.Step[],
     otherwise: t.Step[] = [],
-    options: t.Timeout = {},
+    ...options: [t.Timeout?]
   ): Promise<t.TxnResult> {
-    const { timeoutMs } = check.options(options, check.TIMEOUT);
+    const { timeoutMs } = check.last(options, check.TIMEOUT);
     const [yes, no] = [then, otherwise].map((steps) => check.list(steps, "steps").map(check.step));
     // biome-ignore lint/suspicious/noThenProperty: it is the field's name, and no function
     const txn = { compares: check.list(compares, "compares").map(check.compare), then: yes, otherwise: no };
@@ -104,8 +103,8 @@ export class Holdfast {
   }
 
   /** Reads any number of keys, but not at one moment. Fails if one of them cannot be read. */
-  async getMany(keys: readonly t.Bytes[], options: t.ReadOptions = {}): Promise<(t.Item | undefined)[]> {
-    const { timeoutMs, ...get } = check.options(options, check.READ);
+  async getMany(keys: readonly t.Bytes[], ...options: [t.ReadOptions?]): Promise<(t.Item | undefined)[]> {
+    const { timeoutMs, ...get } = check.last(options, check.READ);
     const open = check.list(keys, "keys").map((key, at) => ({ key: check.bytes(key, "key"), at }));
     const items = new Array<t.Item | undefined>(open.length).fill(undefined);
     // This ends, because a call fails unless one of its rows succeeds.
@@ -122,8 +121,8 @@ export class Holdfast {
   }
 
   /** Writes any number of different keys, but not atomically. If only some are stored, the outcome is UNKNOWN. */
-  async putMany(entries: Iterable<readonly [t.Bytes, t.Bytes]>, options: t.Ttl & t.Timeout = {}): Promise<void> {
-    const { timeoutMs, ttlMs } = check.options(options, { ttlMs: check.ttlMs, ...check.TIMEOUT });
+  async putMany(entries: Iterable<readonly [t.Bytes, t.Bytes]>, ...options: [(t.Ttl & t.Timeout)?]): Promise<void> {
+    const { timeoutMs, ttlMs } = check.last(options, { ttlMs: check.ttlMs, ...check.TIMEOUT });
     if (!entries?.[Symbol.iterator]) check.invalid("entries", "must be a Map or pairs, as from Object.entries");
     const all = Array.from(entries, (pair) => {
       if (check.list(pair, "entry").length !== 2) check.invalid("entry", "must be [key, value]");
@@ -154,8 +153,8 @@ export class Holdfast {
   }
 
   /** Yields the keys with a prefix. Each page is consistent, but the whole is no snapshot. */
-  async *scan(prefix: t.Bytes, options: t.ReadOptions = {}): AsyncGenerator<t.Item, void> {
-    const { timeoutMs, ...read } = check.options(options, check.READ);
+  async *scan(prefix: t.Bytes, ...options: [t.ReadOptions?]): AsyncGenerator<t.Item, void> {
+    const { timeoutMs, ...read } = check.last(options, check.READ);
     const scan = { ...read, range: { prefix: check.bytes(prefix, "prefix") }, limit: ROWS_MAX, from: NONE as Buffer };
     do {
       const request = { namespace: this.#namespace, scan, token: this.#token(read) };
@@ -166,8 +165,8 @@ export class Holdfast {
   }
 
   /** Deletes page by page, and returns the number of keys. That is too low if an answer is lost during a split. */
-  async deletePrefix(prefix: t.Bytes, options: t.Timeout = {}): Promise<number> {
-    const { timeoutMs } = check.options(options, check.TIMEOUT);
+  async deletePrefix(prefix: t.Bytes, ...options: [t.Timeout?]): Promise<number> {
+    const { timeoutMs } = check.last(options, check.TIMEOUT);
     const range = { prefix: check.bytes(prefix, "prefix"), places: { start: NONE as Buffer } };
     if (!range.prefix.length) check.invalid("prefix", "is empty, which would delete all keys");
     const request = { key: { namespace: this.#namespace }, delete: { range, paged: true } };
@@ -185,10 +184,10 @@ export class Holdfast {
   /** Yields the existing keys and then each change once, also when nodes fail. `close` ends the loop. */
   async *watch(
     keys: { prefix: t.Bytes } | { key: t.Bytes },
-    options: t.WatchOptions = {},
+    ...options: [t.WatchOptions?]
   ): AsyncGenerator<t.WatchEvent, void> {
     const { prefix, key } = check.options(keys, { prefix: check.bytes, key: check.bytes });
-    const { snapshot = true, signal } = check.options(options, { snapshot: check.flag, signal: check.signal });
+    const { snapshot = true, signal } = check.last(options, { snapshot: check.flag, signal: check.signal });
     if (!prefix === !key) check.invalid("watch", "needs either { prefix } or { key }");
     const request = { namespace: this.#namespace, prefix: key ?? prefix, exact: !prefix, orSnapshot: snapshot };
     let isCaughtUp = false;

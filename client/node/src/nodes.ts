@@ -3,8 +3,8 @@
 // gRPC's round_robin keeps calling a frozen node, and grpc-js has no timeout for connecting. So names are resolved
 // here, and a channel whose probe has failed is replaced. Only calls drive this: no timer keeps the process alive.
 import { lookup } from "node:dns/promises";
-import { isIP, isIPv6 } from "node:net";
-import { Client, connectivityState } from "@grpc/grpc-js";
+import { isIP, isIPv6, type Socket } from "node:net";
+import { type ChannelCredentials, type ChannelOptions, Client, connectivityState } from "@grpc/grpc-js";
 import type { MethodDefinition } from "@grpc/proto-loader";
 import type { Settings } from "./settings";
 import { Cache, fromStatus, HoldfastError } from "./wire";
@@ -26,6 +26,30 @@ const CHANNEL = {
 
 export type Method<In, Out> = MethodDefinition<In, never, unknown, Out>;
 const hostPort = (host: string, port: string) => (isIPv6(host) ? `[${host}]:${port}` : `${host}:${port}`);
+
+/** In grpc-js, an unanswered handshake keeps its socket and the process alive, even after `close`. */
+class Stub extends Client {
+  constructor(target: string, credentials: ChannelCredentials, options: ChannelOptions) {
+    let latest: Socket | undefined;
+    let isClosed = false;
+    const create = credentials._createSecureConnector.bind(credentials);
+    credentials._createSecureConnector = (...given) => {
+      const connector = create(...given);
+      const connect = connector.connect.bind(connector);
+      connector.connect = (socket) => {
+        latest = socket.unref(); // each call references it again
+        return isClosed ? Promise.reject(new Error("the channel is closed")) : connect(socket);
+      };
+      return connector;
+    };
+    super(target, credentials, options);
+    this.close = () => {
+      if (this.getChannel().getConnectivityState(false) !== connectivityState.READY) latest?.destroy();
+      isClosed = true;
+      super.close();
+    };
+  }
+}
 
 export class Node {
   stub: Client;
@@ -137,7 +161,7 @@ export class Nodes {
       "grpc.ssl_target_name_override": isIP(name) ? "holdfast.invalid" : name, // only for SNI, which forbids addresses
     };
     endpoint.nodes = [...new Set(found.map(({ address }) => hostPort(address, port)))].map((address) => {
-      const open = () => new Client(`dns:${address}`, this.settings.credentials(name), options);
+      const open = () => new Stub(`dns:${address}`, this.settings.credentials(name), options);
       return nodes.find((node) => node.address === address) ?? new Node(address, open);
     });
     for (const node of nodes) if (!endpoint.nodes.includes(node)) node.stub.close();

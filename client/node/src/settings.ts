@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import { checkServerIdentity, createSecureContext } from "node:tls";
 import { credentials, Metadata } from "@grpc/grpc-js";
-import { invalid, options, TIMEOUT, text } from "./arguments";
+import { invalid, last as lastArgument, options, TIMEOUT, text } from "./arguments";
 
 const ENDPOINT = /^(?:(?:http|grpc)(s)?:\/\/)?(?:([\w.-]+)|\[([\w:.%]+)\]):(\d+)\/?$/i;
 const TLS = { ca: text, cert: text, key: text, serverName: text };
@@ -17,8 +17,8 @@ const CONNECT = {
 const variable = (name: string) => process.env[`HOLDFAST_${name}`] || undefined;
 export type Settings = ReturnType<typeof settings>;
 
-export function settings(given: unknown) {
-  const { namespace = "default", timeoutMs = 5000, ...rest } = options(given, CONNECT);
+export function settings(given: unknown[]) {
+  const { namespace = "default", timeoutMs = 5000, ...rest } = lastArgument(given, CONNECT);
   const written = (rest.endpoints ?? variable("ENDPOINTS") ?? "127.0.0.1:7400").match(/[^,\s]+/g) ?? [""];
   const endpoints = written.map((endpoint) => {
     const [, secure, name, ipv6, port] = ENDPOINT.exec(endpoint) ?? [];

@@ -22,6 +22,7 @@ for (const call of [
   () => client.put("k", "v", { ifRevision: undefined }),
   () => client.put("k", { value: "v" }),
   () => client.put("k"),
+  () => client.put("k", "v", { ttlMs: 60_000 }, { ifAbsent: true }),
   () => client.put("\ud800", "v"),
   () => client.delete("k", "other"),
   () => client.increment("k", 5),
