@@ -37,11 +37,13 @@ def report(part: str, client: str, figure: str, target: str, is_met: bool) -> No
         missed.append(part)
 
 
-def figures(fault, stage: faults.Stage, load: faults.Load):
+def figures(fault, stage: faults.Stage, name: str, load: faults.Load):
     """Yields figure, target, and whether that is met."""
-    problems, ends = faults.problems(fault, load), [end for _, end in load.calls]
+    problems, ends = faults.problems(name, load), [end for _, end in load.calls]
     counts = f"{len(ends)} calls, {len(load.failures)} failed, {len(load.wrong_counters)} wrong counters"
-    target = "only refusals" if fault is faults.outage else "none"
+    if fault is not faults.outage:
+        problems = problems or list(map(str, load.failures))
+    target = "exact, no gap" if fault is faults.outage else "none"
     yield counts if load.is_bare else f"{counts}, {len(load.gaps)} gaps", target, not problems
     yield from ((problem, "", False) for problem in problems[:3])
     if fault is faults.freeze and not load.is_bare:
@@ -64,7 +66,7 @@ async def run_faults(home: Path, commands: dict[str, list[str]], titles: list[st
     async with faults.staged(Cluster(home), packages, bare, is_full=True) as stage:
         for title in titles:
             for name, load in (await stage.run(faults.FAULTS[title])).items():
-                for figure in figures(faults.FAULTS[title], stage, load):
+                for figure in figures(faults.FAULTS[title], stage, name, load):
                     report(title, name, *figure)
 
 

@@ -63,7 +63,7 @@ async def main(home: Path, commands: dict[str, list[str]]) -> None:
         resolves_later(cluster, list(stage.drivers.values()))
         for fault, host in ((freeze_first, ALL), (new_address, cluster.network.public(1))):
             for name, load in (await stage.run(fault, endpoints=f"{host}:{PORT}")).items():
-                found = faults.problems(fault, load)
+                found = faults.problems(name, load)
                 assert not found, (fault.__name__, name, found)
 
 

@@ -381,10 +381,14 @@ def test_the_file_of_the_token_is_read_again(name, installed, cluster, tmp_path)
         eventually(lambda: not client.send("get", key="k").exception(), "the new token is used")
 
 
-def test_tls_checks_the_host(driver, cluster):
-    """The same node is refused under a name that its certificate does not have."""
+def test_tls_checks_the_host(name, installed, driver, cluster):
+    """The same node is refused under a name that its certificate does not have, unless that is replaced."""
     alias = cluster.endpoints.replace("127.0.0.1", "localhost")
     assert refusal(driver.connect(1000, endpoints=alias, namespace="shop"), "get", key="k")
+    with Driver(
+        installed(name).driver, alias, **cluster.tenant, HOLDFAST_TLS_SERVER_NAME="127.0.0.1"
+    ) as told:
+        assert told.connect(namespace="shop")("get", key="k") is None
 
 
 def test_a_write_that_reached_no_node_is_refused(driver):
@@ -508,7 +512,7 @@ def test_faults_fail_no_call_and_lose_no_change(installed, tmp_path):
         async with faults.staged(Cluster(tmp_path), packages, bare) as stage:
             for title, fault in faults.FAULTS.items():
                 for name, load in (await stage.run(fault)).items():
-                    assert faults.problems(fault, load) == [], f"{name}, {title}"
+                    assert faults.problems(name, load) == [], f"{name}, {title}"
 
     asyncio.run(go_through(commands(installed, NAMES), commands(installed, chosen("python", "curl"))))
 
