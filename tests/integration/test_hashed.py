@@ -310,7 +310,7 @@ def test_unary_calls_through_any_node_use_plain_keys(cluster: ProcessCluster, nu
         )
         assert node.cache.Delete(unit, timeout=TIMEOUT_S).deleted == 1
         wide = pb.DeleteRequest(
-            key=pb.Key(namespace=SPACE), delete=pb.Delete(range=pb.KeyRange(prefix=b"SN-"), paged=True)
+            key=pb.Key(namespace=SPACE), delete=pb.Delete(range=pb.KeyRange(prefix=b"SN-"))
         )
         with pytest.raises(grpc.RpcError) as refused:
             node.cache.Delete(wide, timeout=TIMEOUT_S)
