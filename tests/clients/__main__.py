@@ -53,7 +53,12 @@ def figures(fault, stage: faults.Stage, name: str, load: faults.Load):
     elif fault is faults.cut_off:
         rate = sum(stage.began + 3 <= end < stage.ended for end in ends) / (stage.ended - stage.began - 3)
         share = rate * faults.PACE_S / faults.CALLERS
-        yield f"{rate:.1f} calls a second after 3 s: {share:.0%} of the pace", "at least 90%", share >= 0.9
+        before = sum(stage.began - faults.BEFORE_S <= end < stage.began for end in ends) / faults.BEFORE_S
+        yield (
+            f"{share:.0%} of the pace after 3 s: {rate:.1f}/s, before {before:.1f}/s",
+            "at least 90%",
+            share >= 0.9,
+        )
     elif fault is faults.outage:
         late = min(end for end in ends if end > stage.began) - stage.ended
         yield f"first success {late:+.2f} s after a majority was ready", "at most 2 s", late <= 2

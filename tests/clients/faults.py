@@ -27,6 +27,7 @@ KEYS = 48
 CALLERS = 4
 PACE_S = 0.15  # of a caller: a package makes 26 calls a second
 OUTAGE_S = 90
+BEFORE_S = 3  # before a cut, to show whether this machine keeps the pace at all
 
 
 class Load:
@@ -226,6 +227,7 @@ async def freeze(stage: Stage) -> None:
 
 async def cut_off(stage: Stage) -> None:
     cluster, alone = stage.cluster, {(await stage.victim()).number}
+    await asyncio.sleep(BEFORE_S * stage.is_full)
     cluster.links.cut(between(alone, set(cluster.numbers) - alone))
     try:
         await stage.hold(15)
