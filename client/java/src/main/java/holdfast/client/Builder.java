@@ -24,6 +24,7 @@ public final class Builder {
     private String endpoints = Objects.requireNonNullElse(variable("ENDPOINTS"), "127.0.0.1:7400");
     private String namespace = "default";
     private long timeoutMs = 5000;
+    private long firstTimeoutMs = 20_000; // a new JVM with little CPU loads Netty's classes for seconds
     private Tls tls = Tls.fromEnvironment();
     private Callable<String> token;
 
@@ -60,9 +61,10 @@ public final class Builder {
         return this;
     }
 
-    /** For all attempts of one request or page together. Default: 5 s. */
+    /** For all attempts of one request or page together. Default: 5 s, but 20 s until the first answer. */
     public Builder timeout(Duration timeout) {
         timeoutMs = Options.millis("timeout", timeout, 1, Duration.ofMinutes(5));
+        firstTimeoutMs = timeoutMs;
         return this;
     }
 
@@ -100,7 +102,7 @@ public final class Builder {
         var nodes = files == null
                 ? new Nodes(addresses, null, InsecureChannelCredentials::create)
                 : new Nodes(addresses, files.serverName(), credentials(files));
-        return new Holdfast<>(new Session(nodes, timeoutMs), namespace, keys, values);
+        return new Holdfast<>(new Session(nodes, timeoutMs, firstTimeoutMs), namespace, keys, values);
     }
 
     private Supplier<ChannelCredentials> credentials(Tls files) {

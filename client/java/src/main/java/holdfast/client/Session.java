@@ -29,6 +29,7 @@ final class Session {
     final Nodes nodes;
     final SessionToken token = new SessionToken();
     private final long timeoutMs;
+    private final long firstTimeoutMs;
     private final ByteString id;
     private final NavigableSet<Long> unanswered = new ConcurrentSkipListSet<>();
     private long nextSequence = 1;
@@ -38,9 +39,10 @@ final class Session {
     /** doubts: how many attempts may have had an effect. */
     record Write(RequestId id, AtomicInteger doubts) {}
 
-    Session(Nodes nodes, long timeoutMs) {
+    Session(Nodes nodes, long timeoutMs, long firstTimeoutMs) {
         this.nodes = nodes;
         this.timeoutMs = timeoutMs;
+        this.firstTimeoutMs = firstTimeoutMs;
         var random = new byte[16];
         new SecureRandom().nextBytes(random);
         id = ByteString.copyFrom(random);
@@ -53,11 +55,11 @@ final class Session {
     }
 
     <T> T read(Function<CacheBlockingStub, T> attempt) {
-        return retry(attempt, nowMs() + timeoutMs, null);
+        return retry(attempt, deadline(), null);
     }
 
     <T> T write(Key key, int rows, BiFunction<CacheBlockingStub, Write, T> attempt) {
-        long deadline = nowMs() + timeoutMs;
+        long deadline = deadline();
         long offset = clock != null ? clock : askTime(key, deadline);
         for (boolean isFirst = true; ; isFirst = false) {
             long began = nowMs();
@@ -79,6 +81,10 @@ final class Session {
                 unanswered.remove(write.id.getSequence());
             }
         }
+    }
+
+    private long deadline() {
+        return nowMs() + (clock == null ? firstTimeoutMs : timeoutMs);
     }
 
     private synchronized Write begin(int rows, long notAfterMs) {
