@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use tonic::{Code::*, Request, Status, transport::Channel};
+use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
+use tonic::{Request, Status, transport::Channel};
 
 pub mod pb {
     tonic::include_proto!("holdfast.v1");
