@@ -2,10 +2,10 @@
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ServiceError } from "@grpc/grpc-js";
-import type { Header__Output } from "../generated/holdfast/v1/Header";
-import type { Key } from "../generated/holdfast/v1/Key";
-import type { WatchPrefixRequest } from "../generated/holdfast/v1/WatchPrefixRequest";
-import type { WatchPrefixResponse__Output } from "../generated/holdfast/v1/WatchPrefixResponse";
+import type { Header__Output } from "./generated/holdfast/v1/Header";
+import type { Key } from "./generated/holdfast/v1/Key";
+import type { WatchPrefixRequest } from "./generated/holdfast/v1/WatchPrefixRequest";
+import type { WatchPrefixResponse__Output } from "./generated/holdfast/v1/WatchPrefixResponse";
 import type { Method, Node, Nodes } from "./nodes";
 import { Token } from "./token";
 import { Cache, fromStatus, HoldfastError, WatchPrefix } from "./wire";

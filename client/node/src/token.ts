@@ -1,6 +1,6 @@
 // What a session has seen. Entries are ordered, do not overlap, and have the greatest (group, index) of their range.
-import type { Token__Output as Message } from "../generated/holdfast/v1/Token";
-import type { TokenEntry__Output as Entry } from "../generated/holdfast/v1/TokenEntry";
+import type { Token__Output as Message } from "./generated/holdfast/v1/Token";
+import type { TokenEntry__Output as Entry } from "./generated/holdfast/v1/TokenEntry";
 import { HoldfastError, TokenMessage } from "./wire";
 
 const ENTRIES_MAX = 1024;

@@ -1,5 +1,5 @@
 // What callers pass and get.
-import type { Event__Output } from "../generated/holdfast/v1/Event";
+import type { Event__Output } from "./generated/holdfast/v1/Event";
 import type { Unprefixed } from "./wire";
 
 /** A string is stored as UTF-8. */

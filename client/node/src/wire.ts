@@ -2,10 +2,10 @@
 import { join } from "node:path";
 import { type ServiceError, status } from "@grpc/grpc-js";
 import { loadSync, type MessageTypeDefinition } from "@grpc/proto-loader";
-import type { CacheDefinition } from "../generated/holdfast/v1/Cache";
-import type { Error__Output } from "../generated/holdfast/v1/Error";
-import type { Token, Token__Output } from "../generated/holdfast/v1/Token";
-import type { WatchDefinition } from "../generated/holdfast/v1/Watch";
+import type { CacheDefinition } from "./generated/holdfast/v1/Cache";
+import type { Error__Output } from "./generated/holdfast/v1/Error";
+import type { Token, Token__Output } from "./generated/holdfast/v1/Token";
+import type { WatchDefinition } from "./generated/holdfast/v1/Watch";
 
 /** Has holdfast/v1/*.proto, for the stubs of other services. */
 export const protoDirectory = join(__dirname, "proto");
