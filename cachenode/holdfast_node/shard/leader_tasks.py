@@ -112,6 +112,11 @@ class LeaderTasks:
             self._steer(now)
         return self.stamps.estimate(now)
 
+    def has_jumped_within(self, span_ms: int) -> bool:
+        """Whether this replica has lately seen the group's clock step forward."""
+        self.estimated_ms()
+        return 1000 * (self._clock.elapsed() - self.stamps.jumped_at) < span_ms
+
     def client_stamp_ms(self) -> int:
         """The stamp from which clients count their deadlines.
 

@@ -9,6 +9,7 @@ from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import decode_entry, encode_batch, encode_touch
 from holdfast_node.cache.policy import Eviction, Policy
 from holdfast_node.cache.seal import Seal, Target
+from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_raft.errors import Busy
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, put
@@ -444,3 +445,21 @@ def test_a_changed_policy_is_proposed() -> None:
     replica.group.committed()
 
     assert replica.shard.state.policy == Policy(budget_bytes=2000, eviction=Eviction.NOEVICT)
+
+
+@pytest.mark.parametrize(("jump_ms", "refused"), [(0, []), (200_000, ["BUSY"])])
+def test_idempotency_keys_are_refused_for_a_while_after_a_jump_of_the_clocks(jump_ms, refused) -> None:
+    """The jump has ended their records, so a repeat would take effect again."""
+    replica = Replica1()
+    replica.put(b"a")
+    replica.shard.state.apply(commands.encode_level(WALL_MS, 5))
+
+    def refusals(after_s: float) -> list[str]:
+        replica.clock.now += after_s
+        told = replica.write(put(b"b", stamp_ms=replica.clock.wall_ms()), session=IDEMPOTENT + bytes(8))
+        replica.turn()
+        replica.group.committed()
+        return [outcome.reason.name for outcome, _ in told if isinstance(outcome, Exception)]
+
+    replica.clock.wall_offset_ms = jump_ms
+    assert [refusals(2), refusals(100), refusals(6)] == [refused, refused, []]
