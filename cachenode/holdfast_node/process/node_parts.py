@@ -170,7 +170,6 @@ class NodeParts:
         self._node = self._make_stats()
         self._metrics = Metrics(self._traffic, self._node)
         self._gateway = Gateway(self._context, self._forwarder)
-        self._driver.on_silence = self._probe_main_ports
         stack.push_async_callback(self._gateway.close)
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
@@ -337,6 +336,7 @@ class NodeParts:
         )
         self._directory.disk = driver.disk
         driver.on_sync = self._traffic.wal_sync_seconds.add
+        driver.on_silence = self._probe_main_ports
         driver.on_stall = self._traffic.loop_stall_seconds.add
         self._stack.callback(driver.close)
         return driver

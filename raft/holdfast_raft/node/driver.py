@@ -119,7 +119,6 @@ class Driver:
         self._runner = runner
         self._fatal = fatal
         self._inbox: deque[tuple[int, PeerMessage]] = deque()
-        self._silent_ticks = 0
         self._events: deque[Callable[[], None]] = deque()
         self._outbox = Outbox(wal, transport, self.disk)
         self.post: Post = self._outbox.post
@@ -132,8 +131,6 @@ class Driver:
         self._order = itertools.count()
         self._requests = itertools.count(rng.getrandbits(48))
         self._turn_soon = self._in_turn = self._closed = False
-        self._cancel_timer: Callable[[], None] | None = None
-        self._timer_at = float("inf")
         self._wal_sync = WalSync(
             wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
         )
@@ -146,6 +143,9 @@ class Driver:
 
     def _plan_first_tick(self, now: float) -> None:
         self._next_tick = now
+        self._silent_ticks = 0
+        self._cancel_timer: Callable[[], None] | None = None
+        self._timer_at = float("inf")
         self._stalled_at = float("inf")  # STALL_AFTER the next tick; the first is due before the loop turns
         self._tick_put_off = False  # because a turn was late
         self._next_retention = now + RETENTION_EVERY
