@@ -99,6 +99,7 @@ func Connect(config Config, options ...grpc.DialOption) (*Client, error) {
 	conn, err := grpc.NewClient("holdfast:///nodes", append([]grpc.DialOption{
 		grpc.WithResolvers(names), grpc.WithTransportCredentials(transport), grpc.WithNoProxy(),
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"holdfast": {}}]}`),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16 << 20)), // the largest answer to a transaction
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pauses, MinConnectTimeout: 10 * time.Second}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 	}, options...)...)

@@ -35,7 +35,7 @@ func (c *Client) key(name string) *pb.Key {
 func (c *Client) Get(ctx context.Context, key string, level ...Level) (*Item, error) {
 	in, out := &pb.GetRequest{Key: c.key(key)}, &pb.GetResponse{}
 	in.Get, in.Token = c.freshness(level)
-	err := c.read(ctx, &call{method: "Get", request: in, response: out})
+	err := c.read(ctx, &call{method: "Get", request: in, response: out}, in.Token)
 	return item(key, out.Item.GetValue(), out.Item.GetRevision(), out.Item.GetTtlMs()), err
 }
 
@@ -113,7 +113,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, level ...Level) (it
 			}
 			return nil
 		}
-		if err := c.read(ctx, &call{method: "GetMany", request: in, response: out, rows: rows}); err != nil {
+		if err := c.read(ctx, &call{method: "GetMany", request: in, response: out, rows: rows}, in.Token); err != nil {
 			return nil, err
 		}
 	}
@@ -145,17 +145,20 @@ func (c *Client) PutMany(ctx context.Context, values map[string][]byte, ttl ...T
 	return nil
 }
 
-// DeletePrefix deletes the keys with a prefix page by page, not atomically, and returns their number.
+// DeletePrefix deletes the keys with a prefix page by page, not atomically, and returns their number. That can be
+// too low if shards are split or merged between two attempts.
 func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted uint64, _ error) {
 	if prefix == "" {
 		return 0, invalid("the prefix is empty, which would delete all keys")
 	}
 	keys := &pb.KeyRange{Prefix: []byte(prefix), Places: &pb.Places{}}
 	in := &pb.DeleteRequest{Key: &pb.Key{Namespace: c.config.Namespace}, Delete: &pb.Delete{Range: keys, Paged: true}}
-	for {
+	for lost := 0; ; {
 		out := &pb.DeleteResponse{}
-		err := c.write(ctx, &call{method: "Delete", request: in, response: out, begun: deleted > 0}, c.key(prefix), &in.RequestId)
-		if deleted += out.Deleted; err != nil || !out.More {
+		err := c.write(ctx, &call{method: "Delete", request: in, response: out, begun: deleted > 0 || lost > 0}, c.key(prefix), &in.RequestId)
+		if why, ok := err.(*Error); ok && why.Reason == pb.Reason_REASON_SEQUENCE_REUSED && lost < 10 {
+			lost++ // the page's shards have changed
+		} else if deleted += out.Deleted; err != nil || !out.More {
 			return deleted, err
 		} else if len(out.Next) > 0 {
 			keys.Places.Start = out.Next
@@ -166,11 +169,12 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted uint6
 // Scan yields the keys with a prefix. They are read page by page, not at one moment. An error is the last element.
 func (c *Client) Scan(ctx context.Context, prefix string, level ...Level) iter.Seq2[*Item, error] {
 	return func(yield func(*Item, error) bool) {
-		get, seen := c.freshness(level)
+		get, _ := c.freshness(level)
 		scan := &pb.Scan{Range: &pb.KeyRange{Prefix: []byte(prefix)}, Limit: 1000, Level: get.GetLevel(), BoundMs: get.GetBoundMs()}
-		in, out := &pb.ScanRequest{Namespace: c.config.Namespace, Scan: scan, Token: seen}, &pb.ScanResponse{}
+		in, out := &pb.ScanRequest{Namespace: c.config.Namespace, Scan: scan}, &pb.ScanResponse{}
 		for more := true; more; more = len(scan.From) > 0 {
-			if err := c.read(ctx, &call{method: "Scan", request: in, response: out}); err != nil {
+			_, in.Token = c.freshness(level)
+			if err := c.read(ctx, &call{method: "Scan", request: in, response: out}, in.Token); err != nil {
 				yield(nil, err)
 				return
 			}
@@ -202,6 +206,7 @@ func (c *Client) watch(ctx context.Context, prefix string, exact bool) iter.Seq2
 	const silence = 8 * time.Second // a node responds every 5 s
 	return func(yield func(Changes, error) bool) {
 		in := &pb.WatchPrefixRequest{Namespace: c.config.Namespace, Prefix: []byte(prefix), Exact: exact, OrSnapshot: true}
+		inSnapshot := true
 		follow := func(first time.Duration) error {
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
@@ -211,6 +216,8 @@ func (c *Client) watch(ctx context.Context, prefix string, exact bool) iter.Seq2
 				var out Changes
 				if out, err = stream.Recv(); err == nil {
 					timer.Stop()
+					out.CaughtUp = out.CaughtUp && (inSnapshot || out.StartOver) // a node also sets it when a watch resumes
+					inSnapshot = (inSnapshot || out.StartOver) && !out.CaughtUp
 					if in.Point = out.Point; (out.StartOver || out.CaughtUp || len(out.Events) > 0) && !yield(out, nil) {
 						break
 					}

@@ -102,7 +102,7 @@ type call struct {
 // repeat makes attempts, each with a short deadline because a node may be frozen. It grows, for calls that are slow.
 func (c *Client) repeat(ctx context.Context, k *call) (reported *Error) {
 	if size := proto.Size(k.request); size > 4<<20 {
-		return invalid("the request has %d bytes, but a value may have only 1 MiB and a key 1024 bytes", size)
+		return invalid("the request has %d bytes, but a value or transaction may have only 1 MiB, and a key 1024 bytes", size)
 	}
 	for attempt, patience := 0, time.Second; ; attempt++ {
 		var node peer.Peer // stays empty if nothing was sent
@@ -116,13 +116,14 @@ func (c *Client) repeat(ctx context.Context, k *call) (reported *Error) {
 		} else {
 			return nil
 		}
-		if node.Addr != nil && (err == nil || failure.Outcome != Refused) {
+		if err == nil { // other rows have succeeded
+			k.doubts++
+		}
+		if node.Addr != nil && failure.Outcome != Refused {
 			k.doubts++
 		}
 		if node.Addr != nil && failure.Reason == pb.Reason_REASON_DEADLINE {
 			patience += patience / 2
-		} else if failure.Reason == pb.Reason_REASON_BAD_TOKEN { // the cluster was created again
-			c.seen.forget()
 		}
 		if reported == nil || reported.Details == nil || failure.Reason != pb.Reason_REASON_DEADLINE {
 			reported = failure
@@ -158,9 +159,15 @@ func (c *Client) deadline(ctx context.Context) time.Time {
 	return time.Now().Add(min(timeout, 9*time.Minute))
 }
 
-func (c *Client) read(ctx context.Context, k *call) error {
+func (c *Client) read(ctx context.Context, k *call, seen *pb.Token) error {
+	if seen != nil && c.seen.refuted.Swap(false) {
+		return badToken()
+	}
 	k.end = c.deadline(ctx)
 	if failure := c.repeat(ctx, k); failure != nil {
+		if seen != nil && failure.Reason == pb.Reason_REASON_BAD_TOKEN {
+			c.seen.forget(seen)
+		}
 		return failure
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
@@ -13,8 +14,10 @@ import (
 // token has for each place the greatest (group, index) that the session has seen. A key's group ids only grow.
 type token struct {
 	sync.Mutex
-	origin *pb.Token // has the cluster and its incarnation
-	steps  []step    // ascending; each holds up to the next. At most two for each shard.
+	origin  *pb.Token   // has the cluster and its incarnation
+	steps   []step      // ascending; each holds up to the next. At most two for each shard.
+	assumed bool        // the origin is that of a merged token, and no node has confirmed it
+	refuted atomic.Bool // a node has shown such a token to be of another cluster, and no read has reported that
 }
 
 type step struct {
@@ -38,12 +41,15 @@ func (t *token) merge(other *pb.Token, fromNode bool) bool {
 	t.Lock()
 	defer t.Unlock()
 	for _, entry := range other.GetEntries() {
-		if t.origin == nil || t.origin.ClusterId != other.ClusterId || t.origin.Incarnation != other.Incarnation {
+		if !t.isOf(other) {
 			if t.origin != nil && !fromNode {
 				return false
+			} else if t.origin != nil && t.assumed {
+				t.refuted.Store(true)
 			}
-			t.origin, t.steps = other, nil
+			t.origin, t.steps, t.assumed = other, nil, true
 		}
+		t.assumed = t.assumed && !fromNode
 		low, high, seen := t.cut(entry.Start), t.cut(entry.End), [2]uint64{entry.Group, entry.Index}
 		for i := low; i < high; i++ {
 			if slices.Compare(seen[:], t.steps[i].seen[:]) > 0 {
@@ -57,10 +63,17 @@ func (t *token) merge(other *pb.Token, fromNode bool) bool {
 	return true
 }
 
-func (t *token) forget() {
+func (t *token) isOf(other *pb.Token) bool {
+	return t.origin != nil && t.origin.ClusterId == other.ClusterId && t.origin.Incarnation == other.Incarnation
+}
+
+// forget drops a token that a node has refused, but not what the session has seen of a new cluster meanwhile.
+func (t *token) forget(sent *pb.Token) {
 	t.Lock()
 	defer t.Unlock()
-	t.origin, t.steps = nil, nil
+	if t.isOf(sent) {
+		t.origin, t.steps = nil, nil
+	}
 }
 
 // message is nil if there are more entries than a node takes. It then serves the read as Linearizable.
@@ -87,11 +100,17 @@ func (c *Client) SessionToken() ([]byte, error) {
 	return nil, invalid("the session has used more than the 1024 shards that a token holds: read Linearizable")
 }
 
-// MergeSessionToken lets reads at the level Session see all that the token's client has seen.
+func badToken() *Error {
+	return &Error{Reason: pb.Reason_REASON_BAD_TOKEN, Outcome: Refused, Message: "MergeSessionToken got no token of this cluster"}
+}
+
+// MergeSessionToken lets reads at the level Session see all that the token's client has seen. A token of another
+// cluster is REASON_BAD_TOKEN: here, or in the next such read if no node has answered yet.
 func (c *Client) MergeSessionToken(data []byte) error {
 	other, damaged := &pb.Token{}, func(e *pb.TokenEntry) bool { return e.Group == 0 || bytes.Compare(e.Start, e.End) >= 0 }
-	if proto.Unmarshal(data, other) != nil || slices.ContainsFunc(other.Entries, damaged) || !c.seen.merge(other, false) {
-		return &Error{Reason: pb.Reason_REASON_BAD_TOKEN, Outcome: Refused, Message: "not a session token of this cluster"}
+	isToken := proto.Unmarshal(data, other) == nil && (other.ClusterId != "" || len(data) == 0)
+	if !isToken || slices.ContainsFunc(other.Entries, damaged) || !c.seen.merge(other, false) {
+		return badToken()
 	}
 	return nil
 }

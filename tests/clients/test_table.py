@@ -16,6 +16,7 @@ import signal
 import subprocess
 import sys
 import uuid
+from concurrent.futures import wait
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -232,6 +233,14 @@ def test_a_transaction_takes_one_branch(client, stored, key):
     assert refusal(client, "txn", compares=[], then=spread, otherwise=[]) == "CROSS_SHARD"
 
 
+@packages
+def test_a_transaction_may_read_more_than_grpc_takes_by_default(client, stored, key):
+    """Only a first attempt gets such values, and on a slow machine that may end too early."""
+    stored.put(key, b"x" * 850_000)
+    reads = {"compares": [], "then": [{"op": "get", "key": key}] * 5, "otherwise": []}
+    eventually(lambda: not client.send("txn", **reads).exception(), "the answer arrives")
+
+
 @pytest.mark.parametrize(("count", "size"), [(0, 0), (1, 0), (2100, 4), (7, 800_000)])
 def test_many_keys_span_shards_and_messages(client, stored, key, count, size):
     """More rows and more bytes than one call takes. The neighbour of the prefix stays."""
@@ -286,6 +295,23 @@ def test_a_session_continues_in_another_client(driver, client, key):
         entry.index += 10**9
     give(ahead := driver.connect(500, namespace="shop"), token)
     assert refusal(ahead, "get", key=f"{key}0", level="SESSION")
+
+
+@packages
+@pytest.mark.parametrize("writes_first", [False, True])
+def test_a_token_of_another_cluster_is_refused(driver, client, key, writes_first):
+    """A new client cannot tell yet, so its first SESSION read fails. It keeps what it has seen itself."""
+    client("put", key=key, value="v")
+    token, new = token_of(client), driver.connect(namespace="shop")
+    assert refusal(give, new, types_pb2.Token(entries=token.entries)) == "BAD_TOKEN"
+    token.cluster_id = "another"
+    assert refusal(give, client, token) == "BAD_TOKEN"
+    give(new, token)
+    if writes_first:
+        new("put", key=key, value="v")
+    assert refusal(new, "get", key=key, level="SESSION") == "BAD_TOKEN"
+    assert len(token_of(new).entries) == writes_first
+    assert new("get", key=key, level="SESSION")["value"] == "v"
 
 
 def test_a_token_keeps_the_latest_of_each_range(client, key):
@@ -469,6 +495,24 @@ def test_a_write_without_an_answer_is_unknown(name, start, plain, key):
         assert [answer.exception(60).outcome for answer in answers] == ["UNKNOWN"] * 2
     finally:
         plain.nodes[1].signal(signal.SIGCONT)
+
+
+def test_a_watch_outlasts_a_silent_node(installed, start, plain, key):
+    """Each package leaves the call after at most 8 s. Its user sees nothing of that."""
+    drivers = {name: start(name, plain.endpoints) for name in commands(installed, chosen(*PACKAGES))}
+    watches = {name: driver.connect().send("watch", key=key) for name, driver in drivers.items()}
+    eventually(lambda: all(len(watch.events) == 2 for watch in watches.values()), "the snapshots")
+    plain.nodes[1].signal(signal.SIGSTOP)
+    try:
+        wait(watches.values(), timeout=9)
+    finally:
+        plain.nodes[1].signal(signal.SIGCONT)
+    assert {name: watch.exception() for name, watch in watches.items() if watch.done()} == {}
+    with holdfast.connect_blocking(plain.endpoints, timeout_s=60) as judge:
+        judge.put(key, "v")
+        eventually(lambda: all(w.events[-1]["kind"] == "PUT" for w in watches.values()), "the change")
+    for name, watch in watches.items():
+        assert [event["kind"] for event in watch.events] == ["START_OVER", "CAUGHT_UP", "PUT"], name
 
 
 @pytest.mark.parametrize("name", chosen("python", "node", "java"))  # Go reads the clock without libc

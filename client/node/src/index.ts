@@ -40,12 +40,8 @@ export class Holdfast {
   }
 
   async get(key: t.Bytes, ...options: [t.ReadOptions?]): Promise<t.Item | undefined> {
-    const { timeoutMs, ...get } = check.last(options, check.READ);
-    const answer = await this.#session.read(
-      Cache.Get,
-      { key: this.#key(key), get, token: this.#token(get) },
-      timeoutMs,
-    );
+    const get = check.last(options, check.READ);
+    const answer = await this.#session.read(Cache.Get, { key: this.#key(key), get }, get);
     return answer.item ? item(answer.item.key, answer.item) : undefined;
   }
 
@@ -104,14 +100,14 @@ export class Holdfast {
 
   /** Reads any number of keys, but not at one moment. Fails if one of them cannot be read. */
   async getMany(keys: readonly t.Bytes[], ...options: [t.ReadOptions?]): Promise<(t.Item | undefined)[]> {
-    const { timeoutMs, ...get } = check.last(options, check.READ);
+    const get = check.last(options, check.READ);
     const open = check.list(keys, "keys").map((key, at) => ({ key: check.bytes(key, "key"), at }));
     const items = new Array<t.Item | undefined>(open.length).fill(undefined);
     // This ends, because a call fails unless one of its rows succeeds.
     while (open.length) {
       const rows = open.splice(0, ROWS_MAX);
-      const request = { namespace: this.#namespace, keys: rows.map(({ key }) => key), get, token: this.#token(get) };
-      const { results } = await this.#session.read(Cache.GetMany, request, timeoutMs);
+      const request = { namespace: this.#namespace, keys: rows.map(({ key }) => key), get };
+      const { results } = await this.#session.read(Cache.GetMany, request, get);
       for (const [row, { key, at }] of rows.entries()) {
         if (results[row].error) open.push({ key, at });
         else if (results[row].value) items[at] = item(key, results[row]);
@@ -134,10 +130,8 @@ export class Holdfast {
       }
       let stored = 0; // a retry begins at the first row that has failed, and each row keeps its sequence
       const attempt = async (node: Node, ms: number, write: Write) => {
-        const [rows, requestId] = [
-          all.slice(start + stored, end),
-          { ...write.id, sequence: write.id.sequence + stored },
-        ];
+        const rows = all.slice(start + stored, end);
+        const requestId = { ...write.id, sequence: write.id.sequence + stored };
         const answer = await node.call(Cache.PutMany, { namespace: this.#namespace, rows, requestId }, ms);
         write.doubts++; // some rows are stored
         for (const { error } of this.#session.learn(answer).results) {
@@ -154,17 +148,16 @@ export class Holdfast {
 
   /** Yields the keys with a prefix. Each page is consistent, but the whole is no snapshot. */
   async *scan(prefix: t.Bytes, ...options: [t.ReadOptions?]): AsyncGenerator<t.Item, void> {
-    const { timeoutMs, ...read } = check.last(options, check.READ);
+    const read = check.last(options, check.READ);
     const scan = { ...read, range: { prefix: check.bytes(prefix, "prefix") }, limit: ROWS_MAX, from: NONE as Buffer };
     do {
-      const request = { namespace: this.#namespace, scan, token: this.#token(read) };
-      const { page } = await this.#session.read(Cache.Scan, request, timeoutMs);
+      const { page } = await this.#session.read(Cache.Scan, { namespace: this.#namespace, scan }, read);
       for (const found of page?.items ?? []) yield item(found.key, found);
       scan.from = page?.next ?? NONE;
     } while (scan.from.length);
   }
 
-  /** Deletes page by page, and returns the number of keys. That is too low if an answer is lost during a split. */
+  /** Deletes page by page, and returns the number of keys. It can be too low if shards change between attempts. */
   async deletePrefix(prefix: t.Bytes, ...options: [t.Timeout?]): Promise<number> {
     const { timeoutMs } = check.last(options, check.TIMEOUT);
     const range = { prefix: check.bytes(prefix, "prefix"), places: { start: NONE as Buffer } };
@@ -192,12 +185,16 @@ export class Holdfast {
     const request = { namespace: this.#namespace, prefix: key ?? prefix, exact: !prefix, orSnapshot: snapshot };
     let isCaughtUp = false;
     for await (const { startOver, events, caughtUp } of this.#session.watch(request, signal)) {
-      if (startOver) yield { kind: "START_OVER" };
+      const changes: t.WatchEvent[] = startOver ? [{ kind: "START_OVER" }] : [];
       for (const { kind, key, value, revision } of events) {
-        yield { kind: unprefixed(kind), key, value, revision: BigInt(revision) };
+        changes.push({ kind: unprefixed(kind), key, value, revision: BigInt(revision) });
       }
-      if (caughtUp && (startOver || !isCaughtUp)) yield { kind: "CAUGHT_UP" };
+      if (caughtUp && (startOver || !isCaughtUp)) changes.push({ kind: "CAUGHT_UP" });
       isCaughtUp = caughtUp || (isCaughtUp && !startOver);
+      for (const change of changes) {
+        if (signal?.aborted || this.#session.nodes.isClosed) return;
+        yield change;
+      }
     }
   }
 
@@ -206,7 +203,7 @@ export class Holdfast {
     return this.#session.token.export();
   }
 
-  /** SESSION reads now also see what the token's client has seen. */
+  /** SESSION reads now see what the token's client has seen. Another cluster's fails here, or in the next read. */
   importToken(token: Uint8Array): void {
     this.#session.token.import(check.bytes(token, "token"));
   }
@@ -229,10 +226,6 @@ export class Holdfast {
 
   #key(key: t.Bytes) {
     return { namespace: this.#namespace, key: check.bytes(key, "key") };
-  }
-
-  #token({ level }: { level?: string }) {
-    return level === "LEVEL_SESSION" ? this.#session.token.message : undefined;
   }
 
   #write<In, Out extends Answer>(method: Method<In, Out>, name: t.Bytes, request: NoInfer<In>, timeoutMs?: number) {

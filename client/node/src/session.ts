@@ -17,6 +17,7 @@ const WATCH_SILENCE_MS = 7000; // a node responds every 5 s
 const MAY_PASS = /^(NOT_LEADER|WRONG_SHARD|BUSY|LAGGING|NO_QUORUM|DISK_FULL|DEADLINE|STOPPED|LEADERSHIP_LOST)$/;
 
 export type Answer = { header: Header__Output | null };
+type Read = { level?: string; timeoutMs?: number };
 type RequestId = { session: Buffer; sequence: number; notAfterMs: number; answeredBelow: number };
 /** `doubts` counts the attempts that may have had an effect. */
 export type Write = { id: RequestId; doubts: number };
@@ -24,7 +25,7 @@ const pauseMs = (failures: number, error?: HoldfastError) =>
   Math.max(error?.retryAfterMs ?? 0, Math.min(100, 2 ** failures)) * (1 + Math.random() / 2);
 
 export class Session {
-  token = new Token();
+  readonly token = new Token();
   private readonly id = randomBytes(16);
   private readonly unanswered = new Set<number>();
   private readonly watches = new Set<() => void>();
@@ -56,14 +57,13 @@ export class Session {
       } catch (error) {
         if (!(error instanceof HoldfastError)) throw error;
         if (write && error.outcome === "UNKNOWN") write.doubts++;
-        if (error.reason === "BAD_TOKEN") this.token = new Token(); // or no SESSION read would succeed again
         if (error.reason !== "DEADLINE" || !cause || cause.reason === "DEADLINE") cause = error;
         const mayPass = MAY_PASS.test(error.reason) && !this.nodes.isClosed;
         if (node && mayPass) this.nodes.failed(node, error);
         if (node && error.reason === "DEADLINE") attemptMs *= 1.5;
         const pause = pauseMs(failures, error);
         if (!mayPass || performance.now() + pause + Math.min(LAST_ATTEMPT_MS, ms / 10) > deadline) {
-          if (cause.outcome !== "APPLIED") cause.outcome = write?.doubts ? "UNKNOWN" : "REFUSED";
+          cause.outcome = write?.doubts ? "UNKNOWN" : "REFUSED";
           throw cause;
         }
         await sleep(pause);
@@ -71,8 +71,14 @@ export class Session {
     }
   }
 
-  async read<In, Out extends Answer>(method: Method<In, Out>, request: NoInfer<In>, timeoutMs?: number) {
-    return this.learn(await this.retry((node, ms) => node.call(method, request, ms), timeoutMs));
+  async read<In, Out extends Answer>(method: Method<In, Out>, request: NoInfer<In>, { level, timeoutMs }: Read) {
+    const token = level === "LEVEL_SESSION" ? this.token.forRead() : undefined;
+    try {
+      return this.learn(await this.retry((node, ms) => node.call(method, { ...request, token }, ms), timeoutMs));
+    } catch (error) {
+      if ((error as HoldfastError).reason === "BAD_TOKEN") this.token.forget(token);
+      throw error;
+    }
   }
 
   async write<Out extends Answer>(
@@ -108,10 +114,13 @@ export class Session {
   async *watch(request: WatchPrefixRequest, signal?: AbortSignal): AsyncGenerator<WatchPrefixResponse__Output> {
     const { path, requestSerialize, responseDeserialize } = WatchPrefix;
     const isOver = () => this.nodes.isClosed || signal?.aborted;
-    await this.retry(async () => {}); // a wrong address is an error, but a later outage is waited out
+    if (this.nodes.isClosed) throw this.nodes.unreachable();
+    let deadline = performance.now() + this.timeoutMs; // a wrong address is an error, but a later outage is waited out
     for (let failures = 1, error: HoldfastError | undefined; !isOver(); await sleep(pauseMs(failures++, error))) {
       const node = this.nodes.pick();
+      if (!node && performance.now() > deadline) throw this.nodes.unreachable();
       if (!node) continue;
+      deadline = Infinity;
       const call = node.stub.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request);
       const cancel = () => call.on("error", () => {}).cancel();
       let silence = setTimeout(cancel, WATCH_SILENCE_MS);

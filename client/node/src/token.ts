@@ -4,17 +4,41 @@ import type { TokenEntry__Output as Entry } from "./generated/holdfast/v1/TokenE
 import { HoldfastError, TokenMessage } from "./wire";
 
 const ENTRIES_MAX = 1024;
+const empty = (): Message => ({ clusterId: "", incarnation: "0", entries: [] });
 const before = (a: Buffer, b: Buffer) => a.compare(b) < 0;
 const isLater = (a: Entry, b: Entry) =>
   a.group === b.group ? BigInt(a.index) > BigInt(b.index) : BigInt(a.group) > BigInt(b.group);
 
 export class Token {
   /** Without entries, as after an overflow, it makes a SESSION read linearizable. */
-  message: Message = { clusterId: "", incarnation: "0", entries: [] };
+  private message = empty();
   private isFull = false;
+  /** Whether a node has named the cluster, and not only an imported token. */
+  private isConfirmed = false;
+  private isRefuted = false;
+
+  /** Fails once if an imported token has turned out to be of another cluster. */
+  forRead(): Message {
+    if (!this.isRefuted) return this.message;
+    this.isRefuted = false;
+    throw new HoldfastError("BAD_TOKEN", "importToken got a token of another cluster, which is now dropped");
+  }
+
+  /** Drops a token that a node has refused, but not what was seen of a new cluster meanwhile. */
+  forget(sent?: Message) {
+    if (sent === this.message) [this.message, this.isFull, this.isConfirmed] = [empty(), false, false];
+  }
 
   learn(seen: Message) {
-    if (this.isForeign(seen)) Object.assign(this, new Token()); // the cluster was created again
+    if (this.isForeign(seen)) {
+      this.isRefuted ||= !this.isConfirmed; // otherwise the cluster was created again
+      this.forget(this.message);
+    }
+    this.isConfirmed ||= seen.clusterId !== "";
+    this.add(seen);
+  }
+
+  private add(seen: Message) {
     this.message.clusterId ||= seen.clusterId;
     if (seen.incarnation !== "0") this.message.incarnation = seen.incarnation;
     for (const entry of seen.entries) if (!this.isFull) this.raise(entry);
@@ -31,7 +55,7 @@ export class Token {
       const isDamaged = seen.entries.some(({ start, end, group }) => !before(start, end) || group === "0");
       if (isDamaged || (bytes.length && !seen.clusterId)) throw new Error("it is damaged");
       if (this.isForeign(seen)) throw new Error(`it is of cluster ${seen.clusterId}, incarnation ${seen.incarnation}`);
-      this.learn(seen);
+      this.add(seen);
     } catch (error) {
       throw new HoldfastError("BAD_TOKEN", `this is no session token of this cluster: ${(error as Error).message}`);
     }

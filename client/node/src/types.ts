@@ -26,7 +26,10 @@ export type DeleteOptions = { ifRevision?: Integer };
 export type PutOptions = Ttl & DeleteOptions & { ifAbsent?: boolean; ifPresent?: boolean };
 /** `by` is 1 by default. `initial` and `ttlMs` count only if the key does not exist. */
 export type IncrementOptions = Ttl & { by?: Integer; initial?: Integer; minimum?: Integer; maximum?: Integer };
-/** Without the snapshot, a watch that falls too far behind fails with COMPACTED. The signal ends the loop. */
+/**
+ * Without the snapshot, only the changes after CAUGHT_UP are sure to come, and a watch that falls too far behind fails
+ * with COMPACTED. The signal ends the loop, also while it waits; the iterator's `return` waits for the next event.
+ */
 export type WatchOptions = { snapshot?: boolean; signal?: AbortSignal };
 export type Compare = { key: Bytes; exists: boolean } | { key: Bytes; revision: Integer };
 export type Step =

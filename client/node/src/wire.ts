@@ -20,8 +20,8 @@ export type Unprefixed<Name> = Name extends `${string}_${infer Rest}` ? Rest : n
 export const unprefixed = <Name extends string>(name: Name) => `${name}`.replace(/^[A-Z]+_/, "") as Unprefixed<Name>;
 /** See types.proto. */
 export type Reason = Unprefixed<Error__Output["reason"]>;
-/** REFUSED: no attempt has an effect. UNKNOWN: one may have. APPLIED: one has, but its result is lost. */
-export type Outcome = "REFUSED" | "UNKNOWN" | "APPLIED";
+/** REFUSED: no attempt has an effect. UNKNOWN: one may have. */
+export type Outcome = "REFUSED" | "UNKNOWN";
 
 export class HoldfastError extends Error {
   override name = "HoldfastError";
@@ -42,7 +42,6 @@ export class HoldfastError extends Error {
 
 export function fromDetails({ reason, outcome, message, field, retryAfterMs, revision }: Error__Output) {
   const error = new HoldfastError(unprefixed(reason), message, outcome === "OUTCOME_REFUSED" ? "REFUSED" : "UNKNOWN");
-  if (error.reason === "PREVIOUS_NOT_KEPT") error.outcome = "APPLIED";
   if (error.reason === "CONDITION_FAILED") error.revision = BigInt(revision);
   return Object.assign(error, { field, retryAfterMs });
 }

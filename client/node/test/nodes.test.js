@@ -30,3 +30,12 @@ test("a connection to a frozen node is given up", { timeout: 60_000 }, async (co
   client.close();
   await call;
 });
+
+test("a signal ends a watch that has found no node yet", { timeout: 60_000 }, async (context) => {
+  const [server, endpoints] = await silent(context);
+  const client = connect({ endpoints, timeoutMs: 300_000 });
+  context.after(() => client.close());
+  const controller = new AbortController();
+  server.on("connection", () => controller.abort());
+  assert.ok((await client.watch({ key: "k" }, { signal: controller.signal }).next()).done);
+});

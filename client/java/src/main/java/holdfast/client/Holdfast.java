@@ -27,8 +27,6 @@ import holdfast.v1.CacheOuterClass.ScanPage;
 import holdfast.v1.CacheOuterClass.ScanRequest;
 import holdfast.v1.CacheOuterClass.Touch;
 import holdfast.v1.CacheOuterClass.TouchRequest;
-import holdfast.v1.Types.Level;
-import holdfast.v1.Types.Token;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientCall;
@@ -74,8 +72,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
 
     public Optional<Item<K, V>> get(K key, Read read) {
         var request = GetRequest.newBuilder().setKey(key(key)).setGet(read.get());
-        token(read).ifPresent(request::setToken);
-        var answer = session.read(stub -> stub.get(request.build()));
+        var answer = session.read(read, request::setToken, stub -> stub.get(request.build()));
         return session.learn(answer.getHeader(), answer.getFound())
                 ? Optional.of(item(answer.getItem()))
                 : Optional.empty();
@@ -92,7 +89,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
 
     /** Writes if the key has this revision; 0: if it does not exist. */
     public long compareAndSet(K key, long revision, V value, Ttl ttl) {
-        return put(key, value, revision == 0 ? Options.IF_ABSENT : Options.ifRevision(revision), ttl);
+        return put(key, value, Options.ifRevision(revision), ttl);
     }
 
     /** Returns whether the key existed. */
@@ -135,8 +132,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
         while (!open.isEmpty()) { // this ends, because a call fails unless one of its rows succeeds
             var request = GetManyRequest.newBuilder().setNamespace(namespace).setGet(read.get());
             open.stream().limit(ROWS_MAX).map(keys.encode()).forEach(request::addKeys);
-            token(read).ifPresent(request::setToken);
-            var answer = session.read(stub -> stub.getMany(request.build()));
+            var answer = session.read(read, request::setToken, stub -> stub.getMany(request.build()));
             for (var row : session.learn(answer.getHeader(), answer.getResultsList())) {
                 var key = open.remove();
                 if (row.hasError()) open.add(key);
@@ -192,8 +188,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
         scan.getRangeBuilder().setPrefix(keys.encode().apply(prefix));
         Function<ByteString, ScanPage> fetch = from -> {
             scan.setFrom(from);
-            token(read).ifPresent(request::setToken);
-            var answer = session.read(stub -> stub.scan(request.build()));
+            var answer = session.read(read, request::setToken, stub -> stub.scan(request.build()));
             return session.learn(answer.getHeader(), answer.getPage());
         };
         UnaryOperator<ScanPage> next = page -> page.getNext().isEmpty() ? null : fetch.apply(page.getNext());
@@ -201,7 +196,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
         return pages.flatMap(page -> page.getItemsList().stream()).map(this::item);
     }
 
-    /** Deletes page by page, and returns the number of keys. That is too low if an answer is lost during a split. */
+    /** Deletes page by page, and returns the number of keys. It can be too low if shards change between attempts. */
     public long deletePrefix(K prefix) {
         var key = key(prefix);
         require(!key.getKey().isEmpty(), "the prefix is empty, which would delete all keys");
@@ -234,7 +229,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
         return session.token.export();
     }
 
-    /** SESSION reads now also see what the token's client has seen. */
+    /** SESSION reads now see what the token's client has seen. Another cluster's fails here, or in the next read. */
     public void importToken(byte[] token) {
         session.token.merge(token);
     }
@@ -280,10 +275,6 @@ public final class Holdfast<K, V> implements AutoCloseable {
         var answer =
                 write(key, (stub, id) -> stub.delete(request.setRequestId(id).build()));
         return session.learn(answer.getHeader(), answer);
-    }
-
-    private Optional<Token> token(Read read) {
-        return read.get().getLevel() == Level.LEVEL_SESSION ? Optional.of(session.token.message()) : Optional.empty();
     }
 
     private Item<K, V> item(KeyValue found) {

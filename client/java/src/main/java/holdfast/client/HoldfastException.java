@@ -9,6 +9,7 @@ import holdfast.v1.Types.Reason;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.protobuf.ProtoUtils;
+import java.util.Objects;
 
 /** A call has failed. types.proto explains reasons and outcomes. */
 public final class HoldfastException extends RuntimeException {
@@ -35,7 +36,7 @@ public final class HoldfastException extends RuntimeException {
         var trailers = Status.trailersFromThrowable(failure);
         if (trailers != null && trailers.containsKey(DETAILS)) return new HoldfastException(trailers.get(DETAILS));
         boolean isLate = Status.fromThrowable(failure).getCode() == Status.Code.DEADLINE_EXCEEDED;
-        var text = failure.getMessage();
+        var text = Objects.requireNonNullElse(failure.getMessage(), failure.toString());
         for (var cause = failure.getCause(); cause != null; cause = cause.getCause()) text += ": " + cause;
         return new HoldfastException(isLate ? REASON_DEADLINE : REASON_STOPPED, OUTCOME_UNKNOWN, text);
     }

@@ -11,6 +11,8 @@ import holdfast.v1.CacheOuterClass.GetTimeRequest;
 import holdfast.v1.CacheOuterClass.Header;
 import holdfast.v1.CacheOuterClass.Key;
 import holdfast.v1.CacheOuterClass.RequestId;
+import holdfast.v1.Types.Level;
+import holdfast.v1.Types.Token;
 import io.grpc.Context;
 import io.grpc.StatusRuntimeException;
 import java.security.SecureRandom;
@@ -18,6 +20,7 @@ import java.util.NavigableSet;
 import java.util.concurrent.ConcurrentSkipListSet;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BiFunction;
+import java.util.function.Consumer;
 import java.util.function.Function;
 
 /** Repeats calls. All attempts of a write have one request id, so it takes effect at most once. */
@@ -56,6 +59,19 @@ final class Session {
 
     <T> T read(Function<CacheBlockingStub, T> attempt) {
         return retry(attempt, deadline(), null);
+    }
+
+    /** Gives the request the session's token first, if its level needs that. */
+    <T> T read(Options.Read read, Consumer<Token> setToken, Function<CacheBlockingStub, T> attempt) {
+        if (read.get().getLevel() != Level.LEVEL_SESSION) return read(attempt);
+        var seen = token.forRead();
+        setToken.accept(seen);
+        try {
+            return read(attempt);
+        } catch (HoldfastException error) {
+            if (error.reason() == REASON_BAD_TOKEN) token.forget(seen);
+            throw error;
+        }
     }
 
     <T> T write(Key key, int rows, BiFunction<CacheBlockingStub, Write, T> attempt) {
@@ -111,9 +127,7 @@ final class Session {
             } catch (StatusRuntimeException | HoldfastException failure) {
                 var error = HoldfastException.of(failure);
                 var reason = error.reason();
-                if (reason == REASON_PREVIOUS_NOT_KEPT) throw error;
                 if (doubts != null && error.outcome() != OUTCOME_REFUSED) doubts.incrementAndGet();
-                if (reason == REASON_BAD_TOKEN) token.clear(); // or no SESSION read would succeed again
                 if (reason != REASON_DEADLINE || cause == null || cause.reason() == reason) cause = error;
                 if (node != null && reason == REASON_DEADLINE) attemptMs += attemptMs / 2;
                 if (!waitOut(node, error, failures, deadline - Math.min(LAST_ATTEMPT_MS, timeoutMs / 10))) {

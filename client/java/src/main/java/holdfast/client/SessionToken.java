@@ -17,22 +17,44 @@ final class SessionToken {
             Comparator.comparingLong(TokenEntry::getGroup).thenComparingLong(TokenEntry::getIndex);
     private final NavigableMap<ByteString, TokenEntry> entries = new TreeMap<>(ORDER);
     private final Token.Builder origin = Token.newBuilder();
+    /** Whether a node has named the cluster, and not only an imported token. */
+    private boolean isConfirmed;
+
+    private boolean isRefuted;
+
+    /** Fails once if an imported token has turned out to be of another cluster. */
+    synchronized Token forRead() {
+        if (!isRefuted) return message();
+        isRefuted = false;
+        throw bad("that was imported is of another cluster, and is now dropped");
+    }
 
     /** After an overflow it has no entries, which makes a SESSION read linearizable. */
-    synchronized Token message() {
+    private Token message() {
         return origin.clone()
                 .addAllEntries(isFull() ? List.of() : entries.values())
                 .build();
     }
 
     synchronized void learn(Token seen) {
-        if (isForeign(seen)) clear(); // the cluster was created again
+        if (isForeign(seen)) {
+            isRefuted |= !isConfirmed; // otherwise the cluster was created again
+            forget(origin.build());
+        }
+        isConfirmed |= !seen.getClusterId().isEmpty();
+        addAll(seen);
+    }
+
+    private void addAll(Token seen) {
         if (!seen.getClusterId().isEmpty()) origin.setClusterId(seen.getClusterId());
         if (seen.getIncarnation() != 0) origin.setIncarnation(seen.getIncarnation());
         for (var entry : seen.getEntriesList()) if (!isFull()) raise(entry);
     }
 
-    synchronized void clear() {
+    /** Drops a token that a node has refused, but not what was seen of a new cluster meanwhile. */
+    synchronized void forget(Token sent) {
+        if (isForeign(sent)) return;
+        isConfirmed = false;
         entries.clear();
         origin.clear();
     }
@@ -50,7 +72,7 @@ final class SessionToken {
                 if (!before(entry.getStart(), entry.getEnd()) || entry.getGroup() == 0) throw bad("is damaged");
             }
             if (isForeign(seen)) throw bad("is of another cluster, or another incarnation of " + seen.getClusterId());
-            learn(seen);
+            addAll(seen);
         } catch (InvalidProtocolBufferException problem) {
             throw bad("is damaged: " + problem.getMessage());
         }

@@ -1,6 +1,7 @@
 package holdfast.client;
 
 import static holdfast.client.Options.require;
+import static holdfast.v1.Types.Outcome.OUTCOME_UNKNOWN;
 
 import com.google.protobuf.ByteString;
 import holdfast.client.Options.ForIncrement;
@@ -27,10 +28,12 @@ public final class Transaction<K, V> {
     public record Committed<V>(boolean succeeded, List<Result> results, Codec<V> codec) {
         /** What this step, a get, has found. */
         public Optional<V> value(int step) {
-            return Optional.of(results.get(step))
-                    .filter(Result::hasValue)
-                    .map(Result::getValue)
-                    .map(codec.decode());
+            var found = Optional.of(results.get(step)).filter(Result::hasValue);
+            try {
+                return found.map(Result::getValue).map(codec.decode());
+            } catch (HoldfastException ofCodec) {
+                throw ofCodec.under(OUTCOME_UNKNOWN); // REFUSED would invite the caller to commit again
+            }
         }
     }
 
