@@ -22,8 +22,8 @@ IDEMPOTENCY_BUGS = (
         (
             Edit(
                 _SESSIONS,
-                'data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1)',
-                "data.partition(_NOT_AFTER_TAG + varint(op.not_after))[0]",
+                'data.replace(Operation(not_after_ms=op.not_after).SerializeToString(), b"", 1)',
+                "data.partition(Operation(not_after_ms=op.not_after).SerializeToString())[0]",
             ),
         ),
     ),

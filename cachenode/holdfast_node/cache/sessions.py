@@ -25,8 +25,8 @@ from collections.abc import Iterable, Sequence
 from itertools import repeat
 from operator import xor
 
-from holdfast._shared.protocol.wire import varint
 from holdfast.errors import Reason
+from holdfast.v1.cache_pb2 import Operation
 
 from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
@@ -41,7 +41,6 @@ from holdfast_node.limits import (
 
 IDEMPOTENT = b"\0idemkey"
 """Begins the sessions of idempotency keys. Only nodes may use them."""
-_NOT_AFTER_TAG = b"\x18"
 _SWEEP_MS = 250
 _PLAIN = success(0)[VALUE_AT:]
 
@@ -81,7 +80,7 @@ def is_below_mark(reason: int, message: str) -> bool:
 
 def as_idempotent(op: Op, data: bytes, until: int) -> Op:
     """An attempt that is in time, as it is compared and recorded. data: its bytes. until: of its record."""
-    check = zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
+    check = zlib.crc32(data.replace(Operation(not_after_ms=op.not_after).SerializeToString(), b"", 1))
     return op._replace(check=check, not_after=until)
 
 

@@ -22,8 +22,7 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 
 from holdfast_node import limits
-from holdfast_node.network.grpc_connection import Socket
-from holdfast_node.network.port import Port
+from holdfast_node.network.port import Port, Socket
 from holdfast_node.node.forwarder import NODE_KEY
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials

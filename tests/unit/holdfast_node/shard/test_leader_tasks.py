@@ -462,4 +462,5 @@ def test_idempotency_keys_are_refused_for_a_while_after_a_jump_of_the_clocks(jum
         return [outcome.reason.name for outcome, _ in told if isinstance(outcome, Exception)]
 
     replica.clock.wall_offset_ms = jump_ms
+    replica.driver.offsets = {2: jump_ms, 3: jump_ms}
     assert [refusals(2), refusals(100), refusals(6)] == [refused, refused, []]
