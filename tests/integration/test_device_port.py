@@ -105,7 +105,7 @@ def test_it_has_no_direct_path(cluster):
 
 
 def test_it_leaves_a_silent_device_alone_for_longer(tmp_path, monkeypatch):
-    """The main port has pinged and closed a younger connection by then."""
+    """The main port has pinged younger connections several times by then."""
     monkeypatch.setattr(limits, "CHECK_S", 0.1)
     config = config_of(tmp_path, device_port=free_ports(1)[0])
 
@@ -121,7 +121,8 @@ def test_it_leaves_a_silent_device_alone_for_longer(tmp_path, monkeypatch):
                 for _ in range(2):
                     other, other_writer = await silent(int(config.address.partition(":")[2]))
                     with closing(other_writer):
-                        assert PING in await other.read()
+                        await other.readuntil(PING)
+                        await other.readuntil(PING)
                 assert PING not in await device.read(4096)
                 assert not device.at_eof()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.planted.planting import Bug, Edit
 
 _SOURCE = "docs/design/state-machine.md#idempotency-keys"
+_OPERATIONS = "holdfast_node.cache.encoding.operations"
 _SESSIONS = "holdfast_node.cache.sessions"
 IDEMPOTENCY_BUGS = (
     Bug(
@@ -12,7 +13,7 @@ IDEMPOTENCY_BUGS = (
         "The record of an idempotency key ends at the not_after of its attempt, like that of a request id.",
         _SOURCE,
         "A repeat comes after the time of the attempt that took effect.",
-        (Edit(_SESSIONS, "check=check, not_after=until)", "check=check)"),),
+        (Edit(_OPERATIONS, "check=check, not_after=until)", "check=check)"),),
     ),
     Bug(
         "key-reuse-unnoticed",
@@ -21,9 +22,9 @@ IDEMPOTENCY_BUGS = (
         "A client uses an idempotency key for another write of the same key.",
         (
             Edit(
-                _SESSIONS,
-                'data.replace(Operation(not_after_ms=op.not_after).SerializeToString(), b"", 1)',
-                "data.partition(Operation(not_after_ms=op.not_after).SerializeToString())[0]",
+                _OPERATIONS,
+                'data.replace(not_after, b"", 1)',
+                "data.partition(not_after)[0]",
             ),
         ),
     ),

@@ -43,7 +43,13 @@ TIME_BUGS = (
         "A leader that has seen no majority of clocks agree looks at them only once a second.",
         _SOURCE,
         "A node with a slow clock restarts, and leads before it has heard all peers.",
-        (Edit("holdfast_node.shard.leader_tasks", "elif self.stamps.has_agreed:", "else:"),),
+        (
+            Edit(
+                "holdfast_node.shard.leader_tasks",
+                "elif self.stamps.has_agreed:",
+                "elif self.stamps is not None:",
+            ),
+        ),
     ),
     Bug(
         "late-while-expiry-waits",

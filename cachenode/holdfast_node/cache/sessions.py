@@ -26,7 +26,6 @@ from itertools import repeat
 from operator import xor
 
 from holdfast.errors import Reason
-from holdfast.v1.cache_pb2 import Operation
 
 from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
@@ -76,12 +75,6 @@ def not_kept(revision: int) -> OpResult:
 def is_below_mark(reason: int, message: str) -> bool:
     """Whether a write was refused for the session's mark. In all releases only the message shows that."""
     return reason == Reason.SEQUENCE_REUSED and " is below " in message
-
-
-def as_idempotent(op: Op, data: bytes, until: int) -> Op:
-    """An attempt that is in time, as it is compared and recorded. data: its bytes. until: of its record."""
-    check = zlib.crc32(data.replace(Operation(not_after_ms=op.not_after).SerializeToString(), b"", 1))
-    return op._replace(check=check, not_after=until)
 
 
 def with_ttl_checks(rows: Columns) -> Columns:

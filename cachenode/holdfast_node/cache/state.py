@@ -40,6 +40,7 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Entry, Run
+from holdfast_node.cache.encoding.operations import as_idempotent
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
@@ -55,7 +56,7 @@ from holdfast_node.cache.queues import consuming
 from holdfast_node.cache.queues.change_queue import ChangeQueue
 from holdfast_node.cache.results import OpResult, Page, QueueFigures
 from holdfast_node.cache.seal import Sealed, SealState
-from holdfast_node.cache.sessions import IDEMPOTENT, Session, Sessions, as_idempotent, with_ttl_checks
+from holdfast_node.cache.sessions import IDEMPOTENT, Session, Sessions, with_ttl_checks
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 
 _BUSY_RETRY_MS = 1000

@@ -29,7 +29,7 @@ class Pauses:
     def _look(self) -> None:
         """Only the wall clock shows that a machine was suspended."""
         before, self._seen = self._seen, (time.monotonic(), time.time())
-        if max(self._seen[0] - before[0], self._seen[1] - before[1]) > limits.IDEMPOTENCY_PAUSE_S_MAX:
+        if max(self._seen[0] - before[0], self._seen[1] - before[1]) > limits.IDEMPOTENCY_PAUSE_S:
             self._ended_at = self._seen[0]
 
     def affects(self, accepted_at: float) -> bool:

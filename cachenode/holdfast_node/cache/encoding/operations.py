@@ -141,6 +141,13 @@ def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, 
     return data, _new(Op, (*op[:NOT_AFTER_AT], not_after_ms, zlib.crc32(data), *op[VALUE_AT:]))
 
 
+def as_idempotent(op: Op, data: bytes, until: int) -> Op:
+    """A write with an idempotency key as it is compared and recorded. until: the end of its record."""
+    not_after = pb.Operation(not_after_ms=op.not_after).SerializeToString()
+    check = zlib.crc32(data.replace(not_after, b"", 1))
+    return op._replace(check=check, not_after=until)
+
+
 def _plain(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:
     """Decodes a put without conditions or a get without a bound; None: `_decode` must do it.
 

@@ -20,7 +20,7 @@ def test_lost_tls_connections_are_freed_over_several_passes() -> None:
 
     async def scenario() -> None:
         pacer, lost = Pacer(0.0001), []
-        port = SimpleNamespace(is_local=False, pacer=pacer, handshake_pacer=pacer)
+        port = SimpleNamespace(now=float, is_local=False, pacer=pacer, handshake_pacer=pacer)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         connections = [Connection(port, tls, math.inf, lost.append) for _ in range(1000)]
 
@@ -60,7 +60,7 @@ async def greeted(folder):
     TlsSession(ssl.create_default_context(cafile=files["ca_file"]), hello.extend, "127.0.0.1").receive(
         b"", hello
     )
-    port = SimpleNamespace(is_local=False, pacer=Pacer(1), handshake_pacer=Pacer(1))
+    port = SimpleNamespace(now=float, is_local=False, pacer=Pacer(1), handshake_pacer=Pacer(1))
     port.handshake_pacer.spend(2)
     connection, wire = Connection(port, serving, math.inf, print), Wire()
     connection.connection_made(wire)
