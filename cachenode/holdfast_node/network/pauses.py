@@ -1,4 +1,4 @@
-"""Notices that the process or its machine stood still. Its sockets may then hold requests of any age."""
+"""Detects a pause of the process or its machine. After one, sockets may hold requests of any age."""
 
 from __future__ import annotations
 
