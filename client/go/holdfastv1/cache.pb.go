@@ -890,7 +890,9 @@ type DeleteResponse struct {
 	// With `more`: send it as delete.range.places.start. Absent: send the same range again.
 	Next []byte `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`
 	// With `text`: `previous` as text. Absent: not UTF-8.
-	PreviousText  *string `protobuf:"bytes,7,opt,name=previous_text,json=previousText,proto3,oneof" json:"previous_text,omitempty"`
+	PreviousText *string `protobuf:"bytes,7,opt,name=previous_text,json=previousText,proto3,oneof" json:"previous_text,omitempty"`
+	// With `paged`: shards have changed, so an earlier attempt of this page may have deleted more than `deleted`.
+	Uncounted     bool `protobuf:"varint,8,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -972,6 +974,13 @@ func (x *DeleteResponse) GetPreviousText() string {
 		return *x.PreviousText
 	}
 	return ""
+}
+
+func (x *DeleteResponse) GetUncounted() bool {
+	if x != nil {
+		return x.Uncounted
+	}
+	return false
 }
 
 type CompareAndSetRequest struct {
@@ -6971,7 +6980,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x05range\x18\x03 \x01(\v2\x15.holdfast.v1.KeyRangeR\x05range\x12\x14\n" +
 	"\x05paged\x18\x04 \x01(\bR\x05paged\x12\x18\n" +
 	"\aremoves\x18\x05 \x01(\bR\aremovesB\x0e\n" +
-	"\f_if_revision\"\x85\x02\n" +
+	"\f_if_revision\"\xa3\x02\n" +
 	"\x0eDeleteResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -6979,7 +6988,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x04more\x18\x04 \x01(\bR\x04more\x12\x1f\n" +
 	"\bprevious\x18\x05 \x01(\fH\x00R\bprevious\x88\x01\x01\x12\x12\n" +
 	"\x04next\x18\x06 \x01(\fR\x04next\x12(\n" +
-	"\rprevious_text\x18\a \x01(\tH\x01R\fpreviousText\x88\x01\x01B\v\n" +
+	"\rprevious_text\x18\a \x01(\tH\x01R\fpreviousText\x88\x01\x01\x12\x1c\n" +
+	"\tuncounted\x18\b \x01(\bR\tuncountedB\v\n" +
 	"\t_previousB\x10\n" +
 	"\x0e_previous_text\"\xe8\x01\n" +
 	"\x14CompareAndSetRequest\x12\"\n" +

@@ -404,6 +404,7 @@ class DeleteResponse(_message.Message):
     PREVIOUS_FIELD_NUMBER: _builtins.int
     NEXT_FIELD_NUMBER: _builtins.int
     PREVIOUS_TEXT_FIELD_NUMBER: _builtins.int
+    UNCOUNTED_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """Of this write, in the last shard that it changed. 0: it changed nothing."""
     deleted: _builtins.int
@@ -416,6 +417,8 @@ class DeleteResponse(_message.Message):
     """With `more`: send it as delete.range.places.start. Absent: send the same range again."""
     previous_text: _builtins.str
     """With `text`: `previous` as text. Absent: not UTF-8."""
+    uncounted: _builtins.bool
+    """With `paged`: shards have changed, so an earlier attempt of this page may have deleted more than `deleted`."""
     @_builtins.property
     def header(self) -> Global___Header: ...
     def __init__(
@@ -428,10 +431,11 @@ class DeleteResponse(_message.Message):
         previous: _builtins.bytes | None = ...,
         next: _builtins.bytes = ...,
         previous_text: _builtins.str | None = ...,
+        uncounted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_previous", b"_previous", "_previous_text", b"_previous_text", "header", b"header", "previous", b"previous", "previous_text", b"previous_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_previous", b"_previous", "_previous_text", b"_previous_text", "deleted", b"deleted", "header", b"header", "more", b"more", "next", b"next", "previous", b"previous", "previous_text", b"previous_text", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_previous", b"_previous", "_previous_text", b"_previous_text", "deleted", b"deleted", "header", b"header", "more", b"more", "next", b"next", "previous", b"previous", "previous_text", b"previous_text", "revision", b"revision", "uncounted", b"uncounted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__previous: _TypeAlias = _typing.Literal["previous"]  # noqa: Y015
     _WhichOneofArgType__previous: _TypeAlias = _typing.Literal["_previous", b"_previous"]  # noqa: Y015

@@ -82,6 +82,8 @@ class ScanWalk(_Walk):
 class DeleteWalk(_Walk):
     """Deletes in one shard after the other, until the page is full."""
 
+    is_uncounted = False
+
     def start(self) -> None:
         """Raises HoldfastError if the range as a whole is refused."""
         namespace, operation = self._asked[:2]
@@ -153,7 +155,8 @@ class DeleteWalk(_Walk):
                 return
             problem = _reshaped()
         elif problem.reason is Reason.SEQUENCE_REUSED and not is_below_mark(problem.reason, problem.message):
-            if self._earlier:  # a merge has brought the record of an earlier part
+            if self._earlier:  # of an earlier attempt, or a merge has brought the record of an earlier part
+                self.is_uncounted = True
                 self._finish(self._part.start)
                 return
             advice = "Or the shards have changed since an earlier attempt: send this page with a new id"

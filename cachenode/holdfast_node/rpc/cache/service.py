@@ -32,7 +32,7 @@ from holdfast_node.rpc.text import add_text
 
 # Reasons that stay true after a retry: the first attempt was refused too, or the outcome is known.
 _SURE = frozenset(
-    (Reason.INVALID, Reason.UNKNOWN_NAMESPACE, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT)
+    (Reason.INVALID, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT)
 )
 
 Shape = Callable[[pb.Operation, pb.Result], Any]
@@ -124,11 +124,21 @@ class CacheService:
             if shape is _scan and not call.is_forwarded:
                 ranges.ScanWalk(self._context, self._gateway, asked, call, answer).start()
             elif shape is _delete and request.delete.paged and not (asked.operation.key or call.is_forwarded):
-                ranges.DeleteWalk(self._context, self._gateway, asked, call, answer).start()
+                self._delete_page(request, asked, call, done)
             else:
                 self._gateway.submit(asked, call, answer)
         except HoldfastError as problem:
             answer(problem.with_traceback(None))
+
+    def _delete_page(self, request: pb.DeleteRequest, asked: Asked, call: Call, done: Done) -> None:
+        def shape(operation: pb.Operation, result: pb.Result) -> pb.DeleteResponse:
+            response = _delete(operation, result)
+            response.uncounted = walk.is_uncounted
+            return response
+
+        answer = partial(self._answer, shape, request, asked, call, done)
+        walk = ranges.DeleteWalk(self._context, self._gateway, asked, call, answer)
+        walk.start()
 
     def _answer(
         self,

@@ -96,6 +96,20 @@ def test_a_paged_delete_misses_nothing_if_shards_change_between_its_parts(tmp_pa
     run(tmp_path, check)
 
 
+def test_a_repeated_delete_says_if_it_cannot_count_the_keys_of_the_first_attempt(tmp_path):
+    """The second shard is split in between, so its record fits neither half."""
+    request = pb.DeleteRequest(delete={"paged": True, "range": {"prefix": b"k", "places": {}}})
+
+    async def check(shards):
+        pages = []
+        for cut in (b"k3", b"k7"):
+            await shards.toggle(cut)
+            pages.append(await shards.cache.Delete(request, metadata=[("idempotency-key", "x")], timeout=30))
+        assert [(page.deleted, page.uncounted) for page in pages] == [(10, False), (3, True)]
+
+    run(tmp_path, check)
+
+
 def test_the_next_page_of_a_delete_stays_within_its_places(tmp_path, monkeypatch):
     """Also for a caller that sends `next` without looking whether it is empty."""
     monkeypatch.setattr(limits, "DELETE_KEYS_MAX", 4)
