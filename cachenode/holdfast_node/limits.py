@@ -213,6 +213,8 @@ IDEMPOTENCY_ATTEMPT_MS_MAX: Final = 15_000
 IDEMPOTENCY_RECORD_MS: Final = 60_000 + 30_000 + IDEMPOTENCY_ATTEMPT_MS_MAX
 # Of those 30 s, for a pause of the node. A connection that the network interrupts ends within the rest.
 IDEMPOTENCY_PAUSE_S: Final = 10.0
+# More time between two entries may be a jump of the clocks, and does not age these records.
+IDEMPOTENCY_STEP_MS_MAX: Final = 3000
 # Such writes are BUSY from this size of the table on, so that the others have room.
 IDEMPOTENCY_TABLE_BYTES_MAX: Final = REPEAT_TABLE_BYTES_MAX // 2
 

@@ -97,6 +97,12 @@ class Model:
 
     def apply(self, entry: bytes) -> list[list[OpResult]]:
         opened = commands.decode_entry(entry)
+        if (step := opened.stamp_ms - self.stamp) > limits.IDEMPOTENCY_STEP_MS_MAX:
+            for session in (each for name, each in self.sessions.items() if name.startswith(IDEMPOTENT)):
+                session["until"] += step
+                session["done"] = {
+                    n: (data, until + step, result) for n, (data, until, result) in session["done"].items()
+                }
         self.stamp = max(self.stamp, opened.stamp_ms)
         self.evicts_left, self.visits_left = limits.EVICT_KEYS_MAX, limits.EVICT_VISITS_MAX
         self.sessions = {name: s for name, s in self.sessions.items() if s["until"] >= self.stamp}

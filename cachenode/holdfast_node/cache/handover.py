@@ -95,6 +95,9 @@ def joined(
         whole.level,
     )
     _join_mirrors(whole, spaces)
+    tables = [table.shared_copy() if table.idempotent else table for table in tables]
+    for table, space, shift_ms in zip(tables, spaces, shifts, strict=True):
+        table.skip_if_jump(whole.stamp_ms - space.stamp_ms - shift_ms)
     return whole, Sessions.joined(list(zip(tables, shifts, strict=True)))
 
 

@@ -11,7 +11,7 @@ Invariants:
 - The table is bounded in bytes. While it is full, writes with a session are refused BUSY.
 
 In the session of a user's idempotency keys, each attempt has a not_after of its own. There a record is kept
-for a fixed time, which outlasts all attempts.
+for a fixed time, which outlasts all attempts. A jump of the clocks does not count towards it.
 
 Writes with an empty session id have no records: a repeat would take effect again.
 """
@@ -31,6 +31,7 @@ from holdfast_node.cache.keyspace.bucket import OWN, SHARED
 from holdfast_node.cache.op import NO_REVISION, PUT, Columns, Op
 from holdfast_node.cache.results import VALUE_AT, OpResult, success
 from holdfast_node.limits import (
+    IDEMPOTENCY_STEP_MS_MAX,
     REPEAT_RECORD_BYTES,
     REPEAT_SESSION_BYTES,
     REPEAT_SESSION_VALUE_BYTES_MAX,
@@ -186,10 +187,11 @@ class Session:
 class Sessions:
     """The session table of a shard."""
 
-    __slots__ = ("_wakes", "byte_count", "record_count", "step_count", "table")
+    __slots__ = ("_wakes", "byte_count", "idempotent", "record_count", "step_count", "table")
 
     def __init__(self) -> None:
         self.table: dict[bytes, Session] = {}
+        self.idempotent: set[bytes] = set()  # the sessions of idempotency keys
         self.byte_count = 0
         # Of the transactions in the records. Their results take room in a snapshot.
         self.step_count = 0
@@ -225,6 +227,8 @@ class Sessions:
             self.byte_count += REPEAT_SESSION_BYTES
             session.until = max(until, stamp_ms)
             heapq.heappush(self._wakes, (session.until, session_id))
+            if session_id.startswith(IDEMPOTENT):
+                self.idempotent.add(session_id)
         elif until > session.until:
             session.until = until
         if answered_below > session.mark:
@@ -265,6 +269,11 @@ class Sessions:
         self.byte_count += REPEAT_RECORD_BYTES
         self.record_count += 1
 
+    def skip_if_jump(self, step_ms: int) -> None:
+        """The stamp advances. Records of idempotency keys move with a long step, which may take no time."""
+        if step_ms > IDEMPOTENCY_STEP_MS_MAX:
+            self.table.update({name: self.table[name].shifted(step_ms) for name in self.idempotent})
+
     def forget_late(self, stamp_ms: int) -> None:
         """Drops sessions whose last not_after has passed."""
         wakes = self._wakes
@@ -275,6 +284,7 @@ class Sessions:
                 heapq.heappush(wakes, (session.until, session_id))
                 continue
             del self.table[session_id]
+            self.idempotent.discard(session_id)
             if self.step_count:
                 self.step_count -= _step_count(session.applied.values())
             self.record_count -= len(session.applied)
@@ -287,7 +297,7 @@ class Sessions:
         other = Sessions()
         other.table = {name: session.shared_copy() for name, session in self.table.items()}
         other.byte_count, other.record_count = self.byte_count, self.record_count
-        other.step_count = self.step_count
+        other.step_count, other.idempotent = self.step_count, self.idempotent.copy()
         other._wakes = self._wakes.copy()
         return other
 
@@ -300,6 +310,7 @@ class Sessions:
         """
         whole = Sessions()
         for part, shift_ms in parts:
+            whole.idempotent |= part.idempotent
             for name, session in part.table.items():
                 moved = session.shifted(shift_ms)
                 held = whole.table.setdefault(name, moved)

@@ -277,6 +277,14 @@ class State:
         mirror = self._space.policy.mirror
         return None if mirror.role and mirror.is_copy else deadline_ms  # the role saves most shards the call
 
+    def next_expiry(self) -> int | None:
+        """As `next_deadline`, but also for the records of idempotency keys, which age only in short steps."""
+        deadline_ms = self.next_deadline()
+        if not self._sessions.idempotent or self.sealed is not None:
+            return deadline_ms
+        step_ms = self._space.stamp_ms + limits.IDEMPOTENCY_STEP_MS_MAX // 2
+        return min(step_ms, deadline_ms or step_ms)
+
     def middle_key(self) -> bytes | None:
         """A key that divides the bytes into halves, or the keys if there is only one bucket.
 
@@ -344,6 +352,8 @@ class State:
         if sealed is not None:
             return self._apply_frozen(opened, sealed, position)
         space = self._space
+        if self._sessions.idempotent and space.level >= IDEMPOTENCY_LEVEL:
+            self._sessions.skip_if_jump(opened.stamp_ms - space.stamp_ms)
         space.begin_entry(opened.stamp_ms)
         self._sessions.forget_late(space.stamp_ms)
         first_change = len(space.history.events)

@@ -23,7 +23,6 @@ from collections.abc import Sequence
 SLOW_MS_PER_S = 990.0
 """The rate of a clock that is ahead of its voters."""
 AGREEMENT_MS = 1000.0
-JUMP_MS = 3000
 ROUNDING_MS = 1.0
 """A wall clock has whole milliseconds, so its offset may seem lower by this much."""
 
@@ -44,16 +43,13 @@ def majority_agrees(offsets_ms: Sequence[float], voters: int) -> bool:
 class GroupClock:
     """The group's clock as one replica knows it: the voters' time, or the slow clock if that is later."""
 
-    __slots__ = ("_offset_ms", "_slow_at", "_slow_ms", "_term", "_was_steered", "has_agreed", "jumped_at")
+    __slots__ = ("_offset_ms", "_slow_at", "_slow_ms", "_term", "has_agreed")
 
     def __init__(self) -> None:
         self._offset_ms: float | None = None  # of the voters' time
         # The slow clock continues from the latest time that the group is known to have reached.
         self._slow_ms = self._slow_at = 0.0
         self._term = 0
-        self._was_steered = False
-        self.jumped_at = float("-inf")
-        """When it last stepped forward by more than JUMP_MS."""
         self.has_agreed = False
         """Whether it has seen a majority agree. Until then it may be far behind."""
 
@@ -88,7 +84,6 @@ class GroupClock:
         """Takes the known wall clocks of the voters, with our own. False: they are no majority."""
         if len(offsets_ms) <= voters // 2:
             return False
-        shown_ms = self.estimate(now) if self._offset_ms is None else 1000 * now + self._offset_ms
         if self._offset_ms is not None:
             self.seen(1000 * now + self._offset_ms, now)
         if majority_agrees(offsets_ms, voters):
@@ -101,9 +96,6 @@ class GroupClock:
             self._offset_ms = median(offsets_ms)
         elif self._offset_ms is None:
             self.seen(1000 * now + min(offsets_ms), now)
-        if self._was_steered and self.estimate(now) - self.ahead_ms(now) - shown_ms > JUMP_MS:
-            self.jumped_at = now
-        self._was_steered = True
         return True
 
     def _slow(self, now: float) -> float:

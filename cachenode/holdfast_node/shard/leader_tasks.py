@@ -112,11 +112,6 @@ class LeaderTasks:
             self._steer(now)
         return self.stamps.estimate(now)
 
-    def has_jumped_within(self, span_ms: int) -> bool:
-        """Whether this replica has lately seen the group's clock step forward."""
-        self.estimated_ms()
-        return 1000 * (self._clock.elapsed() - self.stamps.jumped_at) < span_ms
-
     def client_stamp_ms(self) -> int:
         """The stamp from which clients count their deadlines.
 
@@ -145,7 +140,7 @@ class LeaderTasks:
             return
         self.stamps.seen(stamp_ms, self._clock.elapsed())
         state = self._shard.state
-        due = state.next_deadline()
+        due = state.next_expiry()
         if (due is not None and due < self._planned_ms) or (
             state.over_budget() and EVICT not in self._in_flight
         ):
@@ -176,7 +171,7 @@ class LeaderTasks:
                 self.propose(_LEVEL, lambda stamp_ms: encode_level(stamp_ms, level), now)
             if state.over_budget():
                 self.eviction.evict(now)
-        expire_at = self._expire(now, state.next_deadline())
+        expire_at = self._expire(now, state.next_expiry())
         eviction_at = self.eviction.propose_samples(now)
         # One timer, for the earliest time. A timer for each far deadline would pile up, one every second.
         next_second = now // 1 + 1  # the same for all shards of the node, so they share a turn

@@ -209,11 +209,6 @@ class Writes:
             message = f"the shard has not reached feature level {level}: see `holdfast cluster upgrade`"
             early = error(Reason.BUSY, message, field=EARLY, retry_after_ms=RETRY_AFTER_MS)
             self._settle(write, early, group.applied_index)
-        elif session.startswith(IDEMPOTENT) and self._tasks.has_jumped_within(limits.IDEMPOTENCY_RECORD_MS):
-            message = (
-                "the shard's clock has jumped, which may have ended the records of idempotency keys: wait"
-            )
-            self._settle(write, error(Reason.BUSY, message, retry_after_ms=5000), group.applied_index)
         elif self._queue and self._queue[0].is_held and self._has_reserve(write):
             self._append(write)
         elif (

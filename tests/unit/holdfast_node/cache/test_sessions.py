@@ -6,7 +6,7 @@ import pytest
 from holdfast.errors import Reason
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
-from holdfast_node.cache import sessions
+from holdfast_node.cache import handover, sessions
 from holdfast_node.cache.encoding.commands import encode_level
 from holdfast_node.cache.state import State
 
@@ -192,6 +192,8 @@ def at_level(level: int) -> State:
 
 
 def attempt(state: State, after_ms: int, sequence: int = 7, kind: str = "increment", **fields):
+    while (due_ms := state.next_expiry()) and due_ms < STAMP + after_ms:  # as a leader does
+        apply(state, stamp=due_ms)
     data = operation(kind, b"n", sequence, STAMP + after_ms + 1000, **(fields or ADD))
     return apply(state, data, session=KEYED, stamp=STAMP + after_ms)[0]
 
@@ -205,6 +207,21 @@ def test_the_record_of_an_idempotency_key_outlives_its_attempts() -> None:
     assert attempt(state, 105_000).number == 1
     assert attempt(state, 105_250, sequence=8).number == 2
     assert state.stats()["session_records"] == 1
+
+
+@pytest.mark.parametrize("event", ["restart", "merge"])
+def test_a_jump_of_the_clocks_ends_no_idempotency_key(event) -> None:
+    """No replica needs to have seen it. In a merge it comes between the two seals."""
+    state, hour_ms = at_level(5), 3_600_000
+    attempt(state, 0)
+    if event == "restart":
+        apply(state := copy_of(state), stamp=STAMP + hour_ms)
+    else:
+        apply(other := at_level(5), stamp=STAMP + hour_ms)
+        state._space, state._sessions = handover.joined(
+            [state._space, other._space], [state._sessions, other._sessions], [0, 0], [1, 2], state.policy
+        )
+    assert [attempt(state, hour_ms + ms).number for ms in (0, 105_000, 105_001)] == [1, 1, 2]
 
 
 def test_plain_puts_with_idempotency_keys_are_recognised_alone_and_together() -> None:

@@ -447,20 +447,23 @@ def test_a_changed_policy_is_proposed() -> None:
     assert replica.shard.state.policy == Policy(budget_bytes=2000, eviction=Eviction.NOEVICT)
 
 
-@pytest.mark.parametrize(("jump_ms", "refused"), [(0, []), (200_000, ["BUSY"])])
-def test_idempotency_keys_are_refused_for_a_while_after_a_jump_of_the_clocks(jump_ms, refused) -> None:
-    """The jump has ended their records, so a repeat would take effect again."""
+@pytest.mark.parametrize("jump_ms", [0, 200_000])
+def test_an_idle_shard_keeps_idempotency_keys_for_their_real_time(jump_ms) -> None:
+    """Whatever the clocks do. After that it writes no more entries."""
     replica = Replica1()
     replica.put(b"a")
-    replica.shard.state.apply(commands.encode_level(WALL_MS, 5))
+    state = replica.shard.state
+    state.apply(commands.encode_level(WALL_MS, 5))
+    replica.write(put(b"b", stamp_ms=replica.clock.wall_ms()), session=IDEMPOTENT + bytes(8))
 
-    def refusals(after_s: float) -> list[str]:
-        replica.clock.now += after_s
-        told = replica.write(put(b"b", stamp_ms=replica.clock.wall_ms()), session=IDEMPOTENT + bytes(8))
-        replica.turn()
-        replica.group.committed()
-        return [outcome.reason.name for outcome, _ in told if isinstance(outcome, Exception)]
+    def is_kept(seconds: int) -> bool:
+        for _ in range(seconds):
+            replica.turn()
+            replica.group.committed()
+            replica.clock.now += 1
+        return state.next_expiry() is not None
 
+    assert is_kept(1)
     replica.clock.wall_offset_ms = jump_ms
     replica.driver.offsets = {2: jump_ms, 3: jump_ms}
-    assert [refusals(2), refusals(100), refusals(6)] == [refused, refused, []]
+    assert [is_kept(104), is_kept(6)] == [True, False]
