@@ -253,6 +253,9 @@ class Watch:
             self._items.append((event, part, None))
         if point is not None:
             point = part.here(point)
+            if part.point is None and not self.or_snapshot:
+                # The caller may stop at an item of another part, and must then resume this one at its start.
+                part.has_seen(point._replace(revision=news[0].revision - 1) if news else point)
         if caught_up:
             part.in_snapshot = False
             base = None if news else point

@@ -218,3 +218,12 @@ def test_using_a_watch_wrongly_explains_the_mistake(misuse):
                 misuse(watch)
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("events", "start"), [([], 9), ([event(8), event(9)], 7)])
+def test_a_shard_has_its_point_as_soon_as_it_has_accepted_the_watch(events, start):
+    """Otherwise a watch that resumes from `points` would skip its changes."""
+    watch = Watch(Feeder(), "default", ALL)
+    watch.feed(watch.parts[0], events, point(9))
+
+    assert watch.points == (point(start),)
