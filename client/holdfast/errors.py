@@ -93,6 +93,7 @@ class HoldfastError(Exception):
         retry_after_ms: how long to wait before the next attempt, for BUSY; 0 if the node gave no time.
         leader: gRPC address of the shard's leader, for NOT_LEADER; empty if unknown.
         shards: the shards that serve the key or range now, for WRONG_SHARD and CROSS_SHARD.
+        shards_omitted: how many more of them the error had no room for.
         applied_index: the last log index the replica has applied, for LAGGING.
         oldest_revision: the oldest revision a watch can resume from, for COMPACTED.
         revision: the key's current revision, for CONDITION_FAILED; 0 if the key does not exist.
@@ -111,6 +112,7 @@ class HoldfastError(Exception):
         applied_index: int = 0,
         oldest_revision: int = 0,
         revision: int = 0,
+        shards_omitted: int = 0,
     ) -> None:
         message = redact(message)
         super().__init__(message)
@@ -121,6 +123,7 @@ class HoldfastError(Exception):
         self.retry_after_ms = retry_after_ms
         self.leader = leader
         self.shards = shards
+        self.shards_omitted = shards_omitted
         self.applied_index = applied_index
         self.oldest_revision = oldest_revision
         self.revision = revision
@@ -137,6 +140,7 @@ class HoldfastError(Exception):
             retry_after_ms=self.retry_after_ms,
             leader=self.leader,
             shards=self.shards,
+            shards_omitted=self.shards_omitted,
             applied_index=self.applied_index,
             oldest_revision=self.oldest_revision,
             revision=self.revision,
@@ -267,6 +271,7 @@ def error(
     applied_index: int = 0,
     oldest_revision: int = 0,
     revision: int = 0,
+    shards_omitted: int = 0,
 ) -> HoldfastError:
     """Creates the error whose class fits the reason and the outcome."""
     kind: type[HoldfastError]
@@ -279,6 +284,7 @@ def error(
         retry_after_ms=retry_after_ms,
         leader=leader,
         shards=shards,
+        shards_omitted=shards_omitted,
         applied_index=applied_index,
         oldest_revision=oldest_revision,
         revision=revision,

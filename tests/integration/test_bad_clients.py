@@ -400,6 +400,17 @@ async def test_a_repeated_write_that_the_port_ends_has_an_unknown_outcome(node, 
 
 
 @beside_another_caller
+async def test_a_repeat_that_misses_its_namespace_does_not_deny_the_first_attempt(node):
+    """Another node may have known the namespace."""
+    client = await node.connect()
+    headers = {"grpc-previous-rpc-attempts": "1", "idempotency-key": "x", "holdfast-namespace": "new"}
+    await client.upload(number := client.start(call_block(PUT, headers)), put_of(100))
+    encoded = (await client.response(number)).fields["holdfast-error-bin"]
+    found = types.Error.FromString(base64.b64decode(encoded + "=="))
+    assert (found.reason, found.outcome) == (types.REASON_UNKNOWN_NAMESPACE, types.OUTCOME_UNKNOWN)
+
+
+@beside_another_caller
 async def test_a_slow_upload_and_the_request_behind_it_are_served(node):
     """A client may send the headers of all calls first, and then their bodies one after the other."""
     client, body = await node.connect(), put_of(20_000)

@@ -181,9 +181,9 @@ class GrpcCall(Call, Divisible):
     def evict(self) -> None:
         """Refuses the call, because the node has no memory for its request."""
         message = "the node holds as many bytes of requests as it can: retry, with fewer at a time"
-        self._refuse(error(Reason.BUSY, message, retry_after_ms=500))
+        self.refuse(error(Reason.BUSY, message, retry_after_ms=500))
 
-    def _refuse(self, problem: HoldfastError) -> None:
+    def refuse(self, problem: HoldfastError) -> None:
         """The refusal says nothing about an earlier attempt of the gRPC client."""
         outcome = Outcome.UNKNOWN if self.is_repeated and self.method.refusal else Outcome.REFUSED
         self.fail(self._owner.port.methods.status_of(problem.under(outcome)))
@@ -417,7 +417,7 @@ class GrpcCall(Call, Divisible):
             if self.stalled_checks > limits.REQUEST_CHECKS_MAX:
                 seconds = limits.REQUEST_CHECKS_MAX * limits.CHECK_S
                 message = f"the rest of the request has not come for {seconds:g} s"
-                self._refuse(error(Reason.DEADLINE, message))
+                self.refuse(error(Reason.DEADLINE, message))
 
     def on_close(self) -> None:
         """The stream has ended: the response has left, or the client has cancelled the call."""

@@ -136,7 +136,7 @@ class GrpcConnection:
             message = f"the metadata of a call may have {limits.HEADER_BYTES_MAX} bytes, these have {size}"
             call.fail(port.methods.status_of(error(Reason.INVALID, message), Code.RESOURCE_EXHAUSTED))
         elif holder.is_shut_out and not (holder.name == JOINING and method.path in _TO_JOIN):
-            call.fail(port.methods.status_of(caller.refused_certificate({"act": method.path})))
+            call.refuse(caller.refused_certificate({"act": method.path}))
         elif method.takes_stream:
             call.start()
         if is_last:

@@ -58,6 +58,7 @@ def error_message(problem: HoldfastError) -> types.Error:
         leader=problem.leader,
         shards=[shard_message(shard) for shard in problem.shards],
         applied_index=problem.applied_index,
+        shards_omitted=problem.shards_omitted,
         oldest_revision=problem.oldest_revision,
         revision=problem.revision,
     )

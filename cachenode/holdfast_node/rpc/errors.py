@@ -116,7 +116,7 @@ def fitting(problem: HoldfastError, bytes_max: int) -> bytes:
     if room < 0:
         entries = list(message.shards)
         del message.shards[:]
-        message.shards_omitted = len(entries)
+        message.shards_omitted += len(entries)
         room = bytes_max - message.ByteSize()
         for entry in entries:
             room -= entry.ByteSize() + 4  # its tag and length

@@ -170,7 +170,12 @@ class Handlers:
             message = f"{name} failed inside the node; its log has the stack: please report it"
             outcome = error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN)
         outcome.__traceback__ = None  # or each refused call would wait for the garbage collector
-        status = outcome if isinstance(outcome, StatusError) else errors.status_of(outcome)
+        if isinstance(outcome, StatusError):
+            status = outcome
+        elif call.is_repeated and method.refusal and outcome.reason is not Reason.INVALID:
+            status = errors.status_of(outcome.under(Outcome.UNKNOWN), errors.code_of(outcome))
+        else:
+            status = errors.status_of(outcome)
         if is_counted:
             context.traffic.failed(status.reason)
         for span in call.spans:

@@ -18,6 +18,7 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 from google.protobuf.message import DecodeError, Message
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
@@ -159,9 +160,9 @@ class _Key:
         response = await HttpCall(self._exchange).run(self._methods, method, request)
         return rpc_of(kind).response.FromString(response)
 
-    def _failed(self, revision: int) -> Response:
+    def _failed(self, revision: int, outcome: Outcome = Outcome.REFUSED) -> Response:
         problem = error(Reason.CONDITION_FAILED, self._conditions.why_not(revision), revision=revision)
-        return error_response(uncounted_status(problem, Code.FAILED_PRECONDITION), 412)
+        return error_response(uncounted_status(problem.under(outcome), Code.FAILED_PRECONDITION), 412)
 
     async def read(self) -> Response:
         if (level := self._query.get("level", "linearizable")) not in _LEVELS:
@@ -203,7 +204,9 @@ class _Key:
             except StatusError as status:
                 if status.reason != Reason.CONDITION_FAILED:
                     raise
-                revision = detail_of(status).revision
+                revision = (detail := detail_of(status)).revision
+            if detail.outcome == types.OUTCOME_UNKNOWN:  # an earlier attempt of this node may still apply
+                return self._failed(revision, Outcome.UNKNOWN)
             if conditions.needs_one_attempt or not conditions.hold(revision):
                 return self._failed(revision)
 

@@ -425,6 +425,7 @@ def failure(message: types_pb2.Error, revision: int = 0) -> HoldfastError:
         leader=message.leader,
         # An entry without replicas is useless, but no reason to end the stream.
         shards=tuple(shard(entry) for entry in message.shards if entry.replicas),
+        shards_omitted=message.shards_omitted,
         applied_index=message.applied_index,
         oldest_revision=message.oldest_revision,
         revision=revision or message.revision,

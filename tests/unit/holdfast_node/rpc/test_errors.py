@@ -7,6 +7,7 @@ from urllib.parse import quote
 import grpc
 import pytest
 from grpc.aio import Metadata
+from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
@@ -92,7 +93,8 @@ def test_trailers_stay_below_the_client_limit(message: str, shards: tuple[Shard,
     assert (told.reason, told.outcome) == (Reason.CROSS_SHARD, Outcome.REFUSED)
     assert bool(told.shards) == bool(shards)
     (detail,) = private.RpcStatus.FromString(pairs[errors.DETAILS_KEY]).details
-    for each in (told, types.Error.FromString(detail.value)):
+    forwarded = errors.fitting(wire.failure(told), errors.DETAIL_BYTES_MAX)
+    for each in (told, *map(types.Error.FromString, (detail.value, forwarded))):
         assert len(each.shards) + each.shards_omitted == len(shards)
 
 
