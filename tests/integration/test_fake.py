@@ -120,10 +120,10 @@ class Side:
 
     async def _patterns(self, name):
         if name == "cached":
-            cached = Cached(self.client, prefix="c/", load=str, ttl=3600)
+            cached = Cached(self.client, prefix="c/", load=str, ttl=3600, cache_timeout=30)
             return [(await cached.fetch(1)).source for _ in range(2)]
         if name == "limit":
-            limit = RateLimit(self.client, prefix="r/", limit=2, per=3600)
+            limit = RateLimit(self.client, prefix="r/", limit=2, per=3600, cache_timeout=30)
             return [await limit.take() for _ in range(3)]
         held = (
             Lock(self.client, "l", ttl=3600) if name == "lock" else Semaphore(self.client, "s", 1, ttl=3600)

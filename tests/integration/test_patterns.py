@@ -70,7 +70,14 @@ def test_a_database_that_is_down_or_read_only(client, server):
     db = Devices(server.url)
     store = lambda device, value: db.update(device, "setting_0", value)
     rows = BlockingCached(
-        client, prefix="d/", load=db.select, store=store, ttl=0.05, stale_for=600, breaker_pause=0.01
+        client,
+        prefix="d/",
+        load=db.select,
+        store=store,
+        ttl=0.05,
+        stale_for=600,
+        breaker_pause=0.01,
+        cache_timeout=30,
     )
     rows.write(1, "on")
     assert rows.get(1)["settings"]["setting_0"] == "on"
@@ -155,7 +162,7 @@ def test_warming_continues_after_a_kill_and_spares_newer_values(cluster, client,
         eventually(lambda: state.exists() or first.poll(), "progress")
         first.kill()
     assert sum(json.loads(subprocess.check_output(words)).values()) < 300
-    rows = BlockingCached(client, prefix="d/", load=pytest.fail, ttl=600)
+    rows = BlockingCached(client, prefix="d/", load=pytest.fail, ttl=600, cache_timeout=30)
     assert rows.get_many(range(300)) == [
         *({"id": n, "name": f"sensor {n}:a 5%"} for n in range(299)),
         "newer",
@@ -199,7 +206,7 @@ def test_bounded_reads_see_the_own_invalidation(cluster, near):
     """Also when a follower answers, because no near cache has the prefix."""
     table = {}
     with holdfast.connect_blocking(cluster.endpoints, timeout_s=30, near_cache=near) as client:
-        rows = BlockingCached(client, prefix="own/", load=table.get, ttl=600, bound_ms=5000)
+        rows = BlockingCached(client, prefix="own/", load=table.get, ttl=600, bound_ms=5000, cache_timeout=30)
         for number in range(100):
             with rows.writing(1):
                 table[1] = number

@@ -227,12 +227,14 @@ class Order:
 
 def test_nothing_that_patterns_write_reaches_a_consumer_that_stores(client, cluster, tmp_path):
     """Its prefix covers all keys. The client was connected before the consumer existed."""
-    cache = BlockingCached(client, prefix="c/", ttl=60, load=lambda key: f"row {key}", tags=lambda key: ["t"])
+    cache = BlockingCached(
+        client, prefix="c/", ttl=60, load=lambda key: f"row {key}", tags=lambda key: ["t"], cache_timeout=30
+    )
     storing(client)
 
     async def guard(inner):
         async with Lock(inner, "job").hold():
-            assert await RateLimit(inner, prefix="calls", limit=5, per=60).take("alice")
+            assert await RateLimit(inner, prefix="calls", limit=5, per=60, cache_timeout=30).take("alice")
 
     assert cache.get_many([1, 2]) == ["row 1", "row 2"]
     cache.set(3, "set")
@@ -253,7 +255,7 @@ def test_a_cache_writes_plain_json_and_removes_rows(client):
     def load(key) -> Order | None:
         raise AssertionError("all are hits")
 
-    orders = BlockingCached(client, prefix="o/", ttl=60, load=load, write_behind=True)
+    orders = BlockingCached(client, prefix="o/", ttl=60, load=load, write_behind=True, cache_timeout=30)
     order = Order(5, dt.date(2030, 1, 2))
     assert reason_of(orders.set, 1, order) is Reason.UNKNOWN_CONSUMER
     storing(client, "o/")
@@ -262,7 +264,7 @@ def test_a_cache_writes_plain_json_and_removes_rows(client):
     orders.remove(2)
     assert orders.get(1) == order
     with pytest.raises(BadValueError, match="return type"):
-        BlockingCached(client, prefix="o/", ttl=60, write_behind=True).set(3, order)
+        BlockingCached(client, prefix="o/", ttl=60, write_behind=True, cache_timeout=30).set(3, order)
     orders.invalidate(1)
 
     assert drained(client) == {"o/1": b'{"total":5,"day":"2030-01-02"}', "o/2": None}
@@ -279,7 +281,7 @@ def test_a_load_waits_for_the_change_that_is_queued(client, change):
         return loaded[-1]
 
     async def scenario(inner):
-        cache = Cached(inner, prefix="o/", ttl=0.05, stale_for=600, load=load)
+        cache = Cached(inner, prefix="o/", ttl=0.05, stale_for=600, load=load, cache_timeout=30)
         await (inner.remove("o/1") if change == "removal" else inner.put("o/1", '"new"', ttl=600))
         if change == "write":
             await cache.invalidate("1")  # as an eviction or an expiry
@@ -306,7 +308,9 @@ def test_a_load_waits_for_the_change_that_is_queued(client, change):
 def test_a_key_whose_row_was_refused_is_not_loaded(client):
     """The error has the reason of the database. A new write ends it."""
     storing(client, "o/")
-    cache = BlockingCached(client, prefix="o/", ttl=60, load=lambda key: "old", write_behind=True)
+    cache = BlockingCached(
+        client, prefix="o/", ttl=60, load=lambda key: "old", write_behind=True, cache_timeout=30
+    )
     cache.set(1, "bad")
     drained(client, refusing={"o/1"})
     assert cache.get(1) == "bad"

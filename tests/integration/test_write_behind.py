@@ -80,7 +80,9 @@ def test_a_copy_writes_and_removals_reach_the_table_but_no_invalidation(site):
     site.sql("CREATE TABLE users (id INTEGER PRIMARY KEY, city TEXT)")
     site.sql("INSERT INTO users VALUES (1, 'old'), (2, 'newer than its fill'), (3, 'only here')")
     with site.client("users") as client:
-        cached = BlockingCached(client, prefix="user/", load=lambda _: {"address": {"city": "fill"}}, ttl=600)
+        cached = BlockingCached(
+            client, prefix="user/", load=lambda _: {"address": {"city": "fill"}}, ttl=600, cache_timeout=30
+        )
         cached.get("2")
         client.put_many({"user/1": '{"address": {"city": "copied"}}', "other": "x"})
         site.run(

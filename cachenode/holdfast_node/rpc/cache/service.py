@@ -31,9 +31,7 @@ from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.rpc.text import add_text
 
 # Reasons that stay true after a retry: the first attempt was refused too, or the outcome is known.
-_SURE = frozenset(
-    (Reason.INVALID, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT)
-)
+_SURE = frozenset((Reason.INVALID, Reason.SEQUENCE_REUSED, Reason.PREVIOUS_NOT_KEPT))
 
 Shape = Callable[[pb.Operation, pb.Result], Any]
 """Builds a response, without its header."""

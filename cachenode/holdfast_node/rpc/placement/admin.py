@@ -308,9 +308,19 @@ class PlacementAdmin:
         message.shards = len(command.shards)
         notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
         notes += _rights_notes(leading, namespace.name)
+        if not (request.dry_run or await self._gets_leaders(leading, namespace.name)):
+            notes.append("Some of its shards have no leader yet")
         return pb.CreateNamespaceResponse(
             namespace=message, explanation=". ".join([answer.explanation, *notes])
         )
+
+    async def _gets_leaders(self, leading: Leading, namespace: str) -> bool:
+        """Waits briefly for them. A cache that is used before that takes the new shards for down."""
+        now, groups = self._context.now, {shard.group for shard in leading.state.row(namespace)}
+        until = now() + min(REPORT_WAITS * REPORT_WAIT_S, (leading.call.deadline - now()) / 2)
+        while not (has_all := groups <= leading.controller.loads().shards.keys()) and now() < until:  # noqa: ASYNC110 - reports wake nobody
+            await asyncio.sleep(REPORT_WAIT_S / 2)
+        return has_all
 
     async def _set_namespace(self, leading: Leading, request: Any) -> Any:
         check_not_restoring(leading, request.name)

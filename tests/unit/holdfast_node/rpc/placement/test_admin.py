@@ -71,6 +71,18 @@ async def ended(stub: Any, number: int) -> pb.Plan:
         await asyncio.sleep(0.02)
 
 
+def test_a_new_namespace_is_reported_when_its_shards_have_leaders(tmp_path: Path, monkeypatch) -> None:
+    """A cache that met one without would bypass it."""
+    monkeypatch.setattr("holdfast_node.rpc.placement.admin.REPORT_WAITS", 400)
+
+    async def scenario(stub: Any) -> list[int]:
+        await stub.CreateNamespace(pb.CreateNamespaceRequest(namespace={"name": "new"}, shards=8), timeout=60)
+        spaces = (await stub.ListNamespaces(pb.ListNamespacesRequest())).namespaces
+        return [each.uncounted_shards for each in spaces if each.name == "new"]
+
+    assert on_node(tmp_path, scenario) == [0]
+
+
 def test_a_split_just_after_a_load_takes_the_new_middle(tmp_path: Path) -> None:
     """The latest report is that of an empty shard, and then that of a smaller one."""
 
