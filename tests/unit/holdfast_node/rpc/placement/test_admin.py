@@ -76,7 +76,9 @@ def test_a_new_namespace_is_reported_when_its_shards_have_leaders(tmp_path: Path
     monkeypatch.setattr("holdfast_node.rpc.placement.admin.REPORT_WAITS", 400)
 
     async def scenario(stub: Any) -> list[int]:
-        await stub.CreateNamespace(pb.CreateNamespaceRequest(namespace={"name": "new"}, shards=8), timeout=60)
+        await stub.CreateNamespace(
+            pb.CreateNamespaceRequest(namespace={"name": "new"}, cuts_text=list("abcdefg")), timeout=60
+        )
         spaces = (await stub.ListNamespaces(pb.ListNamespacesRequest())).namespaces
         return [each.uncounted_shards for each in spaces if each.name == "new"]
 
