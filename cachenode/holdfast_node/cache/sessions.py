@@ -226,9 +226,9 @@ class Sessions:
             session = self.table[session_id] = Session(session_id)
             self.byte_count += REPEAT_SESSION_BYTES
             session.until = max(until, stamp_ms)
-            heapq.heappush(self._wakes, (session.until, session_id))
             if session_id.startswith(IDEMPOTENT):
                 self.idempotent.add(session_id)
+            heapq.heappush(self._wakes, (session.until, session_id))
         elif until > session.until:
             session.until = until
         if answered_below > session.mark:

@@ -64,12 +64,16 @@ async def _propose(leading: Any, command: commands.Command, dry_run: bool) -> An
 
 
 _HANDLERS = PlacementAdmin(
-    SimpleNamespace(cluster_id="test", node=1, is_connected=bool, address_of=str),
+    SimpleNamespace(cluster_id="test", node=1, is_connected=bool, address_of=str, now=float),
     SimpleNamespace(addresses=SimpleNamespace(replicas_of=lambda _: ())),
     SimpleNamespace(handler=lambda act: act, propose=_propose),
 ).handlers()
 _CONTROLLER = SimpleNamespace(
-    progress={}, memory=NO_MEMORY, last_reports={}, metadata=lambda: ClusterMetadata(MAP, (), ())
+    progress={},
+    memory=NO_MEMORY,
+    last_reports={},
+    loads=lambda: SimpleNamespace(shards={}),
+    metadata=lambda: ClusterMetadata(MAP, (), ()),
 )
 
 
@@ -88,6 +92,7 @@ async def check(world: World, data: bytes) -> bool:
     kind = _KINDS[sum(parts[0]) % len(_KINDS)]
     world.state.copy_into(state)
     leading = SimpleNamespace(state=state, loads=world.loads, now_ms=world.now_ms, controller=_CONTROLLER)
+    leading.call = SimpleNamespace(deadline=0)
     try:
         request = kind.FromString(parts[-1])
         take_text(request)
