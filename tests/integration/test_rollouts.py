@@ -178,3 +178,24 @@ def test_the_program_of_the_guide_runs(cluster, monkeypatch):
         monkeypatch.setenv(name, str(value))
 
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_ended_rollouts_make_room_and_a_full_namespace_of_jobs_is_named(cluster):
+    """Ended ones get 64 KiB of 1 MiB. One that runs stays, and so does one that has aborted by itself."""
+    cluster.run("namespace create trimmed --noevict")
+    with cluster.connect(cluster.token, namespace="trimmed") as own:
+
+        def start(*numbers):
+            for number in numbers:
+                own.rollouts.start(f"r{number}", {f"f{number}": "x" * 15_000}, standing=True)
+
+        start(*range(7))
+        cluster.run("namespace set holdfast.jobs --budget 1MiB")
+        with cluster.connect(cluster.token, namespace="holdfast.jobs") as jobs:
+            jobs.put("v1/state/default/ballast", bytes(850_000))
+            jobs.put("v1/state/trimmed/r1", '{"ended": "aborted", "reason": "devices failed"}')
+            jobs.put_many({f"v1/state/trimmed/r{number}": '{"ended": "done"}' for number in range(2, 7)})
+        with pytest.raises(holdfast.OutOfSpaceError, match="holdfast job delete"):
+            start(*range(7, 100))
+        assert [each.name for each in own.rollouts.list()][:6] == ["r0", "r1", "r4", "r5", "r6", "r7"]
+    cluster.run("namespace set holdfast.jobs --budget 64MiB")

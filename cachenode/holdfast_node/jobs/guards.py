@@ -192,14 +192,17 @@ class JobGuards:
         ).entries
 
     async def _remove(self, entries: Sequence[Entry], call: Call) -> bool:
-        """False: one of them has changed since it was read, and some are left."""
-        for first in range(0, len(entries), JOBS_AT_ONCE):
-            some = entries[first : first + JOBS_AT_ONCE]
-            keys = [(part + entry.job.path).encode() for entry in some for part in PARTS]
-            steps = [{"key": key, "delete": {}} for key in keys]
-            if not await _if_unchanged(self._store(JOBS_NAMESPACE, call), some, steps):
-                return False
-        return True
+        return await remove_jobs(self._store(JOBS_NAMESPACE, call), entries)
+
+
+async def remove_jobs(jobs: Store, entries: Sequence[Entry]) -> bool:
+    """False: one of them has changed since it was read, and some are left."""
+    for first in range(0, len(entries), JOBS_AT_ONCE):
+        some = entries[first : first + JOBS_AT_ONCE]
+        keys = [(part + entry.job.path).encode() for entry in some for part in PARTS]
+        if not await _if_unchanged(jobs, some, [{"key": key, "delete": {}} for key in keys]):
+            return False
+    return True
 
 
 def _closes_jobs(restore: backup_pb2.Restore | None) -> bool:

@@ -85,12 +85,12 @@ def job_samples(keys: Buckets) -> Iterator[tuple[str, tuple[str, ...], int]]:
         labels = entry.job.namespace, entry.job.name
         if not entry.holder and entry.phase != "done":
             yield "job_unheld", (*labels, entry.phase), 1
-        if _abort_reason(entry):
+        if abort_reason(entry):
             yield "rollout_aborted", labels, 1
     yield "jobs_running", (), running
 
 
-def _abort_reason(entry: Entry) -> str:
+def abort_reason(entry: Entry) -> str:
     """Why a rollout has aborted by itself. Empty once an operator has acted, by `abort` or `undo`."""
     if (entry.job.kind, entry.job.settings.get("goal")) != (KIND, Goal.RUN):
         return ""
@@ -146,13 +146,13 @@ def _count(stored: int | None) -> int | None:
 
 
 def job_problems(jobs: StoredJobs) -> Iterable[Problem]:
-    """Lost workers, jobs that do not work or lag, and rollouts that have aborted by themselves."""
+    """Lost workers, jobs that fail, lag or are unsafe, and rollouts that have aborted by themselves."""
     for worker, silent_ms in jobs.workers.lost:
         text = f"worker {one_line(worker.name)} has been silent for {age_text(silent_ms / 1000)}"
         yield Problem("worker-lost", f"{text}: it has died, is frozen, or cannot reach the cluster")
     for entry in jobs.entries:
         job, found = entry.job, []
-        if reason := _abort_reason(entry):
+        if reason := abort_reason(entry):
             found.append(("rollout-aborted", f"rollout {job.path} has aborted by itself", one_line(reason)))
         lag_s = (entry.progress or Progress()).lag_s or 0
         if why := _problem_of(entry, jobs):
@@ -160,5 +160,9 @@ def job_problems(jobs: StoredJobs) -> Iterable[Problem]:
             found.append(("job-failing", f"job {job.path} {state}", why))
         elif lag_s > LAG_S_MAX and job.kind != "mirror":  # the nodes measure a mirror's age themselves
             found.append(("job-lags", f"job {job.path} is {age_text(lag_s)} behind", ""))
+        if entry.risks:
+            found.append(
+                ("job-unsafe", f"job {job.path} can store wrong rows", one_line(". ".join(entry.risks)))
+            )
         for kind, text, detail in found:
             yield Problem(kind, text, namespace=job.namespace, job=job.name, detail=detail)

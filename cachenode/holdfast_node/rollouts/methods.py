@@ -39,7 +39,7 @@ class Methods:
     def __init__(
         self, store: Store, records: Records, prepare: Callable[[], Awaitable[None]], home: Callable[[], int]
     ) -> None:
-        """store: of the devices. prepare: creates the namespace of jobs, unless it exists.
+        """store: of the devices. prepare: makes room for a new job.
 
         home: gives `Namespace.home` as it is at that moment.
         """

@@ -11,12 +11,14 @@ from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import Any, Final
 
 from google.protobuf import json_format
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.store import Store
 from holdfast._shared.job_keys import DEFINITIONS, LEASES, PARTS, STATES, STATUSES
+from holdfast._shared.jobs.deletion import advising_if_full
 from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, Entry, entry_of
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol.argument_types import invalid
@@ -26,8 +28,8 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
 from holdfast.v1 import rollouts_pb2 as pb
 
-from holdfast_node.jobs.guards import set_home
-from holdfast_node.jobs.listing import read_jobs
+from holdfast_node.jobs.guards import remove_jobs, set_home
+from holdfast_node.jobs.listing import abort_reason, read_jobs
 from holdfast_node.rollouts import plans, ranks
 
 GUARD: Final = ".rollouts"
@@ -35,6 +37,8 @@ GUARD: Final = ".rollouts"
 LISTED_IN_A_TURN: Final = 10
 """After decoding so many, a list lets the node's other work run."""
 LISTED_BYTES_MAX: Final = 1024
+OTHER_BYTES: Final = 1024
+"""About what the status and the keys of a job take."""
 _NEW_FIELDS: Final = (
     "namespace",
     "name",
@@ -257,7 +261,19 @@ class Records:
             _put(definition, {name: getattr(record.job, name) for name in _NEW_FIELDS}),
             _put(guard_key, {}),
         ]
-        return await self._txn(compares, steps + [{"key": key, "delete": {}} for key in others])
+        with advising_if_full():
+            return await self._txn(compares, steps + [{"key": key, "delete": {}} for key in others])
+
+    async def trim(self, room_bytes: int) -> None:
+        """Deletes the rollouts that ended first, until the other ended ones fit.
+
+        The latest always stays, and so does one whose abort no operator has answered.
+        """
+        outlines = filter(None, map(_outline, await self._entries(DEFINITIONS, STATES, STATUSES)))
+        ended = [each.entry for each in outlines if each.state in ENDS and not abort_reason(each.entry)]
+        ended.sort(key=lambda each: -(each.status.updated_ms if each.status else each.job.created_ms))
+        sizes = accumulate(len(each.definition) + len(each.state) + OTHER_BYTES for each in ended)
+        await remove_jobs(self._jobs, ended[max(1, sum(size <= room_bytes for size in sizes)) :])
 
     async def change(self, record: Record, goal: str, *, is_paused: bool) -> bool:
         """Changes the record, and stores it unless another change came first."""

@@ -29,6 +29,8 @@ from holdfast_node.rollouts.records import Records, listed
 
 NAMES: Final = ("Start", "Get", "List", "Change", "Survey", "Step")
 POLL_S: Final = 0.05
+ENDED_SHARES_MIN: Final = 16
+"""The ended rollouts of a namespace get one share of the room for jobs, and those of all at most half."""
 
 
 class RolloutsService:
@@ -69,7 +71,9 @@ class RolloutsService:
         if method == "start":
             self._check_namespace(namespace, is_primary=not store.age_ms)
         records = Records(self._store(JOBS_NAMESPACE, call), namespace)
-        methods = Methods(store, records, partial(self._prepare, call), partial(self._home, namespace))
+        methods = Methods(
+            store, records, partial(self._prepare, records, call), partial(self._home, namespace)
+        )
         return await getattr(methods, method)(request)
 
     def _home(self, namespace: str) -> int:
@@ -91,8 +95,8 @@ class RolloutsService:
         if namespace == JOBS_NAMESPACE or (space is not None and space.eviction.evicts):
             raise messages.invalid("namespace", f"{namespace} cannot have devices: name that of the fleet")
 
-    async def _prepare(self, call: Call) -> None:
-        """Creates the namespace of jobs, and waits until this node knows it."""
+    async def _prepare(self, records: Records, call: Call) -> None:
+        """Creates the namespace of jobs, waits until this node knows it, and makes room in it."""
         if JOBS_NAMESPACE not in self._core.namespaces:
             try:
                 named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
@@ -107,3 +111,4 @@ class RolloutsService:
         if space.eviction.evicts:
             why = "was not made for jobs, and could lose them: move its keys away, and delete it"
             raise messages.invalid("namespace", f"{JOBS_NAMESPACE} {why}")
+        await records.trim(space.budget_bytes // max(ENDED_SHARES_MIN, 2 * len(self._core.namespaces)))

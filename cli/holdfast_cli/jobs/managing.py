@@ -89,7 +89,7 @@ async def show(options: Options, name: str) -> None:
     lines = {
         "job": job.path, "kind": job.kind, "destination": job.destination, "phase": entry.phase + since,
         "problem": problem, "worker": entry.holder, "progress": _progress_text(entry),
-        "queued": backlog and _backlog_text(backlog),
+        "queued": backlog and _backlog_text(backlog), "unsafe": ". ".join(entry.risks),
         "settings": json.dumps(job.settings, ensure_ascii=False),
     }  # fmt: skip
     for label, text in lines.items():

@@ -11,6 +11,7 @@ import msgspec
 
 from holdfast._admin.clients import admin_of, client_of, learn_namespace
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, PARTS, STATES, STATUSES, WORKERS
+from holdfast._shared.jobs.deletion import advising_if_full
 from holdfast._shared.jobs.entries import Entry, check, decoded, entries_in, entry_of, workers_of
 from holdfast._shared.jobs.records import Job, Worker
 from holdfast._shared.protocol.argument_types import invalid
@@ -43,7 +44,9 @@ class Jobs:
         await self.create_namespace()
         key = DEFINITIONS + job.path
         steps = [Step.put(key, msgspec.json.encode(job)), *(Step.delete(p + job.path) for p in PARTS[1:])]
-        if not (written := await self.client.txn([Compare.absent(key)], steps)):
+        with advising_if_full():
+            written = await self.client.txn([Compare.absent(key)], steps)
+        if not written:
             advice = f"choose another name, or run `holdfast job delete {job.path}`"
             raise invalid("name", f"job {job.path} already exists: {advice}")
         return Entry(job, written.revision)

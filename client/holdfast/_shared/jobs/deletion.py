@@ -1,15 +1,16 @@
-"""Which jobs keep a namespace from being deleted. Nodes decide it; the command does so for those of 0.3.0."""
+"""Refusals that ask for jobs to be deleted. Nodes decide; the command does so for those of 0.3.0."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from holdfast._shared import rollouts
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.jobs.entries import Entry, decoded
 from holdfast._shared.jobs.kinds import KINDS
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, OutOfSpaceError, Reason, error
 
 
 def check_deletion(namespace: str, entries: Sequence[Entry]) -> None:
@@ -30,6 +31,17 @@ def in_the_way(problem: str, entries: Sequence[Entry]) -> HoldfastError:
         f", and {len(entries) - 1} more: delete them first, this one" if entries[1:] else ": delete it first"
     )
     return error(Reason.CONDITION_FAILED, f"{problem}{more} with `{_command(entries[0])}`", field="jobs")
+
+
+@contextmanager
+def advising_if_full() -> Iterator[None]:
+    """Around the write of a new job. Its user would take OUT_OF_SPACE for that of their own namespace."""
+    try:
+        yield
+    except OutOfSpaceError as full:
+        advice = f"use `holdfast job delete`, or `holdfast namespace set {JOBS_NAMESPACE} --budget`"
+        message = f"namespace {JOBS_NAMESPACE} has no room for another job: {advice} ({full.message})"
+        raise error(full.reason, message, field=full.field) from None
 
 
 def _has_ended(entry: Entry) -> bool:

@@ -68,6 +68,12 @@ class Entry(NamedTuple):
         doing = "" if last.doing == "connected" else last.doing
         return msgspec.structs.replace(last, doing=doing, lag_s=None, details=details)
 
+    @property
+    def risks(self) -> list[str]:
+        """What its worker finds unsafe, and nobody has accepted."""
+        found = self.latest.progress.details.get("unsafe") if self.latest else None
+        return list(map(str, found)) if isinstance(found, list) else []
+
     def changed(self, **fields: Any) -> dict[str, Any]:
         """The next definition, as plain JSON, so that the fields of newer releases stay."""
         stored = msgspec.json.decode(self.definition, type=dict[str, Any])

@@ -59,6 +59,10 @@ _WARNINGS: Final = {
         " This finding ends when a worker starts, or after 15 minutes."
     ),
     "job-failing": "`holdfast job show {job} -n {namespace}` has the details.",
+    "job-unsafe": (
+        "Remove the cause or accept it, and repeat `holdfast write-behind create` with `--replace`."
+        " `holdfast job show {job} -n {namespace}` has its settings."
+    ),
     "job-lags": "Check its destination and its worker: `holdfast job show {job} -n {namespace}`.",
     "mirror-behind": (
         "A promotion now would lose changes. `holdfast mirror status {namespace}` names the cause."
