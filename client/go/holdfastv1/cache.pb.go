@@ -4318,7 +4318,17 @@ type Change struct {
 	// In a Take with `refused`: the reason.
 	Refusal string `protobuf:"bytes,8,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	// It is no change, but a key that a copy has found. It may have been written with `cached`.
-	Copied        bool `protobuf:"varint,9,opt,name=copied,proto3" json:"copied,omitempty"`
+	Copied bool `protobuf:"varint,9,opt,name=copied,proto3" json:"copied,omitempty"`
+	// The marks of a PUT, for a consumer that stores, from feature level 5. A mark comes again until a page that had it is
+	// confirmed. Key and revision identify it, so that the consumer can apply it once.
+	//
+	// The revision of a removal before this write: remove the row first. 0: there is none.
+	RemovedAt uint64 `protobuf:"varint,10,opt,name=removed_at,json=removedAt,proto3" json:"removed_at,omitempty"`
+	// The value comes from increments that began at this number, which the row need not have. Store it only if there is
+	// no row, or the row has that number. Absent: store it in any case.
+	CountedFrom *int64 `protobuf:"varint,11,opt,name=counted_from,json=countedFrom,proto3,oneof" json:"counted_from,omitempty"`
+	// With `counted_from`: the revision of the first of these increments.
+	CountedAt     uint64 `protobuf:"varint,12,opt,name=counted_at,json=countedAt,proto3" json:"counted_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4414,6 +4424,27 @@ func (x *Change) GetCopied() bool {
 		return x.Copied
 	}
 	return false
+}
+
+func (x *Change) GetRemovedAt() uint64 {
+	if x != nil {
+		return x.RemovedAt
+	}
+	return 0
+}
+
+func (x *Change) GetCountedFrom() int64 {
+	if x != nil && x.CountedFrom != nil {
+		return *x.CountedFrom
+	}
+	return 0
+}
+
+func (x *Change) GetCountedAt() uint64 {
+	if x != nil {
+		return x.CountedAt
+	}
+	return 0
 }
 
 // A key whose change a consumer could not apply.
@@ -7264,7 +7295,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x0eGetTimeRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\",\n" +
 	"\x0fGetTimeResponse\x12\x19\n" +
-	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\xb1\x02\n" +
+	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\xa8\x03\n" +
 	"\x06Change\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.holdfast.v1.Event.KindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x19\n" +
@@ -7275,10 +7306,17 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\n" +
 	"value_text\x18\a \x01(\tH\x02R\tvalueText\x88\x01\x01\x12\x18\n" +
 	"\arefusal\x18\b \x01(\tR\arefusal\x12\x16\n" +
-	"\x06copied\x18\t \x01(\bR\x06copiedB\b\n" +
+	"\x06copied\x18\t \x01(\bR\x06copied\x12\x1d\n" +
+	"\n" +
+	"removed_at\x18\n" +
+	" \x01(\x04R\tremovedAt\x12&\n" +
+	"\fcounted_from\x18\v \x01(\x03H\x03R\vcountedFrom\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"counted_at\x18\f \x01(\x04R\tcountedAtB\b\n" +
 	"\x06_valueB\v\n" +
 	"\t_key_textB\r\n" +
-	"\v_value_text\"Q\n" +
+	"\v_value_textB\x0f\n" +
+	"\r_counted_from\"Q\n" +
 	"\n" +
 	"RefusedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +

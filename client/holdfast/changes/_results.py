@@ -79,6 +79,11 @@ class Change(NamedTuple):
         ttl_ms: the time that the key had left; 0: it does not expire.
         refusal: the reason, for a change that was set aside.
         copied: a copy has found the key, and no change of it is queued. So it may be a cached value.
+        removed_at: for a consumer that stores: the revision of an unconfirmed removal before this PUT. Remove
+            the row first. 0: there is none.
+        counted_from: for a consumer that stores: the value comes from increments that began at this number,
+            which the row need not have. Store it only if there is no row, or the row has that number.
+        counted_at: the revision of the first of these increments.
     """
 
     kind: EventKind
@@ -88,6 +93,9 @@ class Change(NamedTuple):
     ttl_ms: int = 0
     refusal: str = ""
     copied: bool = False
+    removed_at: int = 0
+    counted_from: int | None = None
+    counted_at: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +169,9 @@ def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: f
                 each.ttl_ms,
                 each.refusal,
                 each.copied,
+                each.removed_at,
+                each.counted_from if (counted_at := each.counted_at) else None,
+                counted_at,
             ),
         )
         for each in response.changes

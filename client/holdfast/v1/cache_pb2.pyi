@@ -2101,6 +2101,9 @@ class Change(_message.Message):
     VALUE_TEXT_FIELD_NUMBER: _builtins.int
     REFUSAL_FIELD_NUMBER: _builtins.int
     COPIED_FIELD_NUMBER: _builtins.int
+    REMOVED_AT_FIELD_NUMBER: _builtins.int
+    COUNTED_FROM_FIELD_NUMBER: _builtins.int
+    COUNTED_AT_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     """PUT, DELETED, EXPIRED or EVICTED. A touch is a PUT."""
     key: _builtins.bytes
@@ -2117,6 +2120,18 @@ class Change(_message.Message):
     """In a Take with `refused`: the reason."""
     copied: _builtins.bool
     """It is no change, but a key that a copy has found. It may have been written with `cached`."""
+    removed_at: _builtins.int
+    """The marks of a PUT, for a consumer that stores, from feature level 5. A mark comes again until a page that had it is
+    confirmed. Key and revision identify it, so that the consumer can apply it once.
+
+    The revision of a removal before this write: remove the row first. 0: there is none.
+    """
+    counted_from: _builtins.int
+    """The value comes from increments that began at this number, which the row need not have. Store it only if there is
+    no row, or the row has that number. Absent: store it in any case.
+    """
+    counted_at: _builtins.int
+    """With `counted_from`: the revision of the first of these increments."""
     def __init__(
         self,
         *,
@@ -2129,17 +2144,24 @@ class Change(_message.Message):
         value_text: _builtins.str | None = ...,
         refusal: _builtins.str = ...,
         copied: _builtins.bool = ...,
+        removed_at: _builtins.int = ...,
+        counted_from: _builtins.int | None = ...,
+        counted_at: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "key_text", b"key_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "counted_from", b"counted_from", "key_text", b"key_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "copied", b"copied", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "copied", b"copied", "counted_at", b"counted_at", "counted_from", b"counted_from", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "removed_at", b"removed_at", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__counted_from: _TypeAlias = _typing.Literal["counted_from"]  # noqa: Y015
+    _WhichOneofArgType__counted_from: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from"]  # noqa: Y015
     _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
     _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
     _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
     _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015
     _WhichOneofReturnType__value_text: _TypeAlias = _typing.Literal["value_text"]  # noqa: Y015
     _WhichOneofArgType__value_text: _TypeAlias = _typing.Literal["_value_text", b"_value_text"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__counted_from) -> _WhichOneofReturnType__counted_from | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key_text) -> _WhichOneofReturnType__key_text | None: ...
     @_typing.overload
