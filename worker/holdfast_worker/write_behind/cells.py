@@ -37,6 +37,8 @@ class Column(NamedTuple):
         size: the most characters of a text, bits of a number, or digits after the point. None: any.
         cast: the SQL type that reads its text, without a size.
         is_required: NOT NULL, and without a default.
+        primary_place: in the primary key, from 1.
+        is_key_part: it is one of several that get the key.
     """
 
     name: str
@@ -46,7 +48,8 @@ class Column(NamedTuple):
     cast: str = ""
     is_array: bool = False
     is_required: bool = False
-    is_primary: bool = False
+    primary_place: int = 0
+    is_key_part: bool = False
 
 
 Converter = Callable[[Any, Column, bool], Any]

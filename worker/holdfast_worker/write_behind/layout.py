@@ -11,42 +11,46 @@ from holdfast_worker.write_behind.mapping import Mapping, Source
 
 def definition(mapping: Mapping, dialect: Dialect) -> str:
     """The statement that creates a table for the mapping."""
-    key = mapping.key or Source("name" if mapping.devices else "key")
-    first, *others = (
-        f"{dialect.quoted(source.column)} {dialect.TYPES[source.type or 'text']}"
-        for source in (key, *(mapping.sources or mapping.default_sources))
+    keys = mapping.keys or (Source("name" if mapping.devices else "key"),)
+    columns = ", ".join(
+        f"{dialect.quoted(each.column)} {dialect.TYPES[each.type or 'text']}{' NOT NULL' * (each in keys)}"
+        for each in (*keys, *(mapping.sources or mapping.default_sources))
     )
-    return f"CREATE TABLE {dialect.name} ({first} NOT NULL PRIMARY KEY, {', '.join(others)})"
+    primary = ", ".join(dialect.quoted(key.column) for key in keys)
+    return f"CREATE TABLE {dialect.name} ({columns}, PRIMARY KEY ({primary}))"
 
 
-def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[Column, list[tuple[Source, Column]]]:
-    """The column of the key, and that of each source. Raises Unusable."""
-    primary = [column for column in columns if column.is_primary]
-    if mapping.key is None and len(primary) != 1:
-        flaw = "a primary key of several columns" if primary else "no primary key"
-        raise Unusable(f"table {mapping.label} has {flaw}: name one column with a unique index as --key")
-    key = _named(mapping, columns, mapping.key.column) if mapping.key else primary[0]
-    targets = [(source, _named(mapping, columns, source.column)) for source in _sources(mapping, columns)]
-    filled = [key, *(column for _, column in targets)]
+def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], list[tuple[Source, Column]]]:
+    """The columns of the key, and that of each source. A join table may have no source. Raises Unusable."""
+    primary = sorted((each for each in columns if each.primary_place), key=lambda each: each.primary_place)
+    keys = [_named(mapping, columns, key.column) for key in mapping.keys] or primary
+    if not keys:
+        raise Unusable(f"table {mapping.label} has no primary key: give --key the columns of a unique index")
+    sources = _sources(mapping, columns, may_be_none=len(keys) > 1 and not mapping.only_updates)
+    targets = [(source, _named(mapping, columns, source.column)) for source in sources]
+    filled = [*keys, *(column for _, column in targets)]
     for column in columns:
         if filled.count(column) > 1:
-            twice = "gets the key, so no --column may name it" if column == key else "is named twice"
+            is_key = keys.count(column) == 1
+            twice = "gets the key, so no --column may name it" if is_key else "is named twice"
             raise Unusable(f"column {column.name} of table {mapping.label} {twice}")
         if column.is_required and column not in filled and not mapping.only_updates:
             raise Unusable(
                 f"column {column.name} of table {mapping.label} is NOT NULL, and the job has nothing for it:"
                 " give it a default in the database, or give the job --column for it, or --update-only"
             )
-    if key.is_array or key.kind in ("json", "boolean", "float"):
-        raise Unusable(f"column {key.name} of table {mapping.label} is {key.type}, which cannot hold keys")
-    return key, targets
+    for key in keys:
+        if key.is_array or key.kind in ("json", "boolean", "float"):
+            flaw = f"is {key.type}, which cannot hold keys"
+            raise Unusable(f"column {key.name} of table {mapping.label} {flaw}: name others as --key")
+    return [key._replace(is_key_part=len(keys) > 1) for key in keys], targets
 
 
-def _sources(mapping: Mapping, columns: Sequence[Column]) -> Sequence[Source]:
+def _sources(mapping: Mapping, columns: Sequence[Column], *, may_be_none: bool) -> Sequence[Source]:
     if mapping.sources:
         return mapping.sources
     names = {column.name.lower() for column in columns}
-    if found := [source for source in mapping.default_sources if source.column in names]:
+    if (found := [source for source in mapping.default_sources if source.column in names]) or may_be_none:
         return found
     wanted = " or ".join(source.column for source in mapping.default_sources)
     raise Unusable(

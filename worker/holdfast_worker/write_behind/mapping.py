@@ -12,6 +12,14 @@ SECTIONS: Final = ("desired", "reported", "labels")
 DEVICE_FIELDS: Final = (*SECTIONS, "name", "delta", "created", "heard")
 TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "bytes")
 """For the columns of a table that the job creates."""
+RISKS: Final = {
+    "missing-as-null": "a field that a value lacks or misspells empties its column",
+    "base64": "a string for a binary column is decoded as base64, also if it was meant as text",
+    "text-as-bytes": "a string for a binary column is stored as text, also if it is base64",
+    "json-strings": "a string is stored in JSON's quotes, again each time that it is loaded and saved so",
+    "converted-values": "a type that the job does not know may store something other than it was given",
+}
+"""What a job refuses, unless `--accept` names it."""
 
 _NAME: Final = r'"(?:[^"\0]|"")+"|[^".,:=\0][^.,:=\0]*'
 _PATH: Final = rf"(?:{_NAME})(?:\.(?:{_NAME}))*"
@@ -32,21 +40,30 @@ class Mapping(msgspec.Struct, frozen=True):
 
     Attributes:
         schema: empty: where the database finds the table.
-        key: the column for the key. Absent: the primary key.
+        key: the column for the key, or one for each of its parts. Absent: the primary key.
         sources: empty: the column `value`, or the sections of a device.
         devices: the values are device documents.
         rounds: numbers and times may lose digits.
         only_updates: rows are neither added nor deleted.
+        accepts: names in RISKS. None: the job is older than these refusals, and only reports its risks.
     """
 
     table: str
     schema: str = ""
-    key: Source | None = None
+    key: Source | tuple[Source, ...] | None = None
     sources: tuple[Source, ...] = ()
     keeps_prefix: bool = False
     devices: bool = False
     rounds: bool = False
     only_updates: bool = False
+    accepts: tuple[str, ...] | None = None
+
+    def allows(self, risk: str) -> bool:
+        return self.accepts is None or risk in self.accepts
+
+    @property
+    def keys(self) -> tuple[Source, ...]:
+        return (self.key,) if isinstance(self.key, Source) else self.key or ()
 
     @property
     def label(self) -> str:
@@ -81,6 +98,14 @@ def column_of(text: str) -> Source:
     if others or first.path:
         raise ValueError(f"{text!r} is not one COLUMN; {_QUOTING}")
     return first
+
+
+def key_of(text: str) -> Source | tuple[Source, ...]:
+    """Reads a list of `COLUMN[:TYPE]`. Raises ValueError."""
+    sources = _sources(text)
+    if any(source.path for source in sources):
+        raise ValueError(f"{text!r} is not COLUMN,...; {_QUOTING}")
+    return tuple(sources) if len(sources) > 1 else sources[0]
 
 
 def _sources(text: str) -> list[Source]:

@@ -7,6 +7,7 @@ import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
+from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
 import msgspec
@@ -18,6 +19,7 @@ from holdfast_worker.write_behind.mapping import SECTIONS, Mapping, Source
 
 _DOCUMENT: Final = (document.PLAIN, document.DEFLATED)
 _INTEGER: Final = re.compile(r"\s*[+-]?\d{1,100}\s*", re.ASCII)
+_BAD_ESCAPE: Final = re.compile(rb"%(?!2F|25)")
 _TAKE_TEXT: Final = ("text", "padded", "untyped", "loose")
 """These kinds of columns get a whole value as it is. Others get what it means as JSON."""
 
@@ -26,34 +28,32 @@ class Rows:
     """The rows of one table, for as long as its columns stay as they are."""
 
     def __init__(
-        self, mapping: Mapping, prefix: bytes, key: Column, targets: Sequence[tuple[Source, Column]]
+        self,
+        mapping: Mapping,
+        prefix: bytes,
+        keys: Sequence[Column],
+        targets: Sequence[tuple[Source, Column]],
     ) -> None:
-        self._key, self._skipped = key, 0 if mapping.keeps_prefix else len(prefix)
+        self.unsafe: list[str] = []
+        self._keys, self._skipped = keys, 0 if mapping.keeps_prefix else len(prefix)
         self._rounds, self._devices = mapping.rounds, mapping.devices
         self._targets = [(source.path, column, converter_of(column)) for source, column in targets]
         self._fields = {source.path[0] for source, _ in targets if source.path}
 
-    def key_cell(self, key: bytes) -> str | bytes:
+    def key_cells(self, key: bytes) -> list[Any]:
         """Raises Misfit if no row can have this key. The database checks that it keeps the spelling."""
-        column, name = self._key, key[self._skipped :]
-        if column.kind == "bytes":
-            return name
-        try:
-            text = _decoded(name)
-            if column.kind == "integer" and _INTEGER.fullmatch(text):
-                converter_of(column)(int(text), column, False)
-            elif column.type == "uuid" and column.kind == "other":
-                UUID(text)
-            else:
-                converter_of(column)(text, column, False)
-        except (Misfit, ValueError) as why:
-            shown = _shown(name.decode(errors="replace"))
-            raise _misfit(column, f"the key {shown} {why if type(why) is Misfit else 'is no UUID'}") from None
-        return text
+        name = key[self._skipped :]
+        if len(self._keys) == 1:
+            return [_key_cell(name, self._keys[0])]
+        parts = name.split(b"/")
+        if len(parts) != len(self._keys) or _BAD_ESCAPE.search(name):
+            shown, form = _shown(name.decode(errors="replace")), "/".join(each.name for each in self._keys)
+            raise Misfit(f"the key {shown} is not {form}, with %2F for a / and %25 for a % inside a part")
+        return list(map(_key_cell, map(unquote_to_bytes, parts), self._keys))
 
     def cells(self, key: bytes, value: bytes) -> list[Any]:
         """The key, and a cell for each source. Raises Misfit."""
-        cells: list[Any] = [self.key_cell(key)]
+        cells = self.key_cells(key)
         if self._devices:
             root = self._device(key, value)
             value = b""
@@ -108,6 +108,23 @@ class Rows:
             texts["delta"] = patches.dumps(found.delta())
         root = {section: _parsed(text.encode()) for section, text in texts.items()}
         return {"name": name, "created": _iso(found.record.created_ms), "heard": _iso(found.heard_ms)} | root
+
+
+def _key_cell(name: bytes, column: Column) -> str | bytes:
+    if column.kind == "bytes":
+        return name
+    try:
+        text = _decoded(name)
+        if column.kind == "integer" and _INTEGER.fullmatch(text):
+            converter_of(column)(int(text), column, False)
+        elif column.type == "uuid" and column.kind == "other":
+            UUID(text)
+        else:
+            converter_of(column)(text, column, False)
+    except (Misfit, ValueError) as why:
+        shown = _shown(name.decode(errors="replace"))
+        raise _misfit(column, f"the key {shown} {why if type(why) is Misfit else 'is no UUID'}") from None
+    return text
 
 
 def _letters(name: str) -> str:

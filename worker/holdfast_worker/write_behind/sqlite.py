@@ -73,7 +73,7 @@ class Sqlite(Dialect):
                 declared,
                 next(kind for part, kind in _KINDS if part in declared.upper()) if declared else "untyped",
                 is_required=is_required and not (primary and declared.upper() == "INTEGER"),  # the rowid
-                is_primary=bool(primary),
+                primary_place=primary,
             )
             for name, declared, is_required, primary in connection.exec_driver_sql(query, (self.table,))
         ]

@@ -61,7 +61,7 @@ class Storing:
         rows = []
         for key in keys:
             with contextlib.suppress(Misfit):
-                rows.append(Row(key, "find", (self.table.rows.key_cell(key),)))
+                rows.append(Row(key, "find", self.table.rows.key_cells(key)))
         missing: dict[bytes, Refusal] = {}
         await self._isolate(rows, missing)
         return [row.key for row in rows if row.key not in missing]
@@ -96,7 +96,7 @@ class Storing:
                 if value is None and self.table.mapping.only_updates:
                     refusals[key] = Refusal("the job only updates rows, and deletes none")
                 elif value is None:
-                    removals.append(Row(key, "remove", (made.key_cell(key),)))
+                    removals.append(Row(key, "remove", made.key_cells(key)))
                 elif value.startswith(RESERVED):
                     if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")

@@ -97,8 +97,8 @@ class Table:
             if not dialect.find(connection):
                 raise Unusable(f"the database has changed the name {mapping.label}: choose a shorter one")
         self._version = dialect.version(connection)
-        key, targets = layout.match(mapping, dialect.columns(connection))
-        self.rows = Rows(mapping, self._prefix, key, targets)
+        (key,), targets = layout.match(mapping, dialect.columns(connection))
+        self.rows = Rows(mapping, self._prefix, [key], targets)
         self._key_column = f"column {key.name} ({key.type})"
         try:
             dialect.prepare(connection, key, [column for _, column in targets])
