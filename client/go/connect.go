@@ -35,7 +35,7 @@ import (
 type Config struct {
 	Endpoints string        // HOST:PORT, with commas. Default: HOLDFAST_ENDPOINTS, or 127.0.0.1:7400.
 	Namespace string        // Default: "default".
-	Timeout   time.Duration // For a call or page whose context has no deadline. Default: 5 s.
+	Timeout   time.Duration // For a call or page whose context has no deadline, and for the start of a watch. Default: 5 s.
 	TLS       *tls.Config   // Default: HOLDFAST_TLS_CA, _CERT, _KEY, _SERVER_NAME; without them, TLS only for https://.
 	Token     string        // The API token; only sent over TLS. Default: HOLDFAST_TOKEN or HOLDFAST_TOKEN_FILE.
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
@@ -145,21 +147,21 @@ func (c *Client) PutMany(ctx context.Context, values map[string][]byte, ttl ...T
 	return nil
 }
 
-// DeletePrefix deletes the keys with a prefix page by page, not atomically, and returns their number. That can be
-// too low if shards are split or merged between two attempts.
-func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted uint64, _ error) {
+// DeletePrefix deletes the keys with a prefix page by page, not atomically, and returns their number. Unless it is
+// exact, that is a lower bound: an answer was lost while shards were split or merged.
+func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted uint64, exact bool, _ error) {
 	if prefix == "" {
-		return 0, invalid("the prefix is empty, which would delete all keys")
+		return 0, false, invalid("the prefix is empty, which would delete all keys")
 	}
 	keys := &pb.KeyRange{Prefix: []byte(prefix), Places: &pb.Places{}}
 	in := &pb.DeleteRequest{Key: &pb.Key{Namespace: c.config.Namespace}, Delete: &pb.Delete{Range: keys, Paged: true}}
-	for lost := 0; ; {
+	for lost, uncounted := 0, false; ; {
 		out := &pb.DeleteResponse{}
-		err := c.write(ctx, &call{method: "Delete", request: in, response: out, begun: deleted > 0 || lost > 0}, c.key(prefix), &in.RequestId)
+		err := c.write(ctx, &call{method: "Delete", request: in, response: out, begun: deleted > 0 || uncounted}, c.key(prefix), &in.RequestId)
 		if why, ok := err.(*Error); ok && why.Reason == pb.Reason_REASON_SEQUENCE_REUSED && lost < 10 {
-			lost++ // the page's shards have changed
-		} else if deleted += out.Deleted; err != nil || !out.More {
-			return deleted, err
+			lost, uncounted = lost+1, true // the page's shards have changed
+		} else if deleted, uncounted = deleted+out.Deleted, uncounted || out.Uncounted; err != nil || !out.More {
+			return deleted, err == nil && !uncounted, err
 		} else if len(out.Next) > 0 {
 			keys.Places.Start = out.Next
 		}
@@ -191,8 +193,9 @@ func (c *Client) Scan(ctx context.Context, prefix string, level ...Level) iter.S
 // Changes is one response of a watch. If StartOver is set, forget all keys: a snapshot follows, up to CaughtUp.
 type Changes = *pb.WatchPrefixResponse
 
-// Watch yields a snapshot of the keys with a prefix, and then each change once. Once it has begun it outlasts any
-// outage. It ends with an error: when the context ends, the client is closed, or the cluster refuses it.
+// Watch yields a snapshot of the keys with a prefix, and then each change once. Before its first CaughtUp it waits
+// in vain for at most Config.Timeout; after that it outlasts any outage. It ends with an error: also when the context
+// ends, the client is closed, or the cluster refuses it.
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[Changes, error] {
 	return c.watch(ctx, prefix, false)
 }
@@ -204,35 +207,42 @@ func (c *Client) WatchKey(ctx context.Context, key string) iter.Seq2[Changes, er
 
 func (c *Client) watch(ctx context.Context, prefix string, exact bool) iter.Seq2[Changes, error] {
 	const silence = 8 * time.Second // a node responds every 5 s
+	const forever = 100 * 365 * 24 * time.Hour
 	return func(yield func(Changes, error) bool) {
 		in := &pb.WatchPrefixRequest{Namespace: c.config.Namespace, Prefix: []byte(prefix), Exact: exact, OrSnapshot: true}
-		inSnapshot := true
-		follow := func(first time.Duration) error {
+		inSnapshot, end := true, time.Now().Add(c.config.Timeout)
+		follow := func(patience time.Duration) *Error {
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
-			timer := time.AfterFunc(first, cancel)
+			left := time.Until(end)
+			timer := time.AfterFunc(min(patience, left), cancel)
 			stream, err := pb.NewWatchClient(c.conn).WatchPrefix(ctx, in, grpc.WaitForReady(true))
-			for ; err == nil; timer.Reset(silence) {
+			for ; err == nil; timer.Reset(min(silence, left)) {
 				var out Changes
-				if out, err = stream.Recv(); err == nil {
-					timer.Stop()
-					out.CaughtUp = out.CaughtUp && (inSnapshot || out.StartOver) // a node also sets it when a watch resumes
-					inSnapshot = (inSnapshot || out.StartOver) && !out.CaughtUp
-					if in.Point = out.Point; (out.StartOver || out.CaughtUp || len(out.Events) > 0) && !yield(out, nil) {
-						break
-					}
+				if out, err = stream.Recv(); err != nil {
+					break
 				}
+				if timer.Stop(); out.CaughtUp {
+					left = forever
+				} else if !slices.ContainsFunc(out.Events, func(e *pb.Event) bool { return e.Kind == pb.Event_KIND_SNAPSHOT }) {
+					left = time.Until(end) // a node without a majority responds too
+				}
+				out.CaughtUp = out.CaughtUp && (inSnapshot || out.StartOver) // a node also sets it when a watch resumes
+				inSnapshot = (inSnapshot || out.StartOver) && !out.CaughtUp
+				if in.Point = out.Point; (out.StartOver || out.CaughtUp || len(out.Events) > 0) && !yield(out, nil) {
+					return nil
+				}
+				end = time.Now().Add(left)
 			}
-			return err
+			if !timer.Stop() {
+				err = status.Errorf(codes.DeadlineExceeded, "the watch has not caught up within the timeout: see whether each shard has a majority (%v)", err)
+			}
+			return c.explain(err)
 		}
-		for attempt, end := 0, c.deadline(ctx); ; attempt++ {
-			err := follow(min(2*time.Second<<min(attempt, 2), time.Until(end)))
-			if err == nil {
+		for attempt := 0; ; attempt++ {
+			if failure := follow(2 * time.Second << min(attempt, 2)); failure == nil {
 				return
-			} else if in.Point != nil {
-				end = time.Now().Add(time.Hour)
-			}
-			if failure := c.explain(err); !c.pause(ctx, failure, attempt, end) {
+			} else if !c.pause(ctx, failure, attempt, end) {
 				failure.Outcome = Refused
 				yield(nil, failure)
 				return

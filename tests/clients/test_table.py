@@ -20,12 +20,15 @@ from concurrent.futures import wait
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import grpc
 import holdfast
 import pytest
-from holdfast.v1 import types_pb2
+from holdfast.v1 import cache_pb2, cache_pb2_grpc, types_pb2
+from holdfast_chaos.cluster import node_process
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.host_network import obstacle
 from holdfast_chaos.cluster.layout import free_ports
+from holdfast_chaos.cluster.links import CLIENTS
 
 from tests.certificates import Certificates, variables
 from tests.clients import faults
@@ -250,7 +253,7 @@ def test_many_keys_span_shards_and_messages(client, stored, key, count, size):
     assert {item.key.decode(): item.value.decode() for item in stored.scan(prefix=key)} == items
     assert client("get_many", keys=[key, *items], level="SESSION") == [None, *items.values()]
     assert sorted(map(tuple, client("scan", prefix=key))) == sorted(items.items())
-    assert client("delete_prefix", prefix=key) == count
+    assert client("delete_prefix", prefix=key) == {"count": count, "isExact": True}
     assert [item.value for item in stored.scan(prefix=key[:-1])] == [b"neighbour"]
 
 
@@ -388,7 +391,7 @@ def test_a_tenant_gets_only_what_it_has_a_right_to(driver):
     for op, fields in (("put_many", {"items": dict.fromkeys("anz", "v")}), ("get_many", {"keys": [*"anz"]})):
         with pytest.raises(Failed, match="PERMISSION_DENIED"):
             narrow(op, **fields)
-    assert narrow("delete_prefix", prefix="a") == 1
+    assert narrow("delete_prefix", prefix="a")["count"] == 1
 
 
 def test_the_file_of_the_token_is_read_again(name, installed, cluster, tmp_path):
@@ -497,6 +500,23 @@ def test_a_write_without_an_answer_is_unknown(name, start, plain, key):
         plain.nodes[1].signal(signal.SIGCONT)
 
 
+@packages
+def test_a_cancelled_write_is_unknown_only_if_it_was_sent(name, start, plain, key):
+    """The caller does not wait for the timeout, and the client stays usable."""
+    client = start(name, plain.endpoints).connect(300_000)
+    client("put", key=key, value="1")
+    assert refusal(client, "cancelled_put", key=key, value="2", after_ms=0) == "STOPPED"
+    assert client("get", key=key)["value"] == "1"
+    plain.nodes[1].signal(signal.SIGSTOP)
+    try:
+        assert (
+            client.send("cancelled_put", key=key, value="3", after_ms=800).exception(60).outcome == "UNKNOWN"
+        )
+    finally:
+        plain.nodes[1].signal(signal.SIGCONT)
+    client("put", key=key, value="4")
+
+
 def test_a_watch_outlasts_a_silent_node(installed, start, plain, key):
     """Each package leaves the call after at most 8 s. Its user sees nothing of that."""
     drivers = {name: start(name, plain.endpoints) for name in commands(installed, chosen(*PACKAGES))}
@@ -547,6 +567,60 @@ def test_a_client_may_sleep_for_an_hour(name, start, plain, shifted, key):
 
 
 # ---- all clients together ----
+
+
+def test_only_a_new_watch_fails_without_a_majority(installed, start, plain, tmp_path):
+    """At first the last node still sends a snapshot. Later it refuses the call."""
+    drivers = [start(name, plain.endpoints) for name in commands(installed, chosen(*PACKAGES))]
+    with running(tmp_path) as three:
+        clients = [driver.connect(4000, endpoints=three.address(1)) for driver in drivers]
+        eventually(lambda: not any(c.send("put", key="k", value="v").exception() for c in clients), "writes")
+        old = [client.send("watch", key="k") for client in clients]
+        eventually(
+            lambda: all(w.events and w.events[-1]["kind"] == "CAUGHT_UP" for w in old), "the snapshots"
+        )
+        for number in (2, 3):
+            three.nodes[number].signal(signal.SIGSTOP)
+        for _ in range(2):
+            for new in [client.send("watch", key="k") for client in clients]:
+                assert refusal(new.result, 60) in {"NO_QUORUM", "DEADLINE"}
+        assert not any(watch.done() for watch in old)
+        for client in clients:
+            client("close")
+
+
+def test_a_count_of_deleted_keys_says_if_it_is_too_low(installed, start, plain, tmp_path):
+    """The answer is lost, and the first or the second shard of the prefix is split before the repeat."""
+    drivers = {name: start(name, plain.endpoints) for name in commands(installed, chosen(*PACKAGES))}
+    cases = {f"{name}{cut}/": (driver, cut) for name, driver in drivers.items() for cut in "27"}
+
+    async def check(one, stub, prefix, driver, cut):
+        client = driver.connect(endpoints=one.endpoints)
+        await faults.asked(client, "put_many", items={f"{prefix}{number}": "v" for number in range(10)})
+        one.links.cut([(1, CLIENTS)])
+        answer = client.send("delete_prefix", prefix=prefix)
+        last = cache_pb2.GetRequest(key={"key": f"{prefix}9".encode()})
+        await node_process.eventually(lambda: not stub.Get(last, timeout=60).found, "the keys are deleted")
+        one.links.cut([(CLIENTS, 1)])
+        at = (prefix + cut).encode()
+        shard = max((s for s in await one.admin.shards() if s.start <= at), key=lambda s: s.start)
+        await one.admin.wait_for_plan(await one.admin.split(shard.group, at, timeout_s=60))
+        one.proxies[1].reset()
+        one.links.heal()
+        assert await asyncio.wrap_future(answer) == {"count": 0 if cut == "2" else 5, "isExact": False}, (
+            prefix
+        )
+        client("close")
+
+    async def go_through():
+        async with Cluster(tmp_path, nodes=1, splits=sorted(f"{prefix}5" for prefix in cases)) as one:
+            await one.start(init=True)
+            await one.admin.pause_planner()
+            with grpc.insecure_channel(one.specs[0].address) as channel:
+                for prefix, case in cases.items():
+                    await check(one, cache_pb2_grpc.CacheStub(channel), prefix, *case)
+
+    asyncio.run(go_through())
 
 
 def test_faults_fail_no_call_and_lose_no_change(installed, tmp_path):

@@ -1,4 +1,5 @@
 // Checks arguments, because protobufjs drops unknown fields and turns any value into some number or bytes.
+import { setMaxListeners } from "node:events";
 import { isUint8Array } from "node:util/types";
 import { HoldfastError } from "./wire";
 
@@ -19,8 +20,11 @@ export const flag: Check<boolean> = (value, name) =>
   typeof value === "boolean" ? value : wrong(name, "true or false", value);
 export const list: Check<unknown[]> = (value, name) =>
   Array.isArray(value) ? [...value] : wrong(name, "an array", value);
-export const signal: Check<AbortSignal> = (value, name) =>
-  value instanceof AbortSignal ? value : wrong(name, "an AbortSignal", value);
+const signal: Check<AbortSignal> = (value, name) => {
+  if (!(value instanceof AbortSignal)) wrong(name, "an AbortSignal", value);
+  setMaxListeners(Infinity, value); // any number of calls may share it, and each removes its listener
+  return value;
+};
 
 /** A copy, so that every attempt sends the same. */
 export const bytes: Check<Buffer> = (value, name) => {
@@ -39,14 +43,15 @@ const duration = (least: number, most: number) => (value: unknown, name: string)
   return fits ? Math.ceil(value) : wrong(name, `${least} to ${most} milliseconds`, value);
 };
 const int64 = integer(-(2n ** 63n));
-export const revision = integer(0n);
+const revision = integer(0n);
 export const ttlMs = duration(10, 315_360_000_000);
 const LEVELS = ["LINEARIZABLE", "SESSION", "BOUNDED", "ANY"] as const;
 const level = (value: unknown, name: string) =>
   `LEVEL_${LEVELS.find((each) => each === value) ?? wrong(name, LEVELS.join(" or "), value)}` as const;
 
 export const TIMEOUT = { timeoutMs: duration(1, 300_000) };
-export const READ = { ...TIMEOUT, level, boundMs: duration(1, 3_600_000) };
+export const CALL = { ...TIMEOUT, signal };
+export const READ = { ...CALL, level, boundMs: duration(1, 3_600_000) };
 export const DELETE = { ifRevision: revision };
 export const PUT = { ...DELETE, ttlMs, ifAbsent: flag, ifPresent: flag };
 export const INCREMENT = { ttlMs, by: int64, initial: int64, minimum: int64, maximum: int64 };

@@ -20,7 +20,7 @@ function item(key: Buffer, found: { value?: Buffer; revision: string; ttlMs: str
 }
 
 /** A call of several requests is not REFUSED once one of them has had an effect. */
-const partly = (done: number, error: Error) =>
+const partly = (done: boolean, error: Error) =>
   Promise.reject(done ? Object.assign(error, { outcome: "UNKNOWN" }) : error);
 
 /** Returns at once: each call waits for a node within its own timeout. One client serves a whole process. */
@@ -46,35 +46,33 @@ export class Holdfast {
   }
 
   /** Returns the new revision. A condition that does not hold is CONDITION_FAILED. */
-  async put(key: t.Bytes, value: t.Bytes, ...options: [(t.PutOptions & t.Timeout)?]): Promise<bigint> {
-    const { timeoutMs, ...rest } = check.last(options, { ...check.PUT, ...check.TIMEOUT });
-    const put = { value: check.bytes(value, "value"), ...rest };
-    return BigInt((await this.#write(Cache.Put, key, { put }, timeoutMs)).revision);
+  async put(key: t.Bytes, value: t.Bytes, ...options: [(t.PutOptions & t.CallOptions)?]): Promise<bigint> {
+    const put = { ...check.last(options, { ...check.PUT, ...check.CALL }), value: check.bytes(value, "value") };
+    return BigInt((await this.#write(Cache.Put, key, { put }, put)).revision);
   }
 
   /** Writes if the key has this revision; 0: if it does not exist. */
-  async compareAndSet(key: t.Bytes, revision: t.Integer, value: t.Bytes, ...options: [(t.Ttl & t.Timeout)?]) {
-    const { timeoutMs, ttlMs } = check.last(options, { ttlMs: check.ttlMs, ...check.TIMEOUT });
-    const compareAndSet = { revision: check.revision(revision, "revision"), value: check.bytes(value, "value"), ttlMs };
-    return BigInt((await this.#write(Cache.CompareAndSet, key, { compareAndSet }, timeoutMs)).revision);
+  async compareAndSet(key: t.Bytes, revision: t.Integer, value: t.Bytes, ...options: [(t.Ttl & t.CallOptions)?]) {
+    const call = check.last(options, { ttlMs: check.ttlMs, ...check.CALL });
+    return this.put(key, value, { ...call, ifRevision: revision });
   }
 
   /** Returns whether the key existed. */
-  async delete(key: t.Bytes, ...options: [(t.DeleteOptions & t.Timeout)?]): Promise<boolean> {
-    const { timeoutMs, ...rest } = check.last(options, { ...check.DELETE, ...check.TIMEOUT });
-    return (await this.#write(Cache.Delete, key, { delete: rest }, timeoutMs)).deleted !== "0";
+  async delete(key: t.Bytes, ...options: [(t.DeleteOptions & t.CallOptions)?]): Promise<boolean> {
+    const call = check.last(options, { ...check.DELETE, ...check.CALL });
+    return (await this.#write(Cache.Delete, key, { delete: call }, call)).deleted !== "0";
   }
 
   /** Returns the sum. */
-  async increment(key: t.Bytes, ...options: [(t.IncrementOptions & t.Timeout)?]): Promise<bigint> {
-    const { timeoutMs, ...rest } = check.last(options, { ...check.INCREMENT, ...check.TIMEOUT });
-    return BigInt((await this.#write(Cache.Increment, key, { increment: { by: 1, ...rest } }, timeoutMs)).number);
+  async increment(key: t.Bytes, ...options: [(t.IncrementOptions & t.CallOptions)?]): Promise<bigint> {
+    const call = check.last(options, { ...check.INCREMENT, ...check.CALL });
+    return BigInt((await this.#write(Cache.Increment, key, { increment: { by: 1, ...call } }, call)).number);
   }
 
   /** Gives an existing key a new time to live. */
-  async touch(key: t.Bytes, ttlMs: number | "forever", ...options: [t.Timeout?]): Promise<void> {
+  async touch(key: t.Bytes, ttlMs: number | "forever", ...options: [t.CallOptions?]): Promise<void> {
     const touch = { ttlMs: ttlMs === "forever" ? 0 : check.ttlMs(ttlMs, "ttlMs") };
-    await this.#write(Cache.Touch, key, { touch }, check.last(options, check.TIMEOUT).timeoutMs);
+    await this.#write(Cache.Touch, key, { touch }, check.last(options, check.CALL));
   }
 
   /** Runs `then` if all compares hold, else `otherwise`, atomically. All keys must be in one shard. */
@@ -82,14 +80,14 @@ export class Holdfast {
     compares: t.Compare[],
     then: t.Step[],
     otherwise: t.Step[] = [],
-    ...options: [t.Timeout?]
+    ...options: [t.CallOptions?]
   ): Promise<t.TxnResult> {
-    const { timeoutMs } = check.last(options, check.TIMEOUT);
+    const call = check.last(options, check.CALL);
     const [yes, no] = [then, otherwise].map((steps) => check.list(steps, "steps").map(check.step));
     // biome-ignore lint/suspicious/noThenProperty: it is the field's name, and no function
     const txn = { compares: check.list(compares, "compares").map(check.compare), then: yes, otherwise: no };
     const key = (txn.compares[0] ?? yes[0] ?? no[0])?.key ?? NONE;
-    const { result } = await this.#write(Cache.Txn, key, { namespace: this.#namespace, txn }, timeoutMs);
+    const { result } = await this.#write(Cache.Txn, key, { namespace: this.#namespace, txn }, call);
     const { succeeded, results } = result as NonNullable<typeof result>;
     const sum = (at: number) => ((succeeded ? yes : no)[at].increment ? BigInt(results[at].number) : undefined);
     return {
@@ -117,8 +115,8 @@ export class Holdfast {
   }
 
   /** Writes any number of different keys, but not atomically. If only some are stored, the outcome is UNKNOWN. */
-  async putMany(entries: Iterable<readonly [t.Bytes, t.Bytes]>, ...options: [(t.Ttl & t.Timeout)?]): Promise<void> {
-    const { timeoutMs, ttlMs } = check.last(options, { ttlMs: check.ttlMs, ...check.TIMEOUT });
+  async putMany(entries: Iterable<readonly [t.Bytes, t.Bytes]>, ...options: [(t.Ttl & t.CallOptions)?]): Promise<void> {
+    const { ttlMs, ...call } = check.last(options, { ttlMs: check.ttlMs, ...check.CALL });
     if (!entries?.[Symbol.iterator]) check.invalid("entries", "must be a Map or pairs, as from Object.entries");
     const all = Array.from(entries, (pair) => {
       if (check.list(pair, "entry").length !== 2) check.invalid("entry", "must be [key, value]");
@@ -132,7 +130,7 @@ export class Holdfast {
       const attempt = async (node: Node, ms: number, write: Write) => {
         const rows = all.slice(start + stored, end);
         const requestId = { ...write.id, sequence: write.id.sequence + stored };
-        const answer = await node.call(Cache.PutMany, { namespace: this.#namespace, rows, requestId }, ms);
+        const answer = await node.call(Cache.PutMany, { namespace: this.#namespace, rows, requestId }, ms, call);
         write.doubts++; // some rows are stored
         for (const { error } of this.#session.learn(answer).results) {
           if (error) throw fromDetails({ ...error, message: `entry ${start + stored}: ${error.message}` });
@@ -141,8 +139,8 @@ export class Holdfast {
         return answer;
       };
       await this.#session
-        .write(this.#key(all[start].key), end - start, attempt, timeoutMs)
-        .catch((error) => partly(start, error));
+        .write(this.#key(all[start].key), end - start, attempt, call)
+        .catch((error) => partly(start > 0, error));
     }
   }
 
@@ -157,19 +155,22 @@ export class Holdfast {
     } while (scan.from.length);
   }
 
-  /** Deletes page by page, and returns the number of keys. It can be too low if shards change between attempts. */
-  async deletePrefix(prefix: t.Bytes, ...options: [t.Timeout?]): Promise<number> {
-    const { timeoutMs } = check.last(options, check.TIMEOUT);
+  /** Deletes page by page, not atomically. */
+  async deletePrefix(prefix: t.Bytes, ...options: [t.CallOptions?]): Promise<t.Deleted> {
+    const call = check.last(options, check.CALL);
     const range = { prefix: check.bytes(prefix, "prefix"), places: { start: NONE as Buffer } };
     if (!range.prefix.length) check.invalid("prefix", "is empty, which would delete all keys");
     const request = { key: { namespace: this.#namespace }, delete: { range, paged: true } };
-    for (let count = 0, lost = 0; ; ) {
-      const page = await this.#write(Cache.Delete, prefix, request, timeoutMs).catch((error) =>
-        error.reason === "SEQUENCE_REUSED" && lost++ < LOST_PAGES_MAX ? undefined : partly(count + lost, error),
+    for (let count = 0, lost = 0, isExact = true; ; ) {
+      const page = await this.#write(Cache.Delete, prefix, request, call).catch((error) =>
+        error.reason === "SEQUENCE_REUSED" && lost++ < LOST_PAGES_MAX
+          ? undefined
+          : partly(count > 0 || !isExact, error),
       );
+      if (!page || page.uncounted) isExact = false;
       if (!page) continue; // its shards have changed between two attempts
       count += Number(page.deleted);
-      if (!page.more) return count;
+      if (!page.more) return { count, isExact };
       if (page.next.length) range.places.start = page.next;
     }
   }
@@ -180,11 +181,11 @@ export class Holdfast {
     ...options: [t.WatchOptions?]
   ): AsyncGenerator<t.WatchEvent, void> {
     const { prefix, key } = check.options(keys, { prefix: check.bytes, key: check.bytes });
-    const { snapshot = true, signal } = check.last(options, { snapshot: check.flag, signal: check.signal });
+    const { snapshot = true, ...call } = check.last(options, { snapshot: check.flag, ...check.CALL });
     if (!prefix === !key) check.invalid("watch", "needs either { prefix } or { key }");
     const request = { namespace: this.#namespace, prefix: key ?? prefix, exact: !prefix, orSnapshot: snapshot };
     let isCaughtUp = false;
-    for await (const { startOver, events, caughtUp } of this.#session.watch(request, signal)) {
+    for await (const { startOver, events, caughtUp } of this.#session.watch(request, call)) {
       const changes: t.WatchEvent[] = startOver ? [{ kind: "START_OVER" }] : [];
       for (const { kind, key, value, revision } of events) {
         changes.push({ kind: unprefixed(kind), key, value, revision: BigInt(revision) });
@@ -192,7 +193,7 @@ export class Holdfast {
       if (caughtUp && (startOver || !isCaughtUp)) changes.push({ kind: "CAUGHT_UP" });
       isCaughtUp = caughtUp || (isCaughtUp && !startOver);
       for (const change of changes) {
-        if (signal?.aborted || this.#session.nodes.isClosed) return;
+        if (this.#session.isOver(call)) return;
         yield change;
       }
     }
@@ -211,7 +212,7 @@ export class Holdfast {
   /** The `channelOverride` for stubs of other services. It has TLS and the API token, and repeats no call. */
   async channel(): Promise<ChannelInterface> {
     const { nodes } = this.#session;
-    await this.#session.retry(async () => {});
+    await this.#session.retry(async () => {}, {});
     const get = (_: unknown, name: keyof ChannelInterface) => {
       const channel = (nodes.pick() ?? nodes.all[0]).stub.getChannel();
       return name === "close" ? () => {} : channel[name]?.bind(channel);
@@ -228,10 +229,10 @@ export class Holdfast {
     return { namespace: this.#namespace, key: check.bytes(key, "key") };
   }
 
-  #write<In, Out extends Answer>(method: Method<In, Out>, name: t.Bytes, request: NoInfer<In>, timeoutMs?: number) {
+  #write<In, Out extends Answer>(method: Method<In, Out>, name: t.Bytes, request: NoInfer<In>, call: t.CallOptions) {
     const key = this.#key(name);
     const attempt = (node: Node, ms: number, { id }: Write) =>
-      node.call(method, { key, requestId: id, ...request }, ms);
-    return this.#session.write(key, 1, attempt, timeoutMs);
+      node.call(method, { key, requestId: id, ...request }, ms, call);
+    return this.#session.write(key, 1, attempt, call);
   }
 }

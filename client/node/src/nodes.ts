@@ -7,6 +7,7 @@ import { isIP, isIPv6, type Socket } from "node:net";
 import { type ChannelCredentials, type ChannelOptions, Client, connectivityState } from "@grpc/grpc-js";
 import type { MethodDefinition } from "@grpc/proto-loader";
 import type { Settings } from "./settings";
+import type { CallOptions } from "./types";
 import { Cache, fromStatus, HoldfastError } from "./wire";
 
 const REFRESH_MS = 250;
@@ -69,13 +70,16 @@ export class Node {
     return this.state === "up" && this.stub.getChannel().getConnectivityState(false) === connectivityState.READY;
   }
 
-  call<In, Out>(method: Method<In, Out>, request: NoInfer<In>, ms: number) {
-    const { path, requestSerialize, responseDeserialize } = method;
+  call<In, Out>(method: Method<In, Out>, request: NoInfer<In>, ms: number, { signal }: CallOptions = {}) {
+    const { path, requestSerialize: encode, responseDeserialize: decode } = method;
     return new Promise<Out>((resolve, reject) => {
       const deadline = Date.now() + ms; // grpc-js turns it into a timer at once, so the wall clock may jump
-      this.stub.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, { deadline }, (error, answer) =>
-        error ? reject(fromStatus(error)) : resolve(answer as Out),
-      );
+      const cancel = () => call.cancel();
+      const call = this.stub.makeUnaryRequest(path, encode, decode, request, { deadline }, (error, answer) => {
+        signal?.removeEventListener("abort", cancel);
+        return error ? reject(fromStatus(error)) : resolve(answer as Out);
+      });
+      signal?.addEventListener("abort", cancel);
     });
   }
 

@@ -10,6 +10,8 @@ export type Integer = bigint | number;
 export type Tls = { ca?: string; cert?: string; key?: string; serverName?: string };
 /** For all attempts of one request or page together. Default: 5000, at most 300000. */
 export type Timeout = { timeoutMs?: number };
+/** The signal ends a call with STOPPED. A write that was already sent is UNKNOWN. */
+export type CallOptions = Timeout & { signal?: AbortSignal };
 /** The defaults are HOLDFAST_ENDPOINTS, HOLDFAST_TLS_*, HOLDFAST_TOKEN and HOLDFAST_TOKEN_FILE. */
 export type ConnectOptions = Timeout & {
   endpoints?: string | readonly string[];
@@ -18,7 +20,7 @@ export type ConnectOptions = Timeout & {
   apiToken?: string;
   apiTokenFile?: string;
 };
-export type ReadOptions = Timeout &
+export type ReadOptions = CallOptions &
   ({ level?: "LINEARIZABLE" | "SESSION" | "ANY"; boundMs?: never } | { level: "BOUNDED"; boundMs: number });
 /** At least 10. Absent: the key does not expire. */
 export type Ttl = { ttlMs?: number };
@@ -29,8 +31,9 @@ export type IncrementOptions = Ttl & { by?: Integer; initial?: Integer; minimum?
 /**
  * Without the snapshot, only the changes after CAUGHT_UP are sure to come, and a watch that falls too far behind fails
  * with COMPACTED. The signal ends the loop, also while it waits; the iterator's `return` waits for the next event.
+ * The timeout limits the waiting before the first CAUGHT_UP, except that for keys of the snapshot which do arrive.
  */
-export type WatchOptions = { snapshot?: boolean; signal?: AbortSignal };
+export type WatchOptions = CallOptions & { snapshot?: boolean };
 export type Compare = { key: Bytes; exists: boolean } | { key: Bytes; revision: Integer };
 export type Step =
   | { op: "get"; key: Bytes }
@@ -39,6 +42,8 @@ export type Step =
   | ({ op: "increment"; key: Bytes } & IncrementOptions);
 /** For each step that ran: the value that a get has found, or the sum of an increment. */
 export type TxnResult = { succeeded: boolean; results: { revision: bigint; value?: Buffer; sum?: bigint }[] };
+/** Unless it is exact, the count is a lower bound: an answer was lost while shards were split or merged. */
+export type Deleted = { count: number; isExact: boolean };
 export type Item = { key: Buffer; value: Buffer; revision: bigint; ttlMs?: number };
 /** START_OVER: forget all keys. They follow as SNAPSHOT, and are complete at CAUGHT_UP. */
 export type WatchEvent =

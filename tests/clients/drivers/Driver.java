@@ -14,7 +14,7 @@ import io.grpc.stub.MetadataUtils;
 import java.io.*;
 import java.time.Duration;
 import java.util.*;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.*;
 
 /** The driver of client/java: see ../README.md. An instance is one request, or one part of a transaction. */
 public record Driver(JsonObject fields) {
@@ -94,6 +94,12 @@ public record Driver(JsonObject fields) {
                 var channel = ManagedChannelBuilder.forTarget(text("endpoints")).usePlaintext();
                 channel.defaultServiceConfig(JSON.fromJson(text("service_config"), Map.class));
                 STUBS.put(text("client"), CacheGrpc.newBlockingStub(channel.build()));
+            }
+            case "cancelled_put" -> {
+                var later = CompletableFuture.delayedExecutor(number("after_ms"), TimeUnit.MILLISECONDS);
+                if (number("after_ms") == 0) Thread.currentThread().interrupt();
+                else later.execute(Thread.currentThread()::interrupt);
+                client.put(key, text("value"));
             }
             case "close" -> client.close();
             case "touch" -> client.touch(key, ttl());

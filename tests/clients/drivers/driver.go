@@ -49,7 +49,7 @@ type request struct {
 	Keys                                                                           []latin
 	Items                                                                          map[latin]latin
 	Token                                                                          []byte
-	Timeout_ms, Bound_ms                                                           time.Duration
+	Timeout_ms, Bound_ms, After_ms                                                 time.Duration
 	TTL_ms                                                                         *float64
 	If_absent, If_present                                                          bool
 	Exists                                                                         *bool
@@ -128,6 +128,14 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		return c.Delete(ctx, key, options[holdfast.IfRevision](r)...)
 	case "increment":
 		return number(c.Increment(ctx, key, r.By, options[holdfast.IncrementOption](r)...))
+	case "cancelled_put":
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		if r.After_ms == 0 {
+			cancel()
+		}
+		time.AfterFunc(r.After_ms*time.Millisecond, cancel)
+		return number(c.Put(ctx, key, value))
 	case "compare_and_set":
 		return number(c.CompareAndSet(ctx, key, r.Revision, value, options[holdfast.TTL](r)...))
 	case "touch":
@@ -164,7 +172,8 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		}
 		return pairs, nil
 	case "delete_prefix":
-		return c.DeletePrefix(ctx, string(r.Prefix))
+		count, exact, err := c.DeletePrefix(ctx, string(r.Prefix))
+		return object{"count": count, "isExact": exact}, err
 	case "export_token":
 		return c.SessionToken()
 	case "import_token":

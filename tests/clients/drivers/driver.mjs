@@ -36,6 +36,8 @@ const operations = {
     return item && { value: text(item.value), revision: item.revision, ttl_ms: item.ttlMs ?? 0 };
   },
   put: (client, { key, value, ...options }) => client.put(key, value, options),
+  cancelled_put: (client, { key, value, afterMs }) =>
+    client.put(key, value, { signal: afterMs ? AbortSignal.timeout(afterMs) : AbortSignal.abort() }),
   delete: (client, { key, ...options }) => client.delete(key, options),
   increment: (client, { key, ...options }) => client.increment(key, options),
   compare_and_set: (client, { key, revision, value, ...options }) =>

@@ -70,7 +70,7 @@ async def perform(number, name, op, given):
         case "scan":
             return [item[:2] async for item in client.scan(**given)]
         case "delete_prefix":
-            return await client.delete_range(**given)
+            return {"count": await client.delete_range(**given), "isExact": True}
         case "export_token":
             return base64.b64encode(client.token)
         case "import_token":

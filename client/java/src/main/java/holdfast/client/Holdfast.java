@@ -25,15 +25,11 @@ import holdfast.v1.CacheOuterClass.PutRow;
 import holdfast.v1.CacheOuterClass.RequestId;
 import holdfast.v1.CacheOuterClass.ScanPage;
 import holdfast.v1.CacheOuterClass.ScanRequest;
-import holdfast.v1.CacheOuterClass.Touch;
 import holdfast.v1.CacheOuterClass.TouchRequest;
-import io.grpc.CallOptions;
-import io.grpc.Channel;
-import io.grpc.ClientCall;
-import io.grpc.MethodDescriptor;
+import io.grpc.*;
 import java.time.Duration;
 import java.util.*;
-import java.util.function.BiFunction;
+import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
@@ -55,6 +51,9 @@ public final class Holdfast<K, V> implements AutoCloseable {
     /** ttl: what remains, if the key expires. */
     public record Item<K, V>(K key, V value, long revision, Optional<Duration> ttl) {}
 
+    /** Unless it is exact, the count is a lower bound: an answer was lost while shards were split or merged. */
+    public record Deleted(long count, boolean isExact) {}
+
     Holdfast(Session session, String namespace, Codec<K> keys, Codec<V> values) {
         this.session = session;
         this.namespace = namespace;
@@ -73,18 +72,14 @@ public final class Holdfast<K, V> implements AutoCloseable {
     public Optional<Item<K, V>> get(K key, Read read) {
         var request = GetRequest.newBuilder().setKey(key(key)).setGet(read.get());
         var answer = session.read(read, request::setToken, stub -> stub.get(request.build()));
-        return session.learn(answer.getHeader(), answer.getFound())
-                ? Optional.of(item(answer.getItem()))
-                : Optional.empty();
+        return answer.getFound() ? Optional.of(item(answer.getItem())) : Optional.empty();
     }
 
     /** Returns the new revision. A condition that does not hold is CONDITION_FAILED. */
     public long put(K key, V value, ForPut... options) {
         var request = PutRequest.newBuilder().setKey(key(key)).setPut(putOf(value, options));
-        var answer = write(
-                request.getKey(),
-                (stub, id) -> stub.put(request.setRequestId(id).build()));
-        return session.learn(answer.getHeader(), answer.getRevision());
+        return write(request.getKey(), request::setRequestId, stub -> stub.put(request.build()))
+                .getRevision();
     }
 
     /** Writes if the key has this revision; 0: if it does not exist. */
@@ -104,21 +99,15 @@ public final class Holdfast<K, V> implements AutoCloseable {
     /** Returns the sum. */
     public long increment(K key, long by, ForIncrement... options) {
         var request = IncrementRequest.newBuilder().setKey(key(key)).setIncrement(Options.increment(by, options));
-        var answer = write(
-                request.getKey(),
-                (stub, id) -> stub.increment(request.setRequestId(id).build()));
-        return session.learn(answer.getHeader(), answer.getNumber());
+        return write(request.getKey(), request::setRequestId, stub -> stub.increment(request.build()))
+                .getNumber();
     }
 
     /** Gives an existing key a new time to live. */
     public void touch(K key, Ttl ttl) {
-        var request = TouchRequest.newBuilder()
-                .setKey(key(key))
-                .setTouch(Touch.newBuilder().setTtlMs(ttl.ms));
-        var answer = write(
-                request.getKey(),
-                (stub, id) -> stub.touch(request.setRequestId(id).build()));
-        session.learn(answer.getHeader(), answer);
+        var request = TouchRequest.newBuilder().setKey(key(key));
+        request.getTouchBuilder().setTtlMs(ttl.ms);
+        write(request.getKey(), request::setRequestId, stub -> stub.touch(request.build()));
     }
 
     public Transaction<K, V> txn() {
@@ -133,7 +122,7 @@ public final class Holdfast<K, V> implements AutoCloseable {
             var request = GetManyRequest.newBuilder().setNamespace(namespace).setGet(read.get());
             open.stream().limit(ROWS_MAX).map(keys.encode()).forEach(request::addKeys);
             var answer = session.read(read, request::setToken, stub -> stub.getMany(request.build()));
-            for (var row : session.learn(answer.getHeader(), answer.getResultsList())) {
+            for (var row : answer.getResultsList()) {
                 var key = open.remove();
                 if (row.hasError()) open.add(key);
                 else if (row.hasValue()) items.put(key, item(key, row.getValue(), row.getRevision(), row.getTtlMs()));
@@ -169,9 +158,9 @@ public final class Holdfast<K, V> implements AutoCloseable {
         session.write(first.build(), rows.size(), (stub, write) -> {
             var id = write.id().toBuilder().setSequence(write.id().getSequence() + rows.size() - open.size());
             var request = PutManyRequest.newBuilder().setNamespace(namespace).setRequestId(id);
-            var answer = stub.putMany(request.addAllRows(open).build());
+            var answer = session.learn(stub.putMany(request.addAllRows(open).build()));
             write.doubts().incrementAndGet(); // some rows are stored
-            for (var row : session.learn(answer.getHeader(), answer.getResultsList())) {
+            for (var row : answer.getResultsList()) {
                 if (row.hasError()) throw new HoldfastException(row.getError());
                 open.remove();
             }
@@ -189,29 +178,31 @@ public final class Holdfast<K, V> implements AutoCloseable {
         Function<ByteString, ScanPage> fetch = from -> {
             scan.setFrom(from);
             var answer = session.read(read, request::setToken, stub -> stub.scan(request.build()));
-            return session.learn(answer.getHeader(), answer.getPage());
+            return answer.getPage();
         };
         UnaryOperator<ScanPage> next = page -> page.getNext().isEmpty() ? null : fetch.apply(page.getNext());
         var pages = Stream.iterate(fetch.apply(ByteString.EMPTY), Objects::nonNull, next);
         return pages.flatMap(page -> page.getItemsList().stream()).map(this::item);
     }
 
-    /** Deletes page by page, and returns the number of keys. It can be too low if shards change between attempts. */
-    public long deletePrefix(K prefix) {
+    /** Deletes page by page, not atomically. */
+    public Deleted deletePrefix(K prefix) {
         var key = key(prefix);
         require(!key.getKey().isEmpty(), "the prefix is empty, which would delete all keys");
         var delete = Delete.newBuilder().setPaged(true);
         var places = delete.getRangeBuilder().setPrefix(key.getKey()).getPlacesBuilder();
+        boolean isExact = true;
         for (long count = 0, lost = 0; ; ) {
             try {
                 var page = remove(key.toBuilder().clearKey().build(), delete);
                 count += page.getDeleted();
-                if (!page.getMore()) return count;
+                isExact &= !page.getUncounted();
+                if (!page.getMore()) return new Deleted(count, isExact);
                 if (!page.getNext().isEmpty()) places.setStart(page.getNext());
             } catch (HoldfastException error) {
                 // The page's shards have changed between two attempts.
-                if (error.reason() == REASON_SEQUENCE_REUSED && lost++ < LOST_PAGES_MAX) continue;
-                throw count + lost > 0 ? error.under(OUTCOME_UNKNOWN) : error;
+                if (error.reason() == REASON_SEQUENCE_REUSED && lost++ < LOST_PAGES_MAX) isExact = false;
+                else throw count > 0 || !isExact ? error.under(OUTCOME_UNKNOWN) : error;
             }
         }
     }
@@ -263,18 +254,23 @@ public final class Holdfast<K, V> implements AutoCloseable {
     }
 
     Put putOf(V value, ForPut... options) {
-        return Options.put(values.encode().apply(value), options);
+        var bytes = values.encode().apply(value);
+        require(bytes.size() <= 1 << 20, "a value may have 1 MiB, not %s bytes", bytes.size());
+        var put = Put.newBuilder().setValue(bytes);
+        for (var option : options) option.addTo(put);
+        return put.build();
     }
 
-    <T> T write(Key key, BiFunction<CacheBlockingStub, RequestId, T> attempt) {
-        return session.write(key, 1, (stub, write) -> attempt.apply(stub, write.id()));
+    <T> T write(Key key, Consumer<RequestId> setId, Function<CacheBlockingStub, T> attempt) {
+        return session.write(key, 1, (stub, write) -> {
+            setId.accept(write.id());
+            return attempt.apply(stub);
+        });
     }
 
     private DeleteResponse remove(Key key, Delete.Builder delete) {
         var request = DeleteRequest.newBuilder().setKey(key).setDelete(delete);
-        var answer =
-                write(key, (stub, id) -> stub.delete(request.setRequestId(id).build()));
-        return session.learn(answer.getHeader(), answer);
+        return write(key, request::setRequestId, stub -> stub.delete(request.build()));
     }
 
     private Item<K, V> item(KeyValue found) {

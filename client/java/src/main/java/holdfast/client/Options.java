@@ -1,6 +1,5 @@
 package holdfast.client;
 
-import com.google.protobuf.ByteString;
 import holdfast.v1.CacheOuterClass.Get;
 import holdfast.v1.CacheOuterClass.Increment;
 import holdfast.v1.CacheOuterClass.Put;
@@ -72,13 +71,6 @@ public final class Options {
 
     private static Read read(Level level, int boundMs) {
         return new Read(Get.newBuilder().setLevel(level).setBoundMs(boundMs).build());
-    }
-
-    static Put put(ByteString value, ForPut... options) {
-        require(value.size() <= 1 << 20, "a value may have 1 MiB, not %s bytes", value.size());
-        var put = Put.newBuilder().setValue(value);
-        for (var option : options) option.addTo(put);
-        return put.build();
     }
 
     static Increment increment(long by, ForIncrement... options) {

@@ -6,6 +6,7 @@ import static holdfast.v1.Types.Outcome.OUTCOME_UNKNOWN;
 import static holdfast.v1.Types.Reason.*;
 
 import com.google.protobuf.ByteString;
+import com.google.protobuf.Message;
 import holdfast.v1.CacheGrpc.CacheBlockingStub;
 import holdfast.v1.CacheOuterClass.GetTimeRequest;
 import holdfast.v1.CacheOuterClass.Header;
@@ -51,10 +52,15 @@ final class Session {
         id = ByteString.copyFrom(random);
     }
 
-    <T> T learn(Header header, T result) {
-        if (header.getStampMs() != 0) clock = header.getStampMs() - nowMs();
-        token.learn(header.getToken());
-        return result;
+    /** Takes the time and the token from an answer's header, if it has one. */
+    <T> T learn(T answer) {
+        if (!(answer instanceof Message message)) return answer;
+        var field = message.getDescriptorForType().findFieldByName("header");
+        if (field != null && message.getField(field) instanceof Header header) {
+            if (header.getStampMs() != 0) clock = header.getStampMs() - nowMs();
+            token.learn(header.getToken());
+        }
+        return answer;
     }
 
     <T> T read(Function<CacheBlockingStub, T> attempt) {
@@ -99,7 +105,7 @@ final class Session {
         }
     }
 
-    private long deadline() {
+    long deadline() {
         return nowMs() + (clock == null ? firstTimeoutMs : timeoutMs);
     }
 
@@ -122,8 +128,10 @@ final class Session {
         for (int failures = 1; ; failures++) {
             Nodes.Node node = null;
             try {
+                if (isCancelled())
+                    throw new HoldfastException(REASON_STOPPED, OUTCOME_REFUSED, "the call is cancelled");
                 node = nodes.pick();
-                return attempt.apply(node.stub(Math.min(attemptMs, deadline - nowMs())));
+                return learn(attempt.apply(node.stub(Math.min(attemptMs, deadline - nowMs()))));
             } catch (StatusRuntimeException | HoldfastException failure) {
                 var error = HoldfastException.of(failure);
                 var reason = error.reason();
@@ -137,11 +145,13 @@ final class Session {
         }
     }
 
+    private static boolean isCancelled() {
+        return Thread.currentThread().isInterrupted() || Context.current().isCancelled();
+    }
+
     /** Pauses before the next attempt. False: there must be none. */
     boolean waitOut(Nodes.Node node, HoldfastException error, int failures, long deadline) {
-        boolean isCancelled =
-                Thread.currentThread().isInterrupted() || Context.current().isCancelled();
-        if (!error.mayPass() || nodes.isClosed || isCancelled) return false;
+        if (!error.mayPass() || nodes.isClosed || isCancelled()) return false;
         if (node != null) nodes.failed(node, error.reason());
         double leastMs = Math.max(error.details().getRetryAfterMs(), Math.min(100, Math.pow(2, failures)));
         long pauseMs = (long) (leastMs * (1 + Math.random() / 2));

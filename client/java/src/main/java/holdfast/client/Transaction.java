@@ -77,9 +77,8 @@ public final class Transaction<K, V> {
         require(anyKey != null, "the transaction is empty: add a compare or a step");
         var request =
                 TxnRequest.newBuilder().setNamespace(anyKey.getNamespace()).setTxn(txn);
-        var answer = client.write(
-                anyKey, (stub, id) -> stub.txn(request.setRequestId(id).build()));
-        var result = client.session.learn(answer.getHeader(), answer.getResult());
+        var answer = client.write(anyKey, request::setRequestId, stub -> stub.txn(request.build()));
+        var result = answer.getResult();
         return new Committed<>(result.getSucceeded(), result.getResultsList(), client.values);
     }
 

@@ -1,6 +1,8 @@
 package holdfast.client;
 
+import static holdfast.client.Nodes.nowMs;
 import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
+import static holdfast.v1.Types.Reason.REASON_DEADLINE;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import holdfast.v1.CacheOuterClass.Event;
@@ -11,16 +13,16 @@ import holdfast.v1.WatchGrpc;
 import io.grpc.Status;
 import io.grpc.StatusException;
 import io.grpc.stub.BlockingClientCall;
-import java.util.ArrayDeque;
-import java.util.Iterator;
-import java.util.Objects;
-import java.util.Queue;
+import java.util.*;
 import java.util.concurrent.TimeoutException;
 import java.util.stream.Stream;
 
 /** The existing keys and then each change once, also when nodes fail. One thread iterates, and any may close. */
 public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoCloseable {
     private static final long SILENCE_MS = 7000; // a node responds every 5 s
+    private static final long FOREVER_MS = Long.MAX_VALUE / 2;
+    private static final String STALLED =
+            "the watch has not caught up within the timeout: see whether each shard has a majority";
 
     /** START_OVER: forget all keys. They follow as SNAPSHOT, and are complete at CAUGHT_UP. */
     public enum Kind {
@@ -42,6 +44,8 @@ public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoClos
     private final Queue<Change<K, V>> received = new ArrayDeque<>();
     private Nodes.Node node;
     private boolean isCaughtUp;
+    private long patienceMs = 2000; // for the first response of a call: its node may be frozen
+    private long leftMs; // of the timeout, which holds until the first CAUGHT_UP
     private volatile BlockingClientCall<?, WatchPrefixResponse> call;
     private volatile boolean isClosed;
 
@@ -49,7 +53,7 @@ public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoClos
         this.client = client;
         request = WatchPrefixRequest.newBuilder().setNamespace(prefix.getNamespace());
         request.setPrefix(prefix.getKey()).setExact(exact).setOrSnapshot(true);
-        client.session.read(stub -> stub); // a wrong address is an error, but a later outage is waited out
+        leftMs = client.session.deadline() - nowMs();
     }
 
     /** Ends when the watch or its client is closed. A second loop continues the first. */
@@ -73,10 +77,11 @@ public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoClos
     }
 
     private Change<K, V> next() {
+        long deadline = nowMs() + leftMs;
         for (int failures = 1; !isOver(); failures++) {
             if (!received.isEmpty()) return received.remove();
             try {
-                receive();
+                receive(deadline);
             } catch (StatusException | TimeoutException | InterruptedException | RuntimeException failure) {
                 cancel();
                 var last = node;
@@ -84,24 +89,30 @@ public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoClos
                 if (failure instanceof RuntimeException ofCodec && last != null) throw ofCodec;
                 if (failure instanceof InterruptedException)
                     Thread.currentThread().interrupt();
-                var error = HoldfastException.of(failure).under(OUTCOME_REFUSED);
-                if (request.getPoint().isEmpty()
-                        && "limits.watches".equals(error.details().getField())) throw error;
-                if (!isOver() && !client.session.waitOut(last, error, failures, Long.MAX_VALUE)) throw error;
+                var error = failure instanceof TimeoutException
+                        ? new HoldfastException(REASON_DEADLINE, OUTCOME_REFUSED, STALLED)
+                        : HoldfastException.of(failure).under(OUTCOME_REFUSED);
+                if (!isOver() && !client.session.waitOut(last, error, failures, deadline) && !isOver()) throw error;
             }
         }
         cancel();
         return null;
     }
 
-    private void receive() throws StatusException, TimeoutException, InterruptedException {
+    private void receive(long deadline) throws StatusException, TimeoutException, InterruptedException {
+        leftMs = deadline - nowMs();
+        long waitMs = Math.min(node == null ? patienceMs : SILENCE_MS, leftMs);
         if (node == null) {
             node = client.session.nodes.pick();
             call = WatchGrpc.newBlockingV2Stub(node.channel).watchPrefix(request.build());
+            patienceMs = Math.min(2 * patienceMs, SILENCE_MS);
         }
-        var response = call.read(SILENCE_MS, MILLISECONDS);
+        var response = call.read(waitMs, MILLISECONDS);
         if (response == null) throw Status.UNAVAILABLE.asException();
         var changes = response.getEventsList().stream().map(this::change).toList();
+        // A node without a majority responds too, so only keys of the snapshot count as progress.
+        if (response.getCaughtUp()) leftMs = FOREVER_MS;
+        else if (changes.stream().noneMatch(change -> change.kind == Kind.SNAPSHOT)) leftMs = deadline - nowMs();
         if (response.getStartOver()) received.add(new Change<>(Kind.START_OVER, null, null, 0));
         isCaughtUp &= !response.getStartOver();
         received.addAll(changes);
