@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+from holdfast._admin.clients import cluster_of
 from holdfast._admin.jobs import Jobs
 from holdfast._shared import retry
 from holdfast._shared.retry import NOT_YET
@@ -27,9 +28,10 @@ from holdfast.errors import HoldfastError, Reason
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import RetryError, Run, StoppedError
 from holdfast_worker.write_behind.dialect import Refusal, Unusable
+from holdfast_worker.write_behind.position import Notes, Position
 from holdfast_worker.write_behind.settings import Settings, State
 from holdfast_worker.write_behind.storing import Storing
-from holdfast_worker.write_behind.table import Position, Table
+from holdfast_worker.write_behind.table import Table
 
 GAP_S: Final = 0.02
 """Between the starts of transactions that are not full, so that a busy job makes few and large ones."""
@@ -196,6 +198,10 @@ class WriteBehind:
         if not ended.all_complete_ms:
             return
         self._complete_ms = ended.all_complete_ms
+        here = cluster_of(self._run.client)
+        self._table.position_row.notes = Notes(
+            cluster=here.id, incarnation=here.incarnation, complete_ms=self._complete_ms
+        )
         if self._state.is_copying:
             async with self._turn:
                 self._state.is_copying = False

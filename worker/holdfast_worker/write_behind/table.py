@@ -10,7 +10,6 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
-import secrets
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple, get_args
 
@@ -20,31 +19,14 @@ from holdfast._shared.retry import NOT_YET
 from holdfast_worker.write_behind import layout
 from holdfast_worker.write_behind.dialect import Dialect, Locked, Refusal, Unusable, Verb
 from holdfast_worker.write_behind.mapping import Mapping
+from holdfast_worker.write_behind.position import POSITIONS, Position, PositionRow
 from holdfast_worker.write_behind.postgresql import Postgresql
 from holdfast_worker.write_behind.rows import Rows
 from holdfast_worker.write_behind.sqlite import Sqlite
 
-POSITIONS: Final = "holdfast_positions"
 _LOCKED: Final = Refusal(f"{NOT_YET}another transaction keeps the row locked")
 _SKIPPED: Final = Refusal("a trigger, rule or policy of the table has skipped the row")
 _MISSING: Final = Refusal("the key has no row, and the job only updates rows", may_be_order=True)
-_MOVED: Final = "the position row has changed: by another worker, or by a restore"
-
-
-class Position(NamedTuple):
-    """A row of POSITIONS, which has one for each table.
-
-    Attributes:
-        job: the one that writes the table, as NAMESPACE/NAME.
-        term: see `Settings`.
-        writer: random for each claim.
-        position: counts the transactions.
-    """
-
-    job: str
-    term: str
-    writer: str
-    position: int
 
 
 class Row(NamedTuple):
@@ -78,13 +60,9 @@ class Table:
             self._driver: Any = self._connection.connection.driver_connection
         with self._naming_the_cause(), self._transaction() as connection:
             self._check(connection)
-            self._positions = positions = _positions_in(self._dialect.schema)
+            self.position_row = PositionRow(self._dialect.schema, self._dialect.table)
             with self._naming_the_cause(f"cannot use the table {POSITIONS}, where jobs keep their positions"):
-                positions.create(connection, checkfirst=True)
-                self._is_ours = positions.c.table_name == self._dialect.table
-                query = sql.select(*(positions.c[name] for name in Position._fields)).where(self._is_ours)
-                found = connection.execute(query).first()
-        return None if found is None else Position(*found)
+                return self.position_row.read(connection)
 
     def _check(self, connection: sql.Connection) -> None:
         dialect, mapping = self._dialect, self.mapping
@@ -110,21 +88,13 @@ class Table:
 
     def claim(self, seen: Position | None, job: str, term: str) -> None:
         """Becomes the only writer. Take changes only after it. seen: what `open` has returned."""
-        positions, self._writer = self._positions, secrets.token_hex(8)
-        owner = {"job": job, "term": term, "writer": self._writer}
         with self._naming_the_cause(), self._transaction() as connection:
             self._dialect.displace_others(connection)
-            if seen is None:
-                connection.execute(sql.insert(positions), owner | {"table_name": self._dialect.table})
-            else:
-                continues = positions.c.term == seen.term, positions.c.position >= seen.position
-                update = sql.update(positions).where(self._is_ours, *continues)
-                if not connection.execute(update, owner).rowcount:
-                    raise Unusable(_MOVED)
-            query = sql.select(positions.c.position).where(self._is_ours)
-            self.position: int = connection.execute(query).scalar_one()
-        is_unchanged = positions.c.writer == self._writer, positions.c.position == sql.bindparam("before")
-        self._advance = sql.update(positions).where(self._is_ours, *is_unchanged)
+            self.position_row.claim(connection, seen, job, term)
+
+    @property
+    def position(self) -> int:
+        return self.position_row.position
 
     def store(self, rows: Sequence[Row]) -> dict[bytes, Refusal]:
         """One transaction. Returns the rows that it has left out. Raises Rejected.
@@ -143,10 +113,8 @@ class Table:
     def _store(self, rows: Sequence[Row]) -> dict[bytes, Refusal]:
         dialect = self._dialect
         skipped: dict[bytes, Refusal] = {}
-        step = {"before": self.position, "position": self.position + bool(rows)}
         with self._naming_the_cause(blames_rows=bool(rows)), self._transaction() as connection:
-            if not connection.execute(self._advance, step).rowcount:
-                raise Unusable(_MOVED)
+            self.position_row.advance(connection, has_rows=bool(rows))
             if dialect.version(connection) != self._version:
                 raise Unusable(f"table {self.mapping.label} has changed")
             if self._suspects and (suspects := [row for row in rows if row.key in self._suspects]):
@@ -157,7 +125,7 @@ class Table:
                 if group := [row for row in rows if row.verb == verb]:
                     skipped |= self._apply(connection, verb, group)
         dialect.check_commit()
-        self.position = step["position"]
+        self.position_row.committed()
         return skipped
 
     def _apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> dict[bytes, Refusal]:
@@ -223,17 +191,6 @@ class Table:
             what = what or f"cannot write table {self.mapping.label}"
             kind = Locked if dialect.is_lock(problem.orig) else Unusable
             raise kind(f"{what}: {dialect.cause(problem.orig)}") from None
-
-
-def _positions_in(schema: str) -> sql.Table:
-    return sql.Table(
-        POSITIONS,
-        sql.MetaData(),
-        sql.Column("table_name", sql.Text, primary_key=True),
-        *(sql.Column(name, sql.Text, nullable=False) for name in ("job", "term", "writer")),
-        sql.Column("position", sql.BigInteger, nullable=False, default=0),
-        schema=schema or None,
-    )
 
 
 def _dialect_of(text: str, mapping: Mapping, creates: bool) -> Dialect:

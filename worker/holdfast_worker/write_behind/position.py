@@ -1,0 +1,153 @@
+"""The row of `holdfast_positions` that says whose a table is and how far it has come.
+
+Invariants:
+- The row changes only by a claim, or from the writer and position that this object has last committed.
+- The table keeps its five columns, as a worker may have no right to alter it. `Notes` follow the writer's id
+  in its column. So the claim of a worker of 0.3.0, which would not keep them true, erases them.
+
+See docs/design/positions.md.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final, NamedTuple
+
+import msgspec
+import sqlalchemy as sql
+from holdfast._admin.clients import cluster_of
+from holdfast._admin.jobs import Jobs
+from holdfast.client import Client
+
+from holdfast_worker.write_behind.dialect import Unusable
+
+POSITIONS: Final = "holdfast_positions"
+_MOVED: Final = "the position row has changed: by another worker, or by a restore"
+Marks = tuple[tuple[bytes, int], ...]
+"""The key and revision of each mark of a change that is applied, and may not be confirmed."""
+
+
+class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a job says about its table. The defaults mean that it is not known.
+
+    Attributes:
+        cluster: the name of the job's cluster.
+        incarnation: of that cluster.
+        complete_ms: each change before this time of that cluster is stored, replaced or set aside.
+    """
+
+    cluster: str = ""
+    incarnation: int = 0
+    complete_ms: int = 0
+
+
+class Position(NamedTuple):
+    """A row of POSITIONS, which has one for each table.
+
+    Attributes:
+        job: the one that writes the table, as NAMESPACE/NAME.
+        term: see `Settings`.
+        position: counts the transactions that had rows.
+    """
+
+    job: str
+    term: str
+    position: int
+    notes: Notes = Notes()
+    marks: Marks = ()
+
+    async def lives(self, client: Client) -> bool | None:
+        """Whether its job still exists. None: it is, or may be, a job of another cluster."""
+        namespace, _, name = self.job.partition("/")
+        is_here = self.notes.incarnation == cluster_of(client).incarnation
+        if self.notes.incarnation and not is_here:
+            return None
+        found = await Jobs(client).get(namespace, name)
+        if found is not None and found.job.settings.get("term") == self.term:
+            return True
+        return False if is_here else None
+
+
+def positions_in(connection: sql.Connection, schema: str) -> dict[str, Position]:
+    """The tables of a schema that have or had a job. It locks nothing."""
+    if not sql.inspect(connection).has_table(POSITIONS, schema or None):
+        return {}
+    return {row.table_name: _position_of(row) for row in connection.execute(sql.select(_table_in(schema)))}
+
+
+class PositionRow:
+    """That of one table. Methods with a connection run in its transaction, and raise Unusable.
+
+    Attributes:
+        notes: what the next transaction writes. Any thread may replace them.
+        position: as last committed.
+        marks: as last committed.
+    """
+
+    def __init__(self, schema: str, table: str) -> None:
+        self._table, self._name, self._writer = _table_in(schema), table, secrets.token_hex(8)
+        columns = self._table.c
+        self._is_ours = columns.table_name == table
+        is_unchanged = columns.writer.startswith(self._writer), columns.position == sql.bindparam("before")
+        self._update = sql.update(self._table).where(self._is_ours, *is_unchanged)
+        self.notes, self.position = Notes(), 0
+        self.marks: Marks = ()
+
+    def read(self, connection: sql.Connection) -> Position | None:
+        """Creates POSITIONS if it is missing."""
+        self._table.create(connection, checkfirst=True)
+        found = connection.execute(sql.select(self._table).where(self._is_ours)).first()
+        return None if found is None else _position_of(found)
+
+    def claim(self, connection: sql.Connection, seen: Position | None, job: str, term: str) -> None:
+        """Becomes the only writer, and keeps the notes and marks. seen: what `read` has returned."""
+        table, owner = self._table, {"job": job, "term": term}
+        update = sql.update(table).where(self._is_ours)
+        if seen is None:
+            connection.execute(sql.insert(table), owner | {"table_name": self._name, "writer": ""})
+        else:
+            continues = table.c.term == seen.term, table.c.position >= seen.position
+            if not connection.execute(update.where(*continues), owner).rowcount:
+                raise Unusable(_MOVED)
+        found = _position_of(connection.execute(sql.select(table).where(self._is_ours)).one())
+        self.position, self.notes, self.marks = found.position, found.notes, found.marks
+        connection.execute(update, {"writer": self._text(self.marks)})
+
+    def advance(self, connection: sql.Connection, *, has_rows: bool) -> None:
+        """The first statement of each transaction. Call `committed` after it."""
+        self._write(connection, self.position, self.position + has_rows, self.marks)
+
+    def set_marks(self, connection: sql.Connection, marks: Marks) -> None:
+        """Replaces them, in a transaction that has called `advance`."""
+        self._write(connection, self._written[0], self._written[0], marks)
+
+    def committed(self) -> None:
+        self.position, self.marks = self._written
+
+    def _write(self, connection: sql.Connection, before: int, position: int, marks: Marks) -> None:
+        step = {"before": before, "position": position, "writer": self._text(marks)}
+        if not connection.execute(self._update, step).rowcount:
+            raise Unusable(_MOVED)
+        self._written: tuple[int, Marks] = position, marks
+
+    def _text(self, marks: Marks) -> str:
+        return f"{self._writer} {msgspec.json.encode((self.notes, marks)).decode()}"
+
+
+def _position_of(row: sql.Row[tuple[object, ...]]) -> Position:
+    try:
+        notes, marks = msgspec.json.decode(row.writer.partition(" ")[2], type=tuple[Notes, Marks])
+    except msgspec.DecodeError:
+        notes, marks = Notes(), ()
+    return Position(row.job, row.term, row.position, notes, marks)
+
+
+def _table_in(schema: str) -> sql.Table:
+    return sql.Table(
+        POSITIONS,
+        sql.MetaData(),
+        sql.Column("table_name", sql.Text, primary_key=True),
+        *(sql.Column(name, sql.Text, nullable=False) for name in ("job", "term", "writer")),
+        sql.Column("position", sql.BigInteger, nullable=False, default=0),
+        schema=schema or None,
+    )
