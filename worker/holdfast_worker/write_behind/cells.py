@@ -1,11 +1,12 @@
 """Turns a JSON value into what a column stores, or says why it does not fit.
 
 Databases round numbers, cut times and blanks, and take "007" for 7, all without an error. So each value is
-checked here first. Types that are not known here get text, and the database judges it.
+checked here first. Types that are not known here get text, and read_back.py sees what becomes of it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
 import re
 import struct
@@ -14,13 +15,21 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-import msgspec
+from holdfast_worker.write_behind.json_values import Marked, from_base64, json_text, json_value
+from holdfast_worker.write_behind.mapping import Mapping
 
-JSON_DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
-_JSON_ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,6})?")
-_NUMBER_TO_SQLITE: Final = re.compile(r"\s*[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?\s*", re.ASCII)
-_FRACTION: Final = re.compile(r"[.,](\d*?)0*(?!\d)")
+_NUMBER_TO_SQLITE: Final = re.compile(r"\s*[+-]?(\d++\.?\d*|\.\d+)([eE][+-]?\d+)?\s*", re.ASCII)
+_FRACTION: Final = re.compile(r"[.,](\d*[1-9])")
+# Python would take the zone of a date for its time, and a fraction of minutes for one of seconds.
+_MISREAD_TIME: Final = re.compile(r"\d{4}-?\d\d-?\d\d[+-]|(.*[Tt ])?\d\d(:?\d\d)?[.,]")
+_INEXACT_SPAN: Final = re.compile(r"\.\d{6}0*[1-9]|\.0*[1-9]\d*+(?! ?(s|h|min|days?\b|d\b|ago|$))|\de-", re.I)
+_PART: Final = r'(?:"(?:[^"\\]|\\.)*+"|\\.|[^"\\,)%s])*+'
+_FIELD: Final = re.compile(rf"({_PART % ''})[,)]", re.DOTALL)
+_OPENING: Final = re.compile(r"[\[(]")
+_RANGE: Final = re.compile(r"[\[(]({0}),({0})[\])]".format(_PART % r"\]"), re.DOTALL)
+_QUOTING: Final = re.compile(r'\\(.)|"((?:[^"\\]|\\.|"")*+)"', re.DOTALL)
+_ESCAPE: Final = re.compile(r'[\\"](.)', re.DOTALL)
 _ROUNDED: Final = "would be rounded; a job with --round allows that"
 
 
@@ -35,10 +44,14 @@ class Column(NamedTuple):
         type: as the database shows it.
         kind: a name in CONVERTERS.
         size: the most characters of a text, bits of a number, or digits after the point. None: any.
-        cast: the SQL type that reads its text, without a size.
+        cast: the SQL type that reads its text, without a size. Empty in SQLite.
         is_required: NOT NULL, and without a default.
         primary_place: in the primary key, from 1.
         is_key_part: it is one of several that get the key.
+        is_doubtful: only the database can tell whether it keeps a value.
+        counts_bytes: the size of its text is in bytes.
+        delimiter: between the items of an array.
+        parts: the fields of a composite type, or the type of a range's bounds.
     """
 
     name: str
@@ -50,40 +63,79 @@ class Column(NamedTuple):
     is_required: bool = False
     primary_place: int = 0
     is_key_part: bool = False
+    is_doubtful: bool = False
+    counts_bytes: bool = False
+    delimiter: str = ","
+    parts: tuple[Column, ...] = ()
+
+    @property
+    def label(self) -> str:
+        return f"column {self.name} ({self.type or 'no type'})"
+
+    @property
+    def declared(self) -> str:
+        """Its type, for `exec_driver_sql`."""
+        return self.type.replace("%", "%%")
 
 
-Converter = Callable[[Any, Column, bool], Any]
-"""Gets a value other than None, its column, and whether it may be rounded. Raises Misfit."""
+Converter = Callable[[Any, Column, Mapping], Any]
+"""Gets a value other than None, its column, and what the job allows. Raises Misfit."""
 
 
 def converter_of(column: Column) -> Converter:
     return _array if column.is_array else CONVERTERS[column.kind]
 
 
-def json_text(value: Any) -> str:
-    return _JSON_ENCODER.encode(value).decode()
+def literal_text(cell: Any) -> str:
+    """As PostgreSQL reads it."""
+    return rf"\x{cell.hex()}" if type(cell) is bytes else str(cell)
 
 
-def _text(value: Any, column: Column, _: bool) -> str:
+def _text(value: Any, column: Column, job: Mapping) -> str:
+    if type(value) is Marked:
+        if value.is_base64 and not job.allows("base64"):
+            raise Misfit("is bytes, which would become base64: use a binary column, or --accept base64")
+        value = value.text
     text = value if type(value) is str else json_text(value)
     if "\0" in text:
         raise Misfit("has the character NUL")
-    if column.size is not None and len(text) > column.size:
-        raise Misfit(f"has {len(text)} characters")
+    if (
+        column.size is not None
+        and (size := len(text.encode() if column.counts_bytes else text)) > column.size
+    ):
+        raise Misfit(f"has {size} {'bytes' if column.counts_bytes else 'characters'}")
     return text
 
 
-def _padded(value: Any, column: Column, rounds: bool) -> str:
-    if (text := _text(value, column, rounds)).endswith(" "):
+def _padded(value: Any, column: Column, job: Mapping) -> str:
+    """Drivers load it filled with blanks, and so it may come back."""
+    if (text := _text(value, column, job)).endswith(" ") and column.size not in (None, len(text)):
         raise Misfit("would lose the blanks at its end")
     return text
 
 
-def _bytes(value: Any, *_: Any) -> bytes:
-    return (value if type(value) is str else json_text(value)).encode()
+def _bytes(value: Any, _: Column, job: Mapping) -> bytes:
+    if type(value) is Marked:
+        return value.data
+    text = value if type(value) is str else json_text(value)
+    if job.allows("text-as-bytes") or not text:
+        return text.encode()
+    with contextlib.suppress(ValueError):
+        data = from_base64(value if type(value) is str else "?")
+        if job.allows("base64"):
+            return data
+        raise Misfit("may be base64 or text: give the job --accept base64 or --accept text-as-bytes")
+    if job.allows("base64"):
+        raise Misfit("is not base64")
+    return text.encode()
 
 
-def _json(value: Any, *_: Any) -> str:
+def _json(value: Any, _: Column, job: Mapping) -> str:
+    """Some drivers load JSON as its text, which would get more quotes at each save."""
+    if type(value) is str and value.lstrip().startswith(("{", "[", '"')) and not job.allows("json-strings"):
+        with contextlib.suppress(ValueError):
+            json_value(value.encode())
+            raise Misfit("is JSON inside a string: parse it first, or give the job --accept json-strings")
     return json_text(value)
 
 
@@ -107,11 +159,11 @@ def _decimals(number: Decimal) -> int:
     return -int(exponent) - zeros if number else -1000
 
 
-def _integer(value: Any, column: Column, rounds: bool) -> int:
+def _integer(value: Any, column: Column, job: Mapping) -> int:
     bound = 1 << (column.size or 64) - 1
-    if type(value) is not int:
+    if type(value) is not int and (type(value) is not bool or column.cast):  # SQLite's true is 1
         value = _exact(value)
-        if _decimals(value) > 0 and not rounds:
+        if _decimals(value) > 0 and not job.rounds:
             raise Misfit(_ROUNDED)
         value = value.to_integral_value("ROUND_HALF_UP")
     if not -bound <= value < bound:
@@ -119,22 +171,24 @@ def _integer(value: Any, column: Column, rounds: bool) -> int:
     return int(value)
 
 
-def _decimal(value: Any, column: Column, rounds: bool) -> str:
+def _decimal(value: Any, column: Column, job: Mapping) -> str:
     number = _exact(value)
-    if column.size is not None and not rounds and _decimals(number) > column.size:
+    if column.size is not None and not job.rounds and _decimals(number) > column.size:
         raise Misfit(_ROUNDED)
     return str(number)
 
 
-def _float(value: Any, column: Column, rounds: bool) -> float:
+def _float(value: Any, column: Column, job: Mapping) -> float | str:
     """It fits if the stored number has all digits that were given."""
     number = _exact(value)
+    if column.cast and not number and number.is_signed():
+        return "-0"  # as a number of JSON it would lose its sign
     stored = given = float(number)
     if column.size == 32:
         stored = struct.unpack("f", struct.pack("f", given))[0] if abs(given) < 3.4028235e38 else math.inf
     if math.isinf(stored):
         raise Misfit("is out of range")
-    if rounds or Decimal(repr(stored)) == number:
+    if job.rounds or Decimal(repr(stored)) == number:
         return stored
     digits = number.adjusted() + (0 if type(value) is int else _decimals(number))
     if Decimal(f"{stored:.{min(digits, 800)}e}") != number:
@@ -153,22 +207,24 @@ def _date(value: Any, *_: Any) -> str:
     return str(_parsed(date.fromisoformat, value, "2030-01-31"))
 
 
-def _time(value: Any, column: Column, rounds: bool) -> str:
+def _time(value: Any, column: Column, job: Mapping) -> str:
     if column.kind.startswith("timestamp"):
         moment = _parsed(datetime.fromisoformat, value, "2030-01-31T12:00:00Z")
     else:
         moment = _parsed(time.fromisoformat, value, "12:00:00")
+    if _MISREAD_TIME.match(value):
+        raise Misfit("has no time like 12:00:00")
     if column.kind.endswith("tz") and moment.tzinfo is None:
         raise Misfit("names no time zone")
     if not column.kind.endswith("tz") and moment.utcoffset():
         raise Misfit("would lose its time zone")
     fraction = _FRACTION.search(value)
-    if fraction and not rounds and len(fraction[1]) > (6 if column.size is None else column.size):
+    if fraction and not job.rounds and len(fraction[1]) > (6 if column.size is None else column.size):
         raise Misfit(_ROUNDED)
     return str(moment.isoformat())
 
 
-def _array(value: Any, column: Column, rounds: bool) -> str:
+def _array(value: Any, column: Column, job: Mapping) -> str:
     """PostgreSQL's literal."""
     if type(value) is not list:
         raise Misfit("is no array")
@@ -177,38 +233,90 @@ def _array(value: Any, column: Column, rounds: bool) -> str:
         if item is None:
             return "NULL"
         if type(item) is list and column.kind != "json":
-            return _array(item, column, rounds)
-        cell = CONVERTERS[column.kind](item, column, rounds)
-        text = rf"\x{cell.hex()}" if type(cell) is bytes else str(cell)
-        return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
+            return _array(item, column, job)
+        return _quoted(CONVERTERS[column.kind](item, column, job))
 
-    return "{" + ",".join(map(literal, value)) + "}"
+    return "{" + column.delimiter.join(map(literal, value)) + "}"
 
 
-def _number(value: Any, column: Column, rounds: bool) -> int | float:
+def _quoted(cell: Any) -> str:
+    return '"' + literal_text(cell).replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _interval(value: Any, column: Column, job: Mapping) -> str:
+    text = _text(value, column._replace(size=None), job)
+    if column.size is not None and _NUMBER_TO_SQLITE.fullmatch(text):  # its fields would choose the unit
+        raise Misfit("has no unit")
+    if not job.rounds and _INEXACT_SPAN.search(text):
+        raise Misfit(_ROUNDED)
+    if re.fullmatch(r"-P[\d.A-Z]+", text):  # PostgreSQL wants a sign for each number
+        return re.sub(r"[\d.]+", r"-\g<0>", text[1:])
+    return text
+
+
+def _range(value: Any, column: Column, job: Mapping) -> str:
+    """Also several of them."""
+    if type(value) is not str:  # the text of a JSON array would include its upper bound
+        raise Misfit("is no string like [1,5)")
+    text = _text(value, column, job)
+    at = 0
+    while start := _OPENING.search(text, at):
+        if not (found := _RANGE.match(text, start.start())):
+            raise Misfit("is no range like [1,5)")
+        for bound in found.groups():
+            _check_part(bound, column.parts[0], job)
+        at = found.end()
+    return text
+
+
+def _composite(value: Any, column: Column, job: Mapping) -> str:
+    text = _text(value, column, job)
+    if not re.fullmatch(rf"\((?:{_FIELD.pattern}){{{len(column.parts) or 1}}}", text.strip(), re.DOTALL):
+        raise Misfit(f"is no string like ({','.join(part.name for part in column.parts)})")
+    for field, part in zip(_FIELD.findall(text.strip(), 1), column.parts, strict=False):
+        _check_part(field, part, job)
+    return text
+
+
+def _check_part(literal: str, part: Column, job: Mapping) -> None:
+    text = _QUOTING.sub(lambda found: found[1] or _ESCAPE.sub(r"\1", found[2]), literal)
+    if part.kind not in ("text", "padded"):
+        text = text.strip()
+    if text.lower() not in ("", "infinity", "-infinity") and part.kind not in ("boolean", "bytes", "json"):
+        try:
+            CONVERTERS[part.kind](text, part, job)
+        except Misfit as why:
+            raise Misfit(f"has a part of type {part.type} that {why}") from None
+
+
+def _number(value: Any, column: Column, job: Mapping) -> Any:
     """SQLite has only integers and floats."""
     number = _exact(value)
     if _decimals(number) <= 0 and -(1 << 63) <= number < 1 << 63:
         return int(number)
-    return _float(value, column, rounds)
+    return _float(value, column, job)
 
 
-def _untyped(value: Any, column: Column, rounds: bool) -> Any:
+def _untyped(value: Any, column: Column, job: Mapping) -> Any:
+    if type(value) is Marked:
+        return value.data
     if type(value) in (int, Decimal):
-        return _number(value, column, rounds)
-    return value if type(value) is bool else _text(value, column, rounds)
+        return (_float if type(value) is Decimal and column.kind == "untyped" else _number)(
+            value, column, job
+        )
+    return value if type(value) is bool else _text(value, column, job)
 
 
-def _loose(value: Any, column: Column, rounds: bool) -> Any:
+def _loose(value: Any, column: Column, job: Mapping) -> Any:
     """In a column whose type it does not know, SQLite turns text into a number if it can."""
     is_number = type(value) is str and _NUMBER_TO_SQLITE.fullmatch(value)
     if is_number and not (len(value) < 19 and value.isdigit() and str(int(value)) == value):
         raise Misfit("would be turned into a number; declare the column as TEXT")
-    return _untyped(value, column, rounds)
+    return _untyped(value, column, job)
 
 
-def _loose_json(value: Any, column: Column, rounds: bool) -> Any:
-    return _number(value, column, rounds) if type(value) in (int, Decimal) else json_text(value)
+def _loose_json(value: Any, column: Column, job: Mapping) -> Any:
+    return _number(value, column, job) if type(value) in (int, Decimal) else _json(value, column, job)
 
 
 CONVERTERS: Final[dict[str, Converter]] = {
@@ -222,6 +330,11 @@ CONVERTERS: Final[dict[str, Converter]] = {
     "float": _float,
     "date": _date,
     **dict.fromkeys(("time", "timetz", "timestamp", "timestamptz"), _time),
+    "money": _decimal,
+    "interval": _interval,
+    "range": _range,
+    "composite": _composite,
+    "exact": _text,  # the type refuses what it cannot keep
     "other": _text,
     # Only in SQLite:
     "number": _number,

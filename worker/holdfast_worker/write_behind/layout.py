@@ -22,6 +22,8 @@ def definition(mapping: Mapping, dialect: Dialect) -> str:
 
 def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], list[tuple[Source, Column]]]:
     """The columns of the key, and that of each source. A join table may have no source. Raises Unusable."""
+    if {"base64", "text-as-bytes"} <= set(mapping.accepts or ()):
+        raise Unusable("a string cannot be both: give --accept base64 or --accept text-as-bytes")
     primary = sorted((each for each in columns if each.primary_place), key=lambda each: each.primary_place)
     keys = [_named(mapping, columns, key.column) for key in mapping.keys] or primary
     if not keys:

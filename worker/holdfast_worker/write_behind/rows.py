@@ -10,22 +10,39 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
-import msgspec
 from holdfast._shared.documents import document, patches
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT
 from holdfast.errors import HoldfastError
 
-from holdfast_worker.write_behind.cells import JSON_DECODER, Column, Misfit, converter_of, json_text
-from holdfast_worker.write_behind.mapping import SECTIONS, Mapping, Source
+from holdfast_worker.write_behind.cells import Column, Misfit, converter_of
+from holdfast_worker.write_behind.json_values import Marked, json_text, json_value
+from holdfast_worker.write_behind.mapping import RISKS, SECTIONS, Mapping, Source
 
 _DOCUMENT: Final = (document.PLAIN, document.DEFLATED)
 _INTEGER: Final = re.compile(r"\s*[+-]?\d{1,100}\s*", re.ASCII)
 _BAD_ESCAPE: Final = re.compile(rb"%(?!2F|25)")
 _TAKE_TEXT: Final = ("text", "padded", "untyped", "loose")
 """These kinds of columns get a whole value as it is. Others get what it means as JSON."""
+_TAKE_LITERALS: Final = ("exact", "other", "range")
+"""These also get it as it is, unless it is a string of JSON or null."""
+_STRICT: Final = Mapping("", accepts=())
+_MISSING: Final = object()
+
+
+class Incomplete(list[Any]):
+    """The cells of a value that lacks fields. missing: their paths, by the index of their cell."""
+
+    def __init__(self, cells: list[Any], missing: dict[int, tuple[str, ...]]) -> None:
+        super().__init__(cells)
+        self.missing = missing
 
 
 class Rows:
-    """The rows of one table, for as long as its columns stay as they are."""
+    """The rows of one table, for as long as its columns stay as they are.
+
+    Attributes:
+        unsafe: what a job risks because it is older than `Mapping.accepts`.
+    """
 
     def __init__(
         self,
@@ -34,66 +51,107 @@ class Rows:
         keys: Sequence[Column],
         targets: Sequence[tuple[Source, Column]],
     ) -> None:
-        self.unsafe: list[str] = []
-        self._keys, self._skipped = keys, 0 if mapping.keeps_prefix else len(prefix)
-        self._rounds, self._devices = mapping.rounds, mapping.devices
+        self.unsafe = _risks(mapping, targets) if mapping.accepts is None else []
+        self._keys, self._skipped = keys, b"" if mapping.keeps_prefix else prefix
+        self._mapping, self._devices = mapping, mapping.devices
         self._targets = [(source.path, column, converter_of(column)) for source, column in targets]
-        self._fields = {source.path[0] for source, _ in targets if source.path}
+        self._fields = {source.path[: at + 1] for source, _ in targets for at in range(len(source.path))}
 
     def key_cells(self, key: bytes) -> list[Any]:
         """Raises Misfit if no row can have this key. The database checks that it keeps the spelling."""
-        name = key[self._skipped :]
+        name = key[len(self._skipped) :]
         if len(self._keys) == 1:
             return [_key_cell(name, self._keys[0])]
         parts = name.split(b"/")
         if len(parts) != len(self._keys) or _BAD_ESCAPE.search(name):
-            shown, form = _shown(name.decode(errors="replace")), "/".join(each.name for each in self._keys)
-            raise Misfit(f"the key {shown} is not {form}, with %2F for a / and %25 for a % inside a part")
+            given, form = shown(name.decode(errors="replace")), "/".join(each.name for each in self._keys)
+            raise Misfit(f"the key {given} is not {form}, with %2F for a / and %25 for a % inside a part")
         return list(map(_key_cell, map(unquote_to_bytes, parts), self._keys))
 
-    def cells(self, key: bytes, value: bytes) -> list[Any]:
-        """The key, and a cell for each source. Raises Misfit."""
-        cells = self.key_cells(key)
+    def key_of(self, cells: Sequence[str | bytes]) -> bytes:
+        """The reverse of `key_cells`."""
+        parts = [cell.encode() if isinstance(cell, str) else cell for cell in cells]
+        if len(parts) > 1:
+            parts = [part.replace(b"%", b"%25").replace(b"/", b"%2F") for part in parts]
+        return self._skipped + b"/".join(parts)
+
+    def cells(self, key: bytes, value: bytes, *, may_be_loaded: bool = False) -> list[Any]:
+        """Those of the key, and one for each source. Raises Misfit."""
+        cells, missing = self.key_cells(key), {}
         if self._devices:
             root = self._device(key, value)
             value = b""
         else:
             root = _object(value) if self._fields else {}
+        if not self._targets:
+            self._check_is_empty(value)
         for path, column, convert in self._targets:
             if not path:
                 cells.append(self._whole(value or (json_text(root).encode() if root else b""), column))
                 continue
-            if path[0] not in root:
-                self._check_is_absent(root, path, column)
-            field = root.get(path[0]) if len(path) == 1 else _field(root, path)
+            field = root[path[0]] if len(path) == 1 and path[0] in root else self._field(root, path, column)
+            if field is _MISSING:
+                field, missing[len(cells)] = None, path
             try:
-                cells.append(None if field is None else convert(field, column, self._rounds))
+                cells.append(None if field is None else convert(field, column, self._mapping))
             except Misfit as why:
-                raise _misfit(column, f"{_shown(field)} {why}") from None
+                raise _misfit(column, f"{shown(field)} {why}") from None
+        # A document has no nulls: to write one deletes the field.
+        if missing and not self._devices and (may_be_loaded or not self._mapping.allows("missing-as-null")):
+            return Incomplete(cells, missing)
         return cells
 
-    def _check_is_absent(self, root: dict[str, Any], path: tuple[str, ...], column: Column) -> None:
-        """`createdAt` for `created_at` is a mistake, which would silently empty the column."""
-        wanted = _letters(path[0])
-        for name in root:
-            if _letters(name) == wanted and name not in self._fields:
-                advice = f"--column {column.name}={'.'.join((name, *path[1:]))}"
-                raise _misfit(column, f"the value has no field {path[0]}, but {name}: give the job {advice}")
+    def _check_is_empty(self, value: bytes) -> None:
+        with contextlib.suppress(Misfit):
+            if value in (b"", b"1", b"true") or _object(value).keys() <= {key.name for key in self._keys}:
+                return
+        raise Misfit("the job has columns only for the key: write {}, or give the job --column or --value")
+
+    def _field(self, value: Any, path: tuple[str, ...], column: Column) -> Any:
+        for depth, name in enumerate(path):
+            if type(value) is dict:
+                if name not in value:
+                    self._check_spelling(value, path, depth, column)
+                    return _MISSING
+                value = value[name]
+            elif type(value) is list and name.isdecimal():
+                value = value[int(name)] if int(name) < len(value) else None
+            elif value is not None:
+                raise Misfit(f"the field {'.'.join(path[:depth])} is {shown(value)}, and no JSON object")
+        return value
+
+    def _check_spelling(
+        self, fields: dict[str, Any], path: tuple[str, ...], depth: int, column: Column
+    ) -> None:
+        """`createdAt` for `created_at` is a mistake, also where the column is still empty."""
+        wanted = _letters(path[depth])
+        for name in fields:
+            if _letters(name) == wanted and (*path[:depth], name) not in self._fields:
+                advice = f"--column {column.name}={'.'.join((*path[:depth], name, *path[depth + 1 :]))}"
+                raise _misfit(
+                    column, f"the value has no field {path[depth]}, but {name}: give the job {advice}"
+                )
 
     def _whole(self, value: bytes, column: Column) -> Any:
-        kind = "array" if column.is_array else column.kind
-        if kind == "bytes":
-            return value
+        kind, convert = "array" if column.is_array else column.kind, converter_of(column)
         try:
-            text = content = _decoded(value)
+            if marked := _marked(value):
+                if marked.is_base64 or not self._mapping.allows("json-strings"):
+                    is_bytes = marked.is_base64 or kind == "bytes"
+                    return convert(marked if is_bytes else marked.text, column, self._mapping)
+                value = value.removeprefix(AS_TEXT)
+            if kind == "bytes":
+                return value
+            text = _decoded(value)
+            content: Any = text
             if kind in ("json", "loose json"):
                 content = _parsed(value)
-                if kind == "json" or isinstance(content, dict | list):
+                if kind == "json" or isinstance(content, dict | list | str):
                     return text
-            elif kind not in _TAKE_TEXT:
+            elif kind not in _TAKE_TEXT and (kind not in _TAKE_LITERALS or text.lstrip()[:1] in '"n'):
                 with contextlib.suppress(Misfit):
                     content = _parsed(value)
-            return None if content is None else converter_of(column)(content, column, self._rounds)
+            return None if content is None else convert(content, column, self._mapping)
         except Misfit as why:
             raise _misfit(column, f"the value {why}") from None
 
@@ -104,7 +162,7 @@ class Rows:
         except HoldfastError:
             raise Misfit("the value is no device document") from None
         texts = {section: getattr(found.record, section).json or "{}" for section in SECTIONS}
-        if "delta" in self._fields:
+        if ("delta",) in self._fields:
             texts["delta"] = patches.dumps(found.delta())
         root = {section: _parsed(text.encode()) for section, text in texts.items()}
         return {"name": name, "created": _iso(found.record.created_ms), "heard": _iso(found.heard_ms)} | root
@@ -116,14 +174,14 @@ def _key_cell(name: bytes, column: Column) -> str | bytes:
     try:
         text = _decoded(name)
         if column.kind == "integer" and _INTEGER.fullmatch(text):
-            converter_of(column)(int(text), column, False)
-        elif column.type == "uuid" and column.kind == "other":
+            converter_of(column)(int(text), column, _STRICT)
+        elif column.type == "uuid" and column.kind == "exact":
             UUID(text)
         else:
-            converter_of(column)(text, column, False)
+            converter_of(column)(text, column, _STRICT)
     except (Misfit, ValueError) as why:
-        shown = _shown(name.decode(errors="replace"))
-        raise _misfit(column, f"the key {shown} {why if type(why) is Misfit else 'is no UUID'}") from None
+        given = shown(name.decode(errors="replace"))
+        raise _misfit(column, f"the key {given} {why if type(why) is Misfit else 'is no UUID'}") from None
     return text
 
 
@@ -140,8 +198,8 @@ def _decoded(data: bytes) -> str:
 
 def _parsed(data: bytes) -> Any:
     try:
-        return JSON_DECODER.decode(data)
-    except (msgspec.DecodeError, ValueError, ArithmeticError, RecursionError) as why:
+        return json_value(data)
+    except ValueError as why:
         raise Misfit(_other_format(data) or f"is no JSON ({why})") from None
 
 
@@ -155,19 +213,26 @@ def _object(value: bytes) -> dict[str, Any]:
     except Misfit as why:
         raise Misfit(f"the value {why}") from None
     if type(root) is not dict:
-        raise Misfit(f"the value {_shown(root)} is no JSON object")
+        raise Misfit(f"the value {shown(root)} is no JSON object")
     return root
 
 
-def _field(value: Any, path: tuple[str, ...]) -> Any:
-    for depth, name in enumerate(path):
-        if type(value) is dict:
-            value = value.get(name)
-        elif type(value) is list and name.isdecimal():
-            value = value[int(name)] if int(name) < len(value) else None
-        elif value is not None:
-            raise Misfit(f"the field {'.'.join(path[:depth])} is {_shown(value)}, and no JSON object")
-    return value
+def _marked(value: bytes) -> Marked | None:
+    if value.startswith((AS_TEXT, AS_BASE64)):
+        with contextlib.suppress(ValueError):
+            return found if type(found := json_value(value)) is Marked else None
+    return None
+
+
+def _risks(mapping: Mapping, targets: Sequence[tuple[Source, Column]]) -> list[str]:
+    fields = [column for source, column in targets if source.path and not mapping.devices]
+    columns = {
+        "missing-as-null": [each for each in fields if not each.is_required],
+        "text-as-bytes": [each for each in fields if each.kind == "bytes"],
+        "json-strings": [each for each in fields if each.kind.endswith("json")],
+        "converted-values": [each for _, each in targets if each.is_doubtful and each.kind != "interval"],
+    }
+    return [f"{RISKS[risk]}, as in {found[0].label}" for risk, found in columns.items() if found]
 
 
 def _iso(time_ms: int) -> str | None:
@@ -175,9 +240,9 @@ def _iso(time_ms: int) -> str | None:
 
 
 def _misfit(column: Column, why: str) -> Misfit:
-    return Misfit(f"column {column.name} ({column.type or 'no type'}): {why}")
+    return Misfit(f"{column.label}: {why}")
 
 
-def _shown(value: Any) -> str:
+def shown(value: Any) -> str:
     text = json_text(value)
     return text if len(text) <= 40 else text[:37] + "..."

@@ -194,4 +194,4 @@ async def _check_stored(client: Client, key: bytes) -> None:
     # The news of a consumer may still be on its way.
     if not any(each.stores and key.startswith(each.prefix) for each in await client.changes.list()):
         message = f"nothing would store {key!r} of namespace {client.namespace}, so it is not changed"
-        raise error(Reason.UNKNOWN_CONSUMER, f"{message}: run `holdfast write_behind-behind create` first")
+        raise error(Reason.UNKNOWN_CONSUMER, f"{message}: run `holdfast write-behind create` first")

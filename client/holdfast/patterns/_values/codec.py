@@ -42,10 +42,16 @@ class Codec:
         serializer: the caller's choice, or the type of the values. None: the return type of `function`.
         function: the function that returns the values, if there is one.
         is_batch: it returns a mapping from keys to the values.
+        is_row: values are written back. One that lacks a field is loaded again, as its row may have that.
     """
 
     def __init__(
-        self, serializer: Any, function: Callable[..., Any] | None, *, is_batch: bool = False
+        self,
+        serializer: Any,
+        function: Callable[..., Any] | None,
+        *,
+        is_batch: bool = False,
+        is_row: bool = False,
     ) -> None:
         is_own = all(callable(getattr(serializer, name, None)) for name in Serializer._fields)
         if not (is_own or serializer is None or _is_type(serializer)):
@@ -53,6 +59,7 @@ class Codec:
             raise wrong_type("serializer", wanted, serializer)
         self._own: Serializer[Any] | None = serializer if is_own else None
         self._type, self._function, self._is_batch = serializer, function, is_batch
+        self._reloads = is_row and function is not None
         self._warned: set[str] = set()
         self._for_calls: dict[tuple[Any, int], Codec] = {}
 
@@ -103,7 +110,7 @@ class Codec:
         try:
             return self._default.dumps_plain(value)
         except Exception as problem:
-            cure = "give `load` a return type, or pass that type or your own functions as `serializer`"
+            cure = "give `load` a return type, or pass that type, BYTES or your own functions as `serializer`"
             message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {cure}"
             raise BadValueError(message) from problem
 
@@ -112,7 +119,10 @@ class Codec:
         if data == ABSENT:
             return None
         if self._own is None:
-            return self._default.loads(data)
+            value = self._default.loads(data)
+            if self._reloads and self._default.has_filled_in(data, value):
+                raise ValueError("a default would replace what its row has")
+            return value
         if data.startswith(RESERVED) and not data.startswith(ESCAPED):
             raise ValueError("another serializer has stored it")
         return self._own.loads(data.removeprefix(ESCAPED))

@@ -16,7 +16,8 @@ import json
 from typing import Any, Final
 
 from holdfast._shared.cached_values import RESERVED
-from holdfast.patterns._values import typed
+from holdfast._shared.row_json import AS_TEXT
+from holdfast.patterns._values import rows, typed
 from holdfast.patterns._values.classes import digest, label_of
 from holdfast.patterns._values.return_types import ReturnType
 from holdfast.patterns._values.serializers import JSON
@@ -58,12 +59,28 @@ class DefaultSerializer:
         return data
 
     def dumps_plain(self, value: Any) -> bytes:
-        """Plain JSON, which the return type converts back. May raise any exception."""
+        """JSON for a row, which the return type converts back. May raise any exception."""
+        data = self._plain(value)
+        return AS_TEXT + data if data.startswith(b'"') else data
+
+    def has_filled_in(self, data: bytes, value: Any) -> bool:
+        """Whether `loads` has given the value defaults for fields that the data lacks."""
+        if self._is_json or data.startswith((TYPED, TAGGED)):
+            return False
+        try:
+            if (written := rows.write(value)) == data:
+                return False
+        except (TypeError, ValueError):  # so it never reaches a row
+            return False
+        stored = self._tagged.loads(data[len(ROW) :]) if data.startswith(ROW) else json.loads(data)
+        return rows.adds_fields(json.loads(written), stored)
+
+    def _plain(self, value: Any) -> bytes:
         if _is_plain(value):
             if (data := self.dumps(value)).startswith(RESERVED):
                 raise ValueError("JSON has no such number")
             return data
-        data = typed.write_plain(value)
+        data = rows.write(value)
         with contextlib.suppress(Exception):
             copy = self.loads(data)
             if type(copy) is type(value) and (copy == value or Tree(value).describes(copy)):

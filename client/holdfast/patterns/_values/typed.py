@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from holdfast.patterns._values import rows
 from holdfast.patterns._values.return_types import ReturnType
 
 # JSON under such a type was stored for another one. msgspec would take its text for base64.
@@ -53,17 +54,6 @@ def write(value: Any) -> bytes:
     return msgspec.json.encode(value)
 
 
-def write_plain(value: Any) -> bytes:
-    """As `write`, also for pydantic's models."""
-
-    def fields(model: Any) -> Any:
-        if not hasattr(model, "model_dump"):
-            raise TypeError(f"it holds an object of type {type(model).__qualname__}")
-        return model.model_dump(mode="json", by_alias=True)
-
-    return msgspec.json.encode(value, enc_hook=fields)
-
-
 def _refuse(_: bytes) -> Any:
     raise ValueError("plain JSON cannot be read as this type")
 
@@ -79,7 +69,9 @@ def _pydantic_reader(annotation: Any) -> Callable[[bytes], Any]:
         again = (
             adapter.dump_json(value, by_alias=by_alias, exclude_unset=True) for by_alias in (True, False)
         )
-        if b'"**********"' in data or stored not in map(json.loads, again):
+        if b'"**********"' in data or (
+            stored not in map(json.loads, again) and stored != json.loads(rows.write(value))
+        ):
             raise ValueError("the model would differ from what was stored")
         return value
 

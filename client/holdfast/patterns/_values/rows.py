@@ -1,0 +1,76 @@
+"""A value as the JSON from which a write-behind job makes its row."""
+
+from __future__ import annotations
+
+import base64
+from datetime import timedelta
+from typing import Any, Final
+
+import msgspec
+
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT
+
+_BINARY: Final = (bytes, bytearray, memoryview)
+
+
+class _Written:
+    """JSON that is ready."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+
+
+def write(value: Any) -> bytes:
+    """May raise any exception."""
+    plain = msgspec.to_builtins(value, builtin_types=(*_BINARY, _Written), enc_hook=_of_model)
+    return msgspec.json.encode(_marked(plain))
+
+
+def adds_fields(written: Any, stored: Any) -> bool:
+    """Whether a value has got fields, such as defaults, which it lacked as it was stored."""
+    if isinstance(written, dict) and isinstance(stored, dict):
+        names = {str(name): item for name, item in stored.items()}
+        return any(name not in names or adds_fields(item, names[name]) for name, item in written.items())
+    return isinstance(written, list) and isinstance(stored, list) and any(map(adds_fields, written, stored))
+
+
+def _marked(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _marked(item) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return list(map(_marked, value))
+    if isinstance(value, _BINARY):
+        return msgspec.Raw(AS_BASE64 + msgspec.json.encode(value))
+    return msgspec.Raw(value.data) if isinstance(value, _Written) else value
+
+
+def _of_model(model: Any) -> Any:
+    if isinstance(model, msgspec.Raw):
+        return _Written(bytes(model))
+    if not hasattr(model, "model_dump"):
+        raise TypeError(f"it holds an object of type {type(model).__qualname__}")
+    given = model.model_dump(mode="json", by_alias=True, exclude_unset=True)
+    return _corrected(model.model_dump(mode="json", by_alias=True), model.model_dump(by_alias=True), given)
+
+
+def _corrected(written: Any, value: Any, given: Any) -> Any:
+    """Pydantic's JSON of `value`. A None that is not in `given` is left out, so that it empties no column."""
+    if isinstance(written, dict) and isinstance(value, dict) and isinstance(given, dict):
+        return {
+            name: _corrected(item, value.get(name), given.get(name, item))
+            for name, item in written.items()
+            if item is not None or name in given
+        }
+    if isinstance(written, list) and isinstance(value, set | frozenset):
+        if any(isinstance(item, timedelta) for item in value):
+            return sorted(value)
+    elif isinstance(written, list) and isinstance(value, list | tuple) and len(written) == len(value):
+        return [_corrected(*each) for each in zip(written, value, given, strict=True)]
+    if isinstance(written, str) and isinstance(value, timedelta) and "Y" in written:
+        return value  # 365 days are not a year to a database
+    if isinstance(written, str) and isinstance(value, _BINARY):
+        marks = {base64.b64encode(value): AS_BASE64, base64.urlsafe_b64encode(value): AS_BASE64}
+        if not (mark := AS_TEXT if written.encode() == value else marks.get(written.encode())):
+            raise ValueError("its model writes bytes neither as text nor as base64")
+        return _Written(mark + msgspec.json.encode(written))
+    return written

@@ -1,0 +1,133 @@
+"""Reads the columns of a table from the catalog of its database, and says which converter suits each."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import sqlalchemy as sql
+
+from holdfast_worker.write_behind.cells import Column
+
+_ATTRIBUTES: Final = """
+    SELECT attname, atttypid, atttypmod,
+        attnotnull AND NOT (atthasdef OR attidentity <> '' OR typdefault IS NOT NULL),
+        (SELECT array_position(conkey, attnum) FROM pg_constraint WHERE conrelid = attrelid AND contype = 'p')
+    FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+    WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum
+"""
+# By to_jsonb, because servers before version 14 have no rngmultitypid.
+_TYPE: Final = """
+    SELECT format_type(t.oid, %s) AS shown, quote_ident(nspname) || '.' || quote_ident(typname) AS name,
+        CASE WHEN nspname = 'pg_catalog' OR typname = 'citext' THEN typname END AS known,
+        typtype, typbasetype, typtypmod, typrelid, typdelim,
+        CASE WHEN typinput = CAST('array_in' AS regproc) THEN typelem END AS element,
+        (SELECT rngsubtype FROM pg_range r
+            WHERE t.oid IN (rngtypid, CAST(to_jsonb(r) ->> 'rngmultitypid' AS oid))) AS bound,
+        scale(CAST(CAST(0 AS money) AS numeric)) AS cents, getdatabaseencoding() AS encoding
+    FROM pg_type t JOIN pg_namespace n ON n.oid = typnamespace WHERE t.oid = %s
+"""
+_KINDS: Final[dict[str, tuple[str, int | None]]] = {
+    **dict.fromkeys(("text", "varchar", "citext"), ("text", None)),
+    **dict.fromkeys(("json", "jsonb"), ("json", None)),
+    **dict.fromkeys(("uuid", "inet", "cidr", "macaddr", "macaddr8", "bit", "varbit", "xml"), ("exact", None)),
+    **{name: (name, None) for name in ("date", "time", "timetz", "timestamp", "timestamptz", "interval")},
+    "bpchar": ("padded", None),
+    "char": ("text", 1),
+    "name": ("text", 63),
+    "bytea": ("bytes", None),
+    "bool": ("boolean", None),
+    "int2": ("integer", 16),
+    "int4": ("integer", 32),
+    "int8": ("integer", 64),
+    "float4": ("float", 32),
+    "float8": ("float", 64),
+    "numeric": ("decimal", None),
+}
+# The first part that is in a declared type decides. Up to DOUB these are SQLite's rules of affinity.
+_KINDS_OF_SQLITE: Final = (
+    ("INT", "integer"), ("CHAR", "text"), ("CLOB", "text"), ("TEXT", "text"), ("BLOB", "bytes"),
+    ("REAL", "float"), ("FLOA", "float"), ("DOUB", "float"),
+    ("BOOL", "boolean"), ("JSON", "loose json"), ("NUM", "number"), ("DEC", "number"), ("", "loose"),
+)  # fmt: skip
+
+
+def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool = False) -> list[Column]:
+    """Those of a table, or the fields of a composite type."""
+    attributes = connection.exec_driver_sql(_ATTRIBUTES, (relation,)).all()
+    types = {each: _type(connection, *each, is_nested) for each in {(row[1], row[2]) for row in attributes}}
+    return [
+        types[oid, modifier]._replace(name=name, is_required=is_required, primary_place=place or 0)
+        for name, oid, modifier, is_required, place in attributes
+    ]
+
+
+def _type(connection: sql.Connection, oid: int, modifier: int, is_nested: bool) -> Column:
+    """is_nested: it is read as a part of another type's text, so no cast applies to it."""
+    found = connection.exec_driver_sql(_TYPE, (modifier, oid)).one()
+    own = Column("", found.shown, "other", cast=found.name.replace("%", "%%"), delimiter=found.typdelim)
+    if found.typtype == "d":
+        return _type(connection, found.typbasetype, found.typtypmod, is_nested)._replace(type=own.type)
+    if found.element:
+        item = _type(connection, found.element, modifier, is_nested)
+        if item.is_array or is_nested:  # given as text
+            return own._replace(is_doubtful=True)
+        return item._replace(type=own.type, cast=f"{item.cast}[]", is_array=True)
+    if found.bound:
+        kind, parts = "range", [_type(connection, found.bound, -1, True)]
+    elif found.typrelid:
+        kind, parts = "composite", of_postgresql(connection, found.typrelid, is_nested=True)
+    else:
+        return own._replace(kind="exact") if found.typtype == "e" else _base(own, found, modifier, is_nested)
+    return own._replace(kind=kind, parts=tuple(parts), is_doubtful=any(part.is_doubtful for part in parts))
+
+
+def _base(own: Column, found: Any, modifier: int, is_nested: bool) -> Column:
+    if found.known == "money" and not is_nested:  # in some locales, money reads "1.25" as 125
+        return own._replace(kind="money", size=found.cents, cast="pg_catalog.numeric")
+    kind, size = _KINDS.get(found.known, ("other", None))
+    if modifier >= 0 and kind == "decimal":  # the scale, as 11 bits with a sign
+        size = ((modifier - 4 & 0x7FF) ^ 0x400) - 0x400
+    elif modifier >= 0 and kind not in ("other", "exact"):
+        size = modifier - 4 if kind in ("text", "padded") else modifier
+    # These encodings have one code for some pairs of characters.
+    is_recoded = kind in ("text", "padded", "json") and found.encoding.startswith("EUC")
+    return own._replace(
+        kind=kind,
+        size=size,
+        counts_bytes=found.known in ("char", "name") or found.encoding == "SQL_ASCII",
+        is_doubtful=kind == "other" or is_recoded or (kind == "interval" and modifier >= 0),
+    )
+
+
+def spelled(key: Column, value: str) -> str:
+    """PostgreSQL's SQL for the one key that a value of this column has. It compares byte by byte."""
+    if key.kind == "bytes":
+        return f"(chr(92) || 'x' || encode({value}, 'hex'))"
+    if key.is_key_part and key.kind.startswith("timestamp"):
+        zone, ending = (" AT TIME ZONE 'UTC'", "Z") if key.kind == "timestamptz" else ("", "")
+        text = f"""replace(to_char({value}{zone}, 'YYYY-MM-DD"T"HH24:MI:SS.US{ending}'), '.000000', '')"""
+    elif key.kind in ("decimal", "money") and key.size is not None:
+        text = f"CAST(round(CAST({value} AS numeric), {key.size}) AS text)"
+    elif key.kind in ("other", "interval"):
+        text = f"concat(CAST({value} AS {key.declared}))"
+    else:  # a cast changes inet
+        text = f"concat({value})" if key.kind == "exact" else f"CAST({value} AS text)"
+    return f'{text} COLLATE "C"'
+
+
+def of_sqlite(connection: sql.Connection, table: str) -> list[Column]:
+    query = 'SELECT name, type, "notnull" AND dflt_value IS NULL, pk FROM pragma_table_info(?)'
+    found = connection.exec_driver_sql(query, (table,)).all()
+    tables = connection.exec_driver_sql("PRAGMA main.table_list")  # unknown where STRICT is
+    is_strict = tables.returns_rows and any(row.name == table and row.strict for row in tables.all())
+    has_one_key = sum(bool(row.pk) for row in found) == 1
+    columns = []
+    for name, declared, is_required, place in found:
+        kind = next(kind for part, kind in _KINDS_OF_SQLITE if part in declared.upper())
+        if not declared or (is_strict and declared.upper() == "ANY"):
+            kind = "untyped"
+        is_rowid = place and has_one_key and declared.upper() == "INTEGER"
+        columns.append(
+            Column(name, declared, kind, is_required=is_required and not is_rowid, primary_place=place)
+        )
+    return columns

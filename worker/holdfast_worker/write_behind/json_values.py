@@ -1,0 +1,57 @@
+"""Reads and writes JSON without a loss of digits, and with the marks of `row_json`."""
+
+from __future__ import annotations
+
+import base64
+import secrets
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT
+
+_DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
+_ENCODER: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=lambda marked: marked.text)
+# The decoder drops white space, so a mark is moved into its string, as text that no writer can guess.
+_BASE64, _TEXT = secrets.token_hex(16), secrets.token_hex(16)
+
+
+class Marked:
+    """A string that stands for `data`. Raises ValueError."""
+
+    def __init__(self, text: str, *, is_base64: bool) -> None:
+        self.text, self.is_base64 = text, is_base64
+        self.data = from_base64(text) if is_base64 else text.encode()
+
+
+def from_base64(text: str) -> bytes:
+    """In either alphabet. Raises ValueError."""
+    return base64.b64decode(text.replace("-", "+").replace("_", "/"), validate=True)
+
+
+def json_text(value: Any) -> str:
+    return _ENCODER.encode(value).decode()
+
+
+def json_value(data: bytes) -> Any:
+    """Raises ValueError."""
+    try:
+        if data.find(b"\r") < 0:
+            return _DECODER.decode(data)
+        for mark, inside in ((AS_BASE64, _BASE64), (AS_TEXT, _TEXT)):
+            data = data.replace(mark + b'"', b'\r"' + inside.encode())
+        return _with_marks(_DECODER.decode(data))
+    except (msgspec.DecodeError, ArithmeticError, RecursionError) as why:
+        raise ValueError(why) from None
+
+
+def _with_marks(value: Any) -> Any:
+    if type(value) is dict:
+        return {_bare(name): _with_marks(item) for name, item in value.items()}
+    if type(value) is str and value.startswith((_BASE64, _TEXT)):
+        return Marked(_bare(value), is_base64=value.startswith(_BASE64))
+    return list(map(_with_marks, value)) if type(value) is list else value
+
+
+def _bare(text: str) -> str:
+    return text.removeprefix(_BASE64).removeprefix(_TEXT)
