@@ -23,7 +23,9 @@ _NUMBER_TO_SQLITE: Final = re.compile(r"\s*[+-]?(\d++\.?\d*|\.\d+)([eE][+-]?\d+)
 _FRACTION: Final = re.compile(r"[.,](\d*[1-9])")
 # Python would take the zone of a date for its time, and a fraction of minutes for one of seconds.
 _MISREAD_TIME: Final = re.compile(r"\d{4}-?\d\d-?\d\d[+-]|(.*[Tt ])?\d\d(:?\d\d)?[.,]")
-_INEXACT_SPAN: Final = re.compile(r"\.\d{6}0*[1-9]|\.0*[1-9]\d*+(?! ?(s|h|min|days?\b|d\b|ago|$))|\de-", re.I)
+_INEXACT_SPAN: Final = re.compile(
+    r"\.\d{6}0*[1-9]|\.0*[1-9]\d*+(?! ?(s|h|min|days?\b|d\b|ago|$))|\de-", re.IGNORECASE
+)
 _PART: Final = r'(?:"(?:[^"\\]|\\.)*+"|\\.|[^"\\,)%s])*+'
 _FIELD: Final = re.compile(rf"({_PART % ''})[,)]", re.DOTALL)
 _OPENING: Final = re.compile(r"[\[(]")

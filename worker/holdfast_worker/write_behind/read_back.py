@@ -49,7 +49,7 @@ class ReadBack:
                 if emptied := [at for at in row.missing if is_filled[at]]:
                     reasons[index] = (
                         f"{self._columns[emptied[0]].label} would be emptied, as the value has no field"
-                        f" {'.'.join(row.missing[emptied[0]])}: write that field, as null to empty the column,"
+                        f" {'.'.join(row.missing[emptied[0]])}: write it, as null to empty the column,"
                         " or give the job --accept missing-as-null"
                     )
         return reasons

@@ -67,6 +67,8 @@ class DefaultSerializer:
         """Whether `loads` has given the value defaults for fields that the data lacks."""
         if self._is_json or data.startswith((TYPED, TAGGED)):
             return False
+        if rows.borrows_defaults(value):
+            return True
         try:
             if (written := rows.write(value)) == data:
                 return False

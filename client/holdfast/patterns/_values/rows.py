@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+import dataclasses
 from datetime import timedelta
 from typing import Any, Final
 
 import msgspec
 
 from holdfast._shared.row_json import AS_BASE64, AS_TEXT
+from holdfast.patterns._values.classes import attributes
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 
@@ -32,6 +34,16 @@ def adds_fields(written: Any, stored: Any) -> bool:
         names = {str(name): item for name, item in stored.items()}
         return any(name not in names or adds_fields(item, names[name]) for name, item in written.items())
     return isinstance(written, list) and isinstance(stored, list) and any(map(adds_fields, written, stored))
+
+
+def borrows_defaults(value: Any) -> bool:
+    """Msgspec leaves the defaults of a dataclass to its class, and writes them only after a `replace`."""
+    if dataclasses.is_dataclass(value):
+        own, names = attributes(value), (field.name for field in dataclasses.fields(value) if field.init)
+        return any(name not in own or borrows_defaults(own[name]) for name in names)
+    if isinstance(value, dict):
+        value = list(value.values())
+    return isinstance(value, list | tuple) and any(map(borrows_defaults, value))
 
 
 def _marked(value: Any) -> Any:
