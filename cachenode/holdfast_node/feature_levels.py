@@ -44,6 +44,7 @@ FEATURES: Final = {
     ),
     5: (
         "the earlier certificates of a name can be revoked without their files",
+        "after a promotion, write-behind knows whether a key or its row is newer",
         "a merge does not prolong times to live",
         "the points of watches stay valid through a split and the merge that undoes it",
         "idempotency keys",
@@ -72,6 +73,7 @@ ROLLOUTS_LEVEL: Final = 4
 DEVICE_SEARCH_LEVEL: Final = 4
 VERSIONS_LEVEL: Final = 4
 DEVICE_CREDENTIALS_LEVEL: Final = 4
+PROMOTED_REVISION_LEVEL: Final = 5
 REAL_TIME_LEVEL: Final = 5
 IDEMPOTENCY_LEVEL: Final = 5
 

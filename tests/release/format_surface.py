@@ -12,6 +12,8 @@ from tests.release.comparing import differences
 
 ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.Seal ahead_ms": 5,
+    "messages holdfast_node.v1.Head promoted_revision": 5,
+    "messages holdfast_node.v1.Head has_unstored_removals": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
     "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
     "messages holdfast_node.v1.DiskReport": 5,

@@ -19,6 +19,7 @@ state.py checks that the source is sealed.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import islice
 from operator import attrgetter
 
@@ -151,7 +152,7 @@ def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: i
     """
     new.stamp_ms, new.level = old.stamp_ms, old.level
     new.revision = new.history.oldest_revision = revision
-    new.mirrored = old.mirrored.cut(KeyRange(start, end))
+    new.mirrored = replace(old.mirrored.cut(KeyRange(start, end)), promoted_revision=0)
     for number, queue in old.queues.items():  # a write may be all that is left of an evicted key
         new.queues[number] = queue.cut(KeyRange(start, end))
         new.queues[number].copy_again(revision)

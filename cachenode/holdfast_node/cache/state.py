@@ -474,6 +474,8 @@ class State:
             return consuming.confirm(space, op) if op.kind == CONFIRM else mirror_steps.write(space, op)
         if space.is_read_only:
             return OpResult(int(Reason.READ_ONLY), message=space.policy.mirror.refusal_text())
+        if op.meaning and space.mirrored.promoted_revision:
+            mirror_steps.note_removals(space, op)
         return consuming.write(space, op) if space.queues else operations.write(space, op)
 
     def _apply_idempotent(self, op: Op | DecodeError, data: bytes, session: Session) -> OpResult:

@@ -93,10 +93,11 @@ class ChangesService:
     ) -> pb.ChangesTakeResponse:
         """Skips the pages that have nothing to confirm, until `answer_at`."""
         namespace, incarnation, times = request.namespace, self._context.incarnation, []
-        is_any_fenced = False
+        is_any_fenced, passed = False, []
         async with aclosing(self._queues.pages(namespace, take, call)) as pages:
             async for page, complete_ms, is_fenced in pages:
                 times.append(complete_ms)
+                passed.append(cache_pb2.RangeRevision(places=page.places, revision=page.revision))
                 is_any_fenced |= is_fenced
                 if page.changes or page.is_copy or self._context.now() >= answer_at:
                     break
@@ -108,6 +109,7 @@ class ChangesService:
             incarnation=incarnation,
             complete_ms=min(times),
             is_fenced=is_any_fenced,
+            skipped=passed[:-1],
             consumer_id=take.consumer,
         )
         response.MergeFromString(page.SerializeToString())  # a copy would make an object for each change

@@ -80,6 +80,8 @@ class Head(_message.Message):
     QUEUES_FIELD_NUMBER: _builtins.int
     MIRRORED_FIELD_NUMBER: _builtins.int
     RENEWED_MS_FIELD_NUMBER: _builtins.int
+    PROMOTED_REVISION_FIELD_NUMBER: _builtins.int
+    HAS_UNSTORED_REMOVALS_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of all chunks. A reader that does not know it refuses the snapshot."""
     revision: _builtins.int
@@ -99,6 +101,9 @@ class Head(_message.Message):
     """The feature level of the group. Above 0 only in format 4."""
     renewed_ms: _builtins.int
     """Level 4. Of a source: when its lease on writes was last renewed, by the group's clock."""
+    promoted_revision: _builtins.int
+    """Level 5. Of a promoted mirror, as in holdfast.v1.MirrorRange."""
+    has_unstored_removals: _builtins.bool
     @_builtins.property
     def policy(self) -> _command_pb2.Policy: ...
     @_builtins.property
@@ -139,10 +144,12 @@ class Head(_message.Message):
         queues: _abc.Iterable[Global___Queue] | None = ...,
         mirrored: _abc.Iterable[Global___CopiedRange] | None = ...,
         renewed_ms: _builtins.int = ...,
+        promoted_revision: _builtins.int = ...,
+        has_unstored_removals: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "level", b"level", "mirrored", b"mirrored", "oldest_revision", b"oldest_revision", "policy", b"policy", "queues", b"queues", "renewed_ms", b"renewed_ms", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "has_unstored_removals", b"has_unstored_removals", "level", b"level", "mirrored", b"mirrored", "oldest_revision", b"oldest_revision", "policy", b"policy", "promoted_revision", b"promoted_revision", "queues", b"queues", "renewed_ms", b"renewed_ms", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -149,7 +149,7 @@ func (x MirrorStep_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MirrorStep_Action.Descriptor instead.
 func (MirrorStep_Action) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77, 0}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78, 0}
 }
 
 // A key, as bytes or as text.
@@ -4522,9 +4522,16 @@ type MirrorRange struct {
 	// At most so long ago, by this cluster's clock.
 	AgeMs uint64 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// In this shard.
-	Keys          uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The revision that the promotion gave to all keys. 0: there was none, it was below feature level 5, or the cluster
+	// was recovered since.
+	PromotedRevision uint64 `protobuf:"varint,6,opt,name=promoted_revision,json=promotedRevision,proto3" json:"promoted_revision,omitempty"`
+	// With `promoted_revision`: as of which revisions of the source it had its keys then, in order. Empty: not known.
+	Parts []*RangeRevision `protobuf:"bytes,7,rep,name=parts,proto3" json:"parts,omitempty"`
+	// With `promoted_revision`: since then a key was removed that no consumer stored.
+	HasUnstoredRemovals bool `protobuf:"varint,8,opt,name=has_unstored_removals,json=hasUnstoredRemovals,proto3" json:"has_unstored_removals,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *MirrorRange) Reset() {
@@ -4592,6 +4599,80 @@ func (x *MirrorRange) GetKeys() uint64 {
 	return 0
 }
 
+func (x *MirrorRange) GetPromotedRevision() uint64 {
+	if x != nil {
+		return x.PromotedRevision
+	}
+	return 0
+}
+
+func (x *MirrorRange) GetParts() []*RangeRevision {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *MirrorRange) GetHasUnstoredRemovals() bool {
+	if x != nil {
+		return x.HasUnstoredRemovals
+	}
+	return false
+}
+
+// A range of places at one revision of its shard.
+type RangeRevision struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Places        *Places                `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RangeRevision) Reset() {
+	*x = RangeRevision{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RangeRevision) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RangeRevision) ProtoMessage() {}
+
+func (x *RangeRevision) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RangeRevision.ProtoReflect.Descriptor instead.
+func (*RangeRevision) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *RangeRevision) GetPlaces() *Places {
+	if x != nil {
+		return x.Places
+	}
+	return nil
+}
+
+func (x *RangeRevision) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 // The shard map.
 type ShardMap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4605,7 +4686,7 @@ type ShardMap struct {
 
 func (x *ShardMap) Reset() {
 	*x = ShardMap{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4617,7 +4698,7 @@ func (x *ShardMap) String() string {
 func (*ShardMap) ProtoMessage() {}
 
 func (x *ShardMap) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4630,7 +4711,7 @@ func (x *ShardMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
 func (*ShardMap) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ShardMap) GetEpoch() uint64 {
@@ -4685,7 +4766,7 @@ type StreamRequest struct {
 
 func (x *StreamRequest) Reset() {
 	*x = StreamRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4697,7 +4778,7 @@ func (x *StreamRequest) String() string {
 func (*StreamRequest) ProtoMessage() {}
 
 func (x *StreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4710,7 +4791,7 @@ func (x *StreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRequest.ProtoReflect.Descriptor instead.
 func (*StreamRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StreamRequest) GetHello() *Hello {
@@ -4817,7 +4898,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4829,7 +4910,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4842,7 +4923,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Hello) GetSession() []byte {
@@ -4893,7 +4974,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4905,7 +4986,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4918,7 +4999,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Operation) GetSequence() uint64 {
@@ -5161,7 +5242,7 @@ type GetMany struct {
 
 func (x *GetMany) Reset() {
 	*x = GetMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +5254,7 @@ func (x *GetMany) String() string {
 func (*GetMany) ProtoMessage() {}
 
 func (x *GetMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +5267,7 @@ func (x *GetMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMany.ProtoReflect.Descriptor instead.
 func (*GetMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetMany) GetKeys() [][]byte {
@@ -5226,7 +5307,7 @@ type PutMany struct {
 
 func (x *PutMany) Reset() {
 	*x = PutMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5238,7 +5319,7 @@ func (x *PutMany) String() string {
 func (*PutMany) ProtoMessage() {}
 
 func (x *PutMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5251,7 +5332,7 @@ func (x *PutMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMany.ProtoReflect.Descriptor instead.
 func (*PutMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PutMany) GetKeys() [][]byte {
@@ -5303,7 +5384,7 @@ type OperationTrace struct {
 
 func (x *OperationTrace) Reset() {
 	*x = OperationTrace{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5315,7 +5396,7 @@ func (x *OperationTrace) String() string {
 func (*OperationTrace) ProtoMessage() {}
 
 func (x *OperationTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5328,7 +5409,7 @@ func (x *OperationTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationTrace.ProtoReflect.Descriptor instead.
 func (*OperationTrace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *OperationTrace) GetSequence() uint64 {
@@ -5371,7 +5452,7 @@ type StreamResponse struct {
 
 func (x *StreamResponse) Reset() {
 	*x = StreamResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5383,7 +5464,7 @@ func (x *StreamResponse) String() string {
 func (*StreamResponse) ProtoMessage() {}
 
 func (x *StreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5396,7 +5477,7 @@ func (x *StreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamResponse.ProtoReflect.Descriptor instead.
 func (*StreamResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StreamResponse) GetWelcome() *Welcome {
@@ -5470,7 +5551,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5482,7 +5563,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5495,7 +5576,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -5601,7 +5682,7 @@ type GroupStamp struct {
 
 func (x *GroupStamp) Reset() {
 	*x = GroupStamp{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5613,7 +5694,7 @@ func (x *GroupStamp) String() string {
 func (*GroupStamp) ProtoMessage() {}
 
 func (x *GroupStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5626,7 +5707,7 @@ func (x *GroupStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStamp.ProtoReflect.Descriptor instead.
 func (*GroupStamp) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GroupStamp) GetGroup() uint64 {
@@ -5656,7 +5737,7 @@ type StoredPrefixes struct {
 
 func (x *StoredPrefixes) Reset() {
 	*x = StoredPrefixes{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5749,7 @@ func (x *StoredPrefixes) String() string {
 func (*StoredPrefixes) ProtoMessage() {}
 
 func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5762,7 @@ func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefixes.ProtoReflect.Descriptor instead.
 func (*StoredPrefixes) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *StoredPrefixes) GetEpoch() uint64 {
@@ -5709,7 +5790,7 @@ type StoredPrefix struct {
 
 func (x *StoredPrefix) Reset() {
 	*x = StoredPrefix{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +5802,7 @@ func (x *StoredPrefix) String() string {
 func (*StoredPrefix) ProtoMessage() {}
 
 func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +5815,7 @@ func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefix.ProtoReflect.Descriptor instead.
 func (*StoredPrefix) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StoredPrefix) GetNamespace() string {
@@ -5781,7 +5862,7 @@ type Answers struct {
 
 func (x *Answers) Reset() {
 	*x = Answers{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5793,7 +5874,7 @@ func (x *Answers) String() string {
 func (*Answers) ProtoMessage() {}
 
 func (x *Answers) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5806,7 +5887,7 @@ func (x *Answers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answers.ProtoReflect.Descriptor instead.
 func (*Answers) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Answers) GetResults() []*Result {
@@ -5896,7 +5977,7 @@ type ManyResults struct {
 
 func (x *ManyResults) Reset() {
 	*x = ManyResults{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5908,7 +5989,7 @@ func (x *ManyResults) String() string {
 func (*ManyResults) ProtoMessage() {}
 
 func (x *ManyResults) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5921,7 +6002,7 @@ func (x *ManyResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManyResults.ProtoReflect.Descriptor instead.
 func (*ManyResults) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ManyResults) GetRevisions() []uint64 {
@@ -5971,7 +6052,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5983,7 +6064,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5996,7 +6077,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *WatchRequest) GetWatch() uint64 {
@@ -6099,7 +6180,7 @@ type WatchStart struct {
 
 func (x *WatchStart) Reset() {
 	*x = WatchStart{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6111,7 +6192,7 @@ func (x *WatchStart) String() string {
 func (*WatchStart) ProtoMessage() {}
 
 func (x *WatchStart) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6124,7 +6205,7 @@ func (x *WatchStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchStart.ProtoReflect.Descriptor instead.
 func (*WatchStart) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *WatchStart) GetNamespace() string {
@@ -6214,7 +6295,7 @@ type WatchPoint struct {
 
 func (x *WatchPoint) Reset() {
 	*x = WatchPoint{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6226,7 +6307,7 @@ func (x *WatchPoint) String() string {
 func (*WatchPoint) ProtoMessage() {}
 
 func (x *WatchPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6239,7 +6320,7 @@ func (x *WatchPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPoint.ProtoReflect.Descriptor instead.
 func (*WatchPoint) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WatchPoint) GetGroup() uint64 {
@@ -6278,7 +6359,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6290,7 +6371,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6303,7 +6384,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
 }
 
 // Asks how fresh the watches of this stream are. Each one for which the node can prove it gets a response with `probe`
@@ -6318,7 +6399,7 @@ type WatchProbe struct {
 
 func (x *WatchProbe) Reset() {
 	*x = WatchProbe{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6330,7 +6411,7 @@ func (x *WatchProbe) String() string {
 func (*WatchProbe) ProtoMessage() {}
 
 func (x *WatchProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[72]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6343,7 +6424,7 @@ func (x *WatchProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProbe.ProtoReflect.Descriptor instead.
 func (*WatchProbe) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{72}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WatchProbe) GetId() uint64 {
@@ -6385,7 +6466,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6397,7 +6478,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[73]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6410,7 +6491,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{73}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WatchResponse) GetWatch() uint64 {
@@ -6509,7 +6590,7 @@ type Take struct {
 
 func (x *Take) Reset() {
 	*x = Take{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6521,7 +6602,7 @@ func (x *Take) String() string {
 func (*Take) ProtoMessage() {}
 
 func (x *Take) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[74]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6534,7 +6615,7 @@ func (x *Take) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Take.ProtoReflect.Descriptor instead.
 func (*Take) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{74}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Take) GetConsumer() uint64 {
@@ -6594,7 +6675,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6606,7 +6687,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[75]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6619,7 +6700,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{75}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ChangePage) GetChanges() []*Change {
@@ -6675,7 +6756,7 @@ type Confirm struct {
 
 func (x *Confirm) Reset() {
 	*x = Confirm{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6687,7 +6768,7 @@ func (x *Confirm) String() string {
 func (*Confirm) ProtoMessage() {}
 
 func (x *Confirm) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[76]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6700,7 +6781,7 @@ func (x *Confirm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirm.ProtoReflect.Descriptor instead.
 func (*Confirm) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{76}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Confirm) GetConsumer() uint64 {
@@ -6758,7 +6839,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6770,7 +6851,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[77]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6783,7 +6864,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{77}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *MirrorStep) GetAction() MirrorStep_Action {
@@ -6861,7 +6942,7 @@ type MirrorStepResult struct {
 
 func (x *MirrorStepResult) Reset() {
 	*x = MirrorStepResult{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6873,7 +6954,7 @@ func (x *MirrorStepResult) String() string {
 func (*MirrorStepResult) ProtoMessage() {}
 
 func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[78]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6886,7 +6967,7 @@ func (x *MirrorStepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStepResult.ProtoReflect.Descriptor instead.
 func (*MirrorStepResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{78}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *MirrorStepResult) GetNext() []byte {
@@ -7321,14 +7402,20 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"RefusedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x19\n" +
-	"\bkey_text\x18\x03 \x01(\tR\akeyText\"\xa3\x01\n" +
+	"\bkey_text\x18\x03 \x01(\tR\akeyText\"\xb6\x02\n" +
 	"\vMirrorRange\x12+\n" +
 	"\x06places\x18\x01 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x1b\n" +
 	"\tis_copied\x18\x02 \x01(\bR\bisCopied\x12\x1f\n" +
 	"\vcomplete_ms\x18\x03 \x01(\x04R\n" +
 	"completeMs\x12\x15\n" +
 	"\x06age_ms\x18\x04 \x01(\x04R\x05ageMs\x12\x12\n" +
-	"\x04keys\x18\x05 \x01(\x04R\x04keys\"L\n" +
+	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12+\n" +
+	"\x11promoted_revision\x18\x06 \x01(\x04R\x10promotedRevision\x120\n" +
+	"\x05parts\x18\a \x03(\v2\x1a.holdfast.v1.RangeRevisionR\x05parts\x122\n" +
+	"\x15has_unstored_removals\x18\b \x01(\bR\x13hasUnstoredRemovals\"X\n" +
+	"\rRangeRevision\x12+\n" +
+	"\x06places\x18\x01 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"L\n" +
 	"\bShardMap\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12*\n" +
 	"\x06shards\x18\x02 \x03(\v2\x12.holdfast.v1.ShardR\x06shards\"\xe5\x03\n" +
@@ -7572,7 +7659,7 @@ func file_holdfast_v1_cache_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cache_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
+var file_holdfast_v1_cache_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
 var file_holdfast_v1_cache_proto_goTypes = []any{
 	(Event_Kind)(0),               // 0: holdfast.v1.Event.Kind
 	(MirrorStep_Action)(0),        // 1: holdfast.v1.MirrorStep.Action
@@ -7630,43 +7717,44 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*Change)(nil),                // 53: holdfast.v1.Change
 	(*RefusedKey)(nil),            // 54: holdfast.v1.RefusedKey
 	(*MirrorRange)(nil),           // 55: holdfast.v1.MirrorRange
-	(*ShardMap)(nil),              // 56: holdfast.v1.ShardMap
-	(*StreamRequest)(nil),         // 57: holdfast.v1.StreamRequest
-	(*Hello)(nil),                 // 58: holdfast.v1.Hello
-	(*Operation)(nil),             // 59: holdfast.v1.Operation
-	(*GetMany)(nil),               // 60: holdfast.v1.GetMany
-	(*PutMany)(nil),               // 61: holdfast.v1.PutMany
-	(*OperationTrace)(nil),        // 62: holdfast.v1.OperationTrace
-	(*StreamResponse)(nil),        // 63: holdfast.v1.StreamResponse
-	(*Welcome)(nil),               // 64: holdfast.v1.Welcome
-	(*GroupStamp)(nil),            // 65: holdfast.v1.GroupStamp
-	(*StoredPrefixes)(nil),        // 66: holdfast.v1.StoredPrefixes
-	(*StoredPrefix)(nil),          // 67: holdfast.v1.StoredPrefix
-	(*Answers)(nil),               // 68: holdfast.v1.Answers
-	(*ManyResults)(nil),           // 69: holdfast.v1.ManyResults
-	(*WatchRequest)(nil),          // 70: holdfast.v1.WatchRequest
-	(*WatchStart)(nil),            // 71: holdfast.v1.WatchStart
-	(*WatchPoint)(nil),            // 72: holdfast.v1.WatchPoint
-	(*WatchCancel)(nil),           // 73: holdfast.v1.WatchCancel
-	(*WatchProbe)(nil),            // 74: holdfast.v1.WatchProbe
-	(*WatchResponse)(nil),         // 75: holdfast.v1.WatchResponse
-	(*Take)(nil),                  // 76: holdfast.v1.Take
-	(*ChangePage)(nil),            // 77: holdfast.v1.ChangePage
-	(*Confirm)(nil),               // 78: holdfast.v1.Confirm
-	(*MirrorStep)(nil),            // 79: holdfast.v1.MirrorStep
-	(*MirrorStepResult)(nil),      // 80: holdfast.v1.MirrorStepResult
-	(*Token)(nil),                 // 81: holdfast.v1.Token
-	(Level)(0),                    // 82: holdfast.v1.Level
-	(*Error)(nil),                 // 83: holdfast.v1.Error
-	(*Shard)(nil),                 // 84: holdfast.v1.Shard
-	(*TokenEntry)(nil),            // 85: holdfast.v1.TokenEntry
-	(*Mirror)(nil),                // 86: holdfast.v1.Mirror
+	(*RangeRevision)(nil),         // 56: holdfast.v1.RangeRevision
+	(*ShardMap)(nil),              // 57: holdfast.v1.ShardMap
+	(*StreamRequest)(nil),         // 58: holdfast.v1.StreamRequest
+	(*Hello)(nil),                 // 59: holdfast.v1.Hello
+	(*Operation)(nil),             // 60: holdfast.v1.Operation
+	(*GetMany)(nil),               // 61: holdfast.v1.GetMany
+	(*PutMany)(nil),               // 62: holdfast.v1.PutMany
+	(*OperationTrace)(nil),        // 63: holdfast.v1.OperationTrace
+	(*StreamResponse)(nil),        // 64: holdfast.v1.StreamResponse
+	(*Welcome)(nil),               // 65: holdfast.v1.Welcome
+	(*GroupStamp)(nil),            // 66: holdfast.v1.GroupStamp
+	(*StoredPrefixes)(nil),        // 67: holdfast.v1.StoredPrefixes
+	(*StoredPrefix)(nil),          // 68: holdfast.v1.StoredPrefix
+	(*Answers)(nil),               // 69: holdfast.v1.Answers
+	(*ManyResults)(nil),           // 70: holdfast.v1.ManyResults
+	(*WatchRequest)(nil),          // 71: holdfast.v1.WatchRequest
+	(*WatchStart)(nil),            // 72: holdfast.v1.WatchStart
+	(*WatchPoint)(nil),            // 73: holdfast.v1.WatchPoint
+	(*WatchCancel)(nil),           // 74: holdfast.v1.WatchCancel
+	(*WatchProbe)(nil),            // 75: holdfast.v1.WatchProbe
+	(*WatchResponse)(nil),         // 76: holdfast.v1.WatchResponse
+	(*Take)(nil),                  // 77: holdfast.v1.Take
+	(*ChangePage)(nil),            // 78: holdfast.v1.ChangePage
+	(*Confirm)(nil),               // 79: holdfast.v1.Confirm
+	(*MirrorStep)(nil),            // 80: holdfast.v1.MirrorStep
+	(*MirrorStepResult)(nil),      // 81: holdfast.v1.MirrorStepResult
+	(*Token)(nil),                 // 82: holdfast.v1.Token
+	(Level)(0),                    // 83: holdfast.v1.Level
+	(*Error)(nil),                 // 84: holdfast.v1.Error
+	(*Shard)(nil),                 // 85: holdfast.v1.Shard
+	(*TokenEntry)(nil),            // 86: holdfast.v1.TokenEntry
+	(*Mirror)(nil),                // 87: holdfast.v1.Mirror
 }
 var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	2,   // 0: holdfast.v1.GetRequest.key:type_name -> holdfast.v1.Key
 	4,   // 1: holdfast.v1.GetRequest.get:type_name -> holdfast.v1.Get
-	81,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
-	82,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
+	82,  // 2: holdfast.v1.GetRequest.token:type_name -> holdfast.v1.Token
+	83,  // 3: holdfast.v1.Get.level:type_name -> holdfast.v1.Level
 	22,  // 4: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
 	21,  // 5: holdfast.v1.GetResponse.item:type_name -> holdfast.v1.KeyValue
 	2,   // 6: holdfast.v1.PutRequest.key:type_name -> holdfast.v1.Key
@@ -7690,18 +7778,18 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	19,  // 24: holdfast.v1.TouchRequest.touch:type_name -> holdfast.v1.Touch
 	50,  // 25: holdfast.v1.TouchRequest.request_id:type_name -> holdfast.v1.RequestId
 	22,  // 26: holdfast.v1.TouchResponse.header:type_name -> holdfast.v1.Header
-	82,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
-	81,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
+	83,  // 27: holdfast.v1.Header.level:type_name -> holdfast.v1.Level
+	82,  // 28: holdfast.v1.Header.token:type_name -> holdfast.v1.Token
 	24,  // 29: holdfast.v1.ScanRequest.scan:type_name -> holdfast.v1.Scan
-	81,  // 30: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
+	82,  // 30: holdfast.v1.ScanRequest.token:type_name -> holdfast.v1.Token
 	25,  // 31: holdfast.v1.Scan.range:type_name -> holdfast.v1.KeyRange
-	82,  // 32: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
+	83,  // 32: holdfast.v1.Scan.level:type_name -> holdfast.v1.Level
 	28,  // 33: holdfast.v1.KeyRange.places:type_name -> holdfast.v1.Places
 	22,  // 34: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
 	27,  // 35: holdfast.v1.ScanResponse.page:type_name -> holdfast.v1.ScanPage
 	21,  // 36: holdfast.v1.ScanPage.items:type_name -> holdfast.v1.KeyValue
 	4,   // 37: holdfast.v1.GetManyRequest.get:type_name -> holdfast.v1.Get
-	81,  // 38: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
+	82,  // 38: holdfast.v1.GetManyRequest.token:type_name -> holdfast.v1.Token
 	22,  // 39: holdfast.v1.GetManyResponse.header:type_name -> holdfast.v1.Header
 	34,  // 40: holdfast.v1.GetManyResponse.results:type_name -> holdfast.v1.Result
 	32,  // 41: holdfast.v1.PutManyRequest.rows:type_name -> holdfast.v1.PutRow
@@ -7709,11 +7797,11 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	7,   // 43: holdfast.v1.PutRow.put:type_name -> holdfast.v1.Put
 	22,  // 44: holdfast.v1.PutManyResponse.header:type_name -> holdfast.v1.Header
 	34,  // 45: holdfast.v1.PutManyResponse.results:type_name -> holdfast.v1.Result
-	83,  // 46: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
+	84,  // 46: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
 	27,  // 47: holdfast.v1.Result.page:type_name -> holdfast.v1.ScanPage
 	43,  // 48: holdfast.v1.Result.txn:type_name -> holdfast.v1.TxnResult
-	69,  // 49: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
-	77,  // 50: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
+	70,  // 49: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
+	78,  // 50: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
 	36,  // 51: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
 	39,  // 52: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
 	50,  // 53: holdfast.v1.TxnRequest.request_id:type_name -> holdfast.v1.RequestId
@@ -7745,91 +7833,93 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	2,   // 79: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
 	0,   // 80: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
 	28,  // 81: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
-	84,  // 82: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
-	58,  // 83: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
-	59,  // 84: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
-	81,  // 85: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
-	62,  // 86: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
-	4,   // 87: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
-	7,   // 88: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
-	10,  // 89: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
-	13,  // 90: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
-	16,  // 91: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
-	19,  // 92: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
-	24,  // 93: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
-	36,  // 94: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
-	60,  // 95: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
-	61,  // 96: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
-	76,  // 97: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
-	78,  // 98: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
-	79,  // 99: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
-	4,   // 100: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
-	64,  // 101: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
-	68,  // 102: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
-	66,  // 103: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
-	56,  // 104: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
-	65,  // 105: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
-	66,  // 106: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
-	67,  // 107: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
-	34,  // 108: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
-	85,  // 109: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
-	82,  // 110: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
-	83,  // 111: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
-	71,  // 112: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
-	73,  // 113: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	74,  // 114: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
-	25,  // 115: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
-	72,  // 116: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
-	46,  // 117: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
-	72,  // 118: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
-	83,  // 119: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
-	75,  // 120: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
-	28,  // 121: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
-	53,  // 122: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
-	28,  // 123: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
-	28,  // 124: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
-	54,  // 125: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
-	1,   // 126: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
-	28,  // 127: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
-	86,  // 128: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
-	53,  // 129: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
-	53,  // 130: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
-	55,  // 131: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
-	3,   // 132: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
-	6,   // 133: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
-	9,   // 134: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
-	12,  // 135: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
-	15,  // 136: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
-	18,  // 137: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
-	23,  // 138: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
-	35,  // 139: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
-	29,  // 140: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
-	31,  // 141: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
-	47,  // 142: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
-	51,  // 143: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
-	57,  // 144: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
-	44,  // 145: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
-	70,  // 146: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
-	5,   // 147: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
-	8,   // 148: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
-	11,  // 149: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
-	14,  // 150: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
-	17,  // 151: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
-	20,  // 152: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
-	26,  // 153: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
-	42,  // 154: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
-	30,  // 155: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
-	33,  // 156: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
-	48,  // 157: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
-	52,  // 158: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
-	63,  // 159: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
-	45,  // 160: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
-	75,  // 161: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
-	147, // [147:162] is the sub-list for method output_type
-	132, // [132:147] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	56,  // 82: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
+	28,  // 83: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
+	85,  // 84: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
+	59,  // 85: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
+	60,  // 86: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
+	82,  // 87: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
+	63,  // 88: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
+	4,   // 89: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
+	7,   // 90: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
+	10,  // 91: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
+	13,  // 92: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
+	16,  // 93: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
+	19,  // 94: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
+	24,  // 95: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
+	36,  // 96: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
+	61,  // 97: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
+	62,  // 98: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
+	77,  // 99: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
+	79,  // 100: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
+	80,  // 101: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
+	4,   // 102: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
+	65,  // 103: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
+	69,  // 104: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
+	67,  // 105: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
+	57,  // 106: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
+	66,  // 107: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
+	67,  // 108: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
+	68,  // 109: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
+	34,  // 110: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
+	86,  // 111: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
+	83,  // 112: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
+	84,  // 113: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
+	72,  // 114: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
+	74,  // 115: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	75,  // 116: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
+	25,  // 117: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
+	73,  // 118: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
+	46,  // 119: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
+	73,  // 120: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
+	84,  // 121: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
+	76,  // 122: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
+	28,  // 123: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
+	53,  // 124: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
+	28,  // 125: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
+	28,  // 126: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
+	54,  // 127: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
+	1,   // 128: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
+	28,  // 129: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
+	87,  // 130: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
+	53,  // 131: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
+	53,  // 132: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
+	55,  // 133: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
+	3,   // 134: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
+	6,   // 135: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
+	9,   // 136: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
+	12,  // 137: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
+	15,  // 138: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
+	18,  // 139: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
+	23,  // 140: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
+	35,  // 141: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
+	29,  // 142: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
+	31,  // 143: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
+	47,  // 144: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
+	51,  // 145: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
+	58,  // 146: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
+	44,  // 147: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
+	71,  // 148: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
+	5,   // 149: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
+	8,   // 150: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
+	11,  // 151: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
+	14,  // 152: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
+	17,  // 153: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
+	20,  // 154: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
+	26,  // 155: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
+	42,  // 156: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
+	30,  // 157: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
+	33,  // 158: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
+	48,  // 159: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
+	52,  // 160: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
+	64,  // 161: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
+	45,  // 162: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
+	76,  // 163: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
+	149, // [149:164] is the sub-list for method output_type
+	134, // [134:149] is the sub-list for method input_type
+	134, // [134:134] is the sub-list for extension type_name
+	134, // [134:134] is the sub-list for extension extendee
+	0,   // [0:134] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cache_proto_init() }
@@ -7887,7 +7977,7 @@ func file_holdfast_v1_cache_proto_init() {
 	file_holdfast_v1_cache_proto_msgTypes[42].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[44].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[51].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[57].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[58].OneofWrappers = []any{
 		(*Operation_Get)(nil),
 		(*Operation_Put)(nil),
 		(*Operation_Delete)(nil),
@@ -7902,20 +7992,20 @@ func file_holdfast_v1_cache_proto_init() {
 		(*Operation_Confirm)(nil),
 		(*Operation_MirrorStep)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[66].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[68].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[67].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[69].OneofWrappers = []any{
 		(*WatchRequest_Start)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Probe)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[69].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[70].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cache_proto_rawDesc), len(file_holdfast_v1_cache_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   79,
+			NumMessages:   80,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

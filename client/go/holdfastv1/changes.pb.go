@@ -206,7 +206,9 @@ type ChangesTakeResponse struct {
 	Middle []byte `protobuf:"bytes,16,opt,name=middle,proto3" json:"middle,omitempty"`
 	// The namespace refuses writes because a mirror may have taken over. So the page may lack any number of changes that
 	// were made there.
-	IsFenced      bool `protobuf:"varint,17,opt,name=is_fenced,json=isFenced,proto3" json:"is_fenced,omitempty"`
+	IsFenced bool `protobuf:"varint,17,opt,name=is_fenced,json=isFenced,proto3" json:"is_fenced,omitempty"`
+	// The ranges between `from` and `places`, in which nothing was queued. Nodes of 0.3.0 do not name them.
+	Skipped       []*RangeRevision `protobuf:"bytes,30,rep,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -323,6 +325,13 @@ func (x *ChangesTakeResponse) GetIsFenced() bool {
 		return x.IsFenced
 	}
 	return false
+}
+
+func (x *ChangesTakeResponse) GetSkipped() []*RangeRevision {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
 }
 
 type ChangesConfirmRequest struct {
@@ -561,7 +570,7 @@ const file_holdfast_v1_changes_proto_rawDesc = "" +
 	"consumerId\x12 \n" +
 	"\vincarnation\x18\f \x01(\x04R\vincarnation\x12\x1d\n" +
 	"\n" +
-	"page_bytes\x18\x10 \x01(\rR\tpageBytes\"\x8b\x03\n" +
+	"page_bytes\x18\x10 \x01(\rR\tpageBytes\"\xc1\x03\n" +
 	"\x13ChangesTakeResponse\x12-\n" +
 	"\achanges\x18\x01 \x03(\v2\x13.holdfast.v1.ChangeR\achanges\x12+\n" +
 	"\x06places\x18\x02 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x17\n" +
@@ -576,7 +585,8 @@ const file_holdfast_v1_changes_proto_rawDesc = "" +
 	"\tconfirmed\x18\t \x01(\x04R\tconfirmed\x12\x1a\n" +
 	"\brevision\x18\x0f \x01(\x04R\brevision\x12\x16\n" +
 	"\x06middle\x18\x10 \x01(\fR\x06middle\x12\x1b\n" +
-	"\tis_fenced\x18\x11 \x01(\bR\bisFenced\"\x84\x01\n" +
+	"\tis_fenced\x18\x11 \x01(\bR\bisFenced\x124\n" +
+	"\askipped\x18\x1e \x03(\v2\x1a.holdfast.v1.RangeRevisionR\askipped\"\x84\x01\n" +
 	"\x15ChangesConfirmRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\areceipt\x18\x02 \x01(\fR\areceipt\x123\n" +
@@ -618,23 +628,25 @@ var file_holdfast_v1_changes_proto_goTypes = []any{
 	(*RefusedKey)(nil),             // 6: holdfast.v1.RefusedKey
 	(*Change)(nil),                 // 7: holdfast.v1.Change
 	(*Places)(nil),                 // 8: holdfast.v1.Places
+	(*RangeRevision)(nil),          // 9: holdfast.v1.RangeRevision
 }
 var file_holdfast_v1_changes_proto_depIdxs = []int32{
 	6, // 0: holdfast.v1.ChangesTakeRequest.refusals:type_name -> holdfast.v1.RefusedKey
 	7, // 1: holdfast.v1.ChangesTakeResponse.changes:type_name -> holdfast.v1.Change
 	8, // 2: holdfast.v1.ChangesTakeResponse.places:type_name -> holdfast.v1.Places
-	6, // 3: holdfast.v1.ChangesConfirmRequest.refusals:type_name -> holdfast.v1.RefusedKey
-	0, // 4: holdfast.v1.Changes.Take:input_type -> holdfast.v1.ChangesTakeRequest
-	2, // 5: holdfast.v1.Changes.Confirm:input_type -> holdfast.v1.ChangesConfirmRequest
-	4, // 6: holdfast.v1.Changes.Wait:input_type -> holdfast.v1.ChangesWaitRequest
-	1, // 7: holdfast.v1.Changes.Take:output_type -> holdfast.v1.ChangesTakeResponse
-	3, // 8: holdfast.v1.Changes.Confirm:output_type -> holdfast.v1.ChangesConfirmResponse
-	5, // 9: holdfast.v1.Changes.Wait:output_type -> holdfast.v1.ChangesWaitResponse
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	9, // 3: holdfast.v1.ChangesTakeResponse.skipped:type_name -> holdfast.v1.RangeRevision
+	6, // 4: holdfast.v1.ChangesConfirmRequest.refusals:type_name -> holdfast.v1.RefusedKey
+	0, // 5: holdfast.v1.Changes.Take:input_type -> holdfast.v1.ChangesTakeRequest
+	2, // 6: holdfast.v1.Changes.Confirm:input_type -> holdfast.v1.ChangesConfirmRequest
+	4, // 7: holdfast.v1.Changes.Wait:input_type -> holdfast.v1.ChangesWaitRequest
+	1, // 8: holdfast.v1.Changes.Take:output_type -> holdfast.v1.ChangesTakeResponse
+	3, // 9: holdfast.v1.Changes.Confirm:output_type -> holdfast.v1.ChangesConfirmResponse
+	5, // 10: holdfast.v1.Changes.Wait:output_type -> holdfast.v1.ChangesWaitResponse
+	8, // [8:11] is the sub-list for method output_type
+	5, // [5:8] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_changes_proto_init() }

@@ -62,8 +62,8 @@ type MirrorsClient interface {
 	// minute; after an interruption the namespace refuses writes until the call is repeated.
 	//
 	// The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
-	// handover without loss it must also apply all that the source has queued, and end the rollouts there, because
-	// their jobs are not mirrored.
+	// handover without loss it must also apply all that the source has queued, end the rollouts there, and wait for the
+	// consumers that store, because neither jobs nor queues are mirrored.
 	Promote(ctx context.Context, in *MirrorsPromoteRequest, opts ...grpc.CallOption) (*MirrorsPromoteResponse, error)
 	// Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
 	// queued. `silence_ms` is refused while a mirror in a cluster of another name has it.
@@ -175,8 +175,8 @@ type MirrorsServer interface {
 	// minute; after an interruption the namespace refuses writes until the call is repeated.
 	//
 	// The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
-	// handover without loss it must also apply all that the source has queued, and end the rollouts there, because
-	// their jobs are not mirrored.
+	// handover without loss it must also apply all that the source has queued, end the rollouts there, and wait for the
+	// consumers that store, because neither jobs nor queues are mirrored.
 	Promote(context.Context, *MirrorsPromoteRequest) (*MirrorsPromoteResponse, error)
 	// Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
 	// queued. `silence_ms` is refused while a mirror in a cluster of another name has it.

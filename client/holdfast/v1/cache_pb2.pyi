@@ -2213,6 +2213,9 @@ class MirrorRange(_message.Message):
     COMPLETE_MS_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
+    PROMOTED_REVISION_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    HAS_UNSTORED_REMOVALS_FIELD_NUMBER: _builtins.int
     is_copied: _builtins.bool
     """False: its first copy is not complete, and the times are 0."""
     complete_ms: _builtins.int
@@ -2221,8 +2224,18 @@ class MirrorRange(_message.Message):
     """At most so long ago, by this cluster's clock."""
     keys: _builtins.int
     """In this shard."""
+    promoted_revision: _builtins.int
+    """The revision that the promotion gave to all keys. 0: there was none, it was below feature level 5, or the cluster
+    was recovered since.
+    """
+    has_unstored_removals: _builtins.bool
+    """With `promoted_revision`: since then a key was removed that no consumer stored."""
     @_builtins.property
     def places(self) -> Global___Places: ...
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___RangeRevision]:
+        """With `promoted_revision`: as of which revisions of the source it had its keys then, in order. Empty: not known."""
+
     def __init__(
         self,
         *,
@@ -2231,14 +2244,42 @@ class MirrorRange(_message.Message):
         complete_ms: _builtins.int = ...,
         age_ms: _builtins.int = ...,
         keys: _builtins.int = ...,
+        promoted_revision: _builtins.int = ...,
+        parts: _abc.Iterable[Global___RangeRevision] | None = ...,
+        has_unstored_removals: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "complete_ms", b"complete_ms", "is_copied", b"is_copied", "keys", b"keys", "places", b"places"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "complete_ms", b"complete_ms", "has_unstored_removals", b"has_unstored_removals", "is_copied", b"is_copied", "keys", b"keys", "parts", b"parts", "places", b"places", "promoted_revision", b"promoted_revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MirrorRange: _TypeAlias = MirrorRange  # noqa: Y015
+
+@_typing.final
+class RangeRevision(_message.Message):
+    """A range of places at one revision of its shard."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLACES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    @_builtins.property
+    def places(self) -> Global___Places: ...
+    def __init__(
+        self,
+        *,
+        places: Global___Places | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["places", b"places", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RangeRevision: _TypeAlias = RangeRevision  # noqa: Y015
 
 @_typing.final
 class ShardMap(_message.Message):

@@ -106,6 +106,7 @@ class ChangesTakeResponse(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     MIDDLE_FIELD_NUMBER: _builtins.int
     IS_FENCED_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
     is_copy: _builtins.bool
     receipt: _builtins.bytes
     """To be confirmed, also if there are no changes. Absent: there is nothing to confirm."""
@@ -141,6 +142,10 @@ class ChangesTakeResponse(_message.Message):
         Nothing was queued between `from` and its start.
         """
 
+    @_builtins.property
+    def skipped(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.RangeRevision]:
+        """The ranges between `from` and `places`, in which nothing was queued. Nodes of 0.3.0 do not name them."""
+
     def __init__(
         self,
         *,
@@ -156,10 +161,11 @@ class ChangesTakeResponse(_message.Message):
         revision: _builtins.int = ...,
         middle: _builtins.bytes = ...,
         is_fenced: _builtins.bool = ...,
+        skipped: _abc.Iterable[_cache_pb2.RangeRevision] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "is_fenced", b"is_fenced", "middle", b"middle", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "is_fenced", b"is_fenced", "middle", b"middle", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision", "skipped", b"skipped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -125,8 +125,8 @@ class MirrorsServicer(object):
         minute; after an interruption the namespace refuses writes until the call is repeated.
 
         The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
-        handover without loss it must also apply all that the source has queued, and end the rollouts there, because
-        their jobs are not mirrored.
+        handover without loss it must also apply all that the source has queued, end the rollouts there, and wait for the
+        consumers that store, because neither jobs nor queues are mirrored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

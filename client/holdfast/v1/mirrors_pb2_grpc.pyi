@@ -64,8 +64,8 @@ class MirrorsStub:
     minute; after an interruption the namespace refuses writes until the call is repeated.
 
     The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
-    handover without loss it must also apply all that the source has queued, and end the rollouts there, because
-    their jobs are not mirrored.
+    handover without loss it must also apply all that the source has queued, end the rollouts there, and wait for the
+    consumers that store, because neither jobs nor queues are mirrored.
     """
     SetSuccessor: _grpc.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsSetSuccessorResponse]
     """Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
@@ -112,8 +112,8 @@ class MirrorsAsyncStub(MirrorsStub):
     minute; after an interruption the namespace refuses writes until the call is repeated.
 
     The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
-    handover without loss it must also apply all that the source has queued, and end the rollouts there, because
-    their jobs are not mirrored.
+    handover without loss it must also apply all that the source has queued, end the rollouts there, and wait for the
+    consumers that store, because neither jobs nor queues are mirrored.
     """
     SetSuccessor: _aio.UnaryUnaryMultiCallable[_mirrors_pb2.MirrorsSetSuccessorRequest, _mirrors_pb2.MirrorsSetSuccessorResponse]  # type: ignore[assignment]
     """Names the cluster that takes over. Call the source. Returns when all shards obey. Consumers can still take what is
@@ -181,8 +181,8 @@ class MirrorsServicer(metaclass=_abc_1.ABCMeta):
         minute; after an interruption the namespace refuses writes until the call is repeated.
 
         The caller must check that the source is lost or has this cluster as its successor, or both accept writes. For a
-        handover without loss it must also apply all that the source has queued, and end the rollouts there, because
-        their jobs are not mirrored.
+        handover without loss it must also apply all that the source has queued, end the rollouts there, and wait for the
+        consumers that store, because neither jobs nor queues are mirrored.
         """
 
     @_abc_1.abstractmethod

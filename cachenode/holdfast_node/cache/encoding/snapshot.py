@@ -185,6 +185,8 @@ class Image:
         for (start, end), progress in self._mirrored.ranges:
             head.mirrored.add(start=start, end=end, **progress._asdict())
         head.renewed_ms = self._mirrored.renewed_ms
+        head.promoted_revision = self._mirrored.promoted_revision
+        head.has_unstored_removals = self._mirrored.has_unstored_removals
         return head
 
     def _session_chunks(self) -> Iterator[pb.Chunk]:
@@ -254,6 +256,8 @@ class Image:
             digest.update(repr((self.policy.consumers, self.policy.queue_bytes_max, self._queues)).encode())
         if self.policy.mirror.role:
             digest.update(repr((self.policy.mirror, self._mirrored)).encode())
+        if promoted := self._mirrored.promoted_revision:
+            digest.update(b"promoted %d %d" % (promoted, self._mirrored.has_unstored_removals))
         return digest
 
 
@@ -424,7 +428,9 @@ class Builder:
             )
             for each in head.mirrored
         )
-        space.mirrored = MirrorState(tuple(ranges), head.renewed_ms)
+        space.mirrored = MirrorState(
+            tuple(ranges), head.renewed_ms, head.promoted_revision, head.has_unstored_removals
+        )
         space.revision = head.revision
         space.stamp_ms = head.stamp_ms
         space.hand = head.hand

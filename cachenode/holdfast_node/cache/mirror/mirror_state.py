@@ -52,10 +52,15 @@ class CopiedRange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MirrorState:
-    """ranges: of a mirror. renewed_ms: of a source, when its lease on writes was last renewed."""
+    """ranges: of a mirror. renewed_ms: of a source, when its lease on writes was last renewed.
+
+    The others are as in holdfast.v1.MirrorRange. They are not in the repr, from which digests are made.
+    """
 
     ranges: tuple[CopiedRange, ...] = ()
     renewed_ms: int = 0
+    promoted_revision: int = field(default=0, repr=False)
+    has_unstored_removals: bool = field(default=False, repr=False)
     _least: dict[KeyRange, Progress | None] = field(
         default_factory=dict, init=False, compare=False, repr=False
     )
@@ -116,7 +121,13 @@ class MirrorState:
     def joined(states: Sequence[MirrorState]) -> MirrorState:
         """The state of a merge's target, from those of its sources in key order."""
         ranges = tuple(each for state in states for each in state.ranges)
-        return MirrorState(ranges, min(state.renewed_ms for state in states))
+        promoted = [state.promoted_revision for state in states]
+        return MirrorState(
+            ranges,
+            min(state.renewed_ms for state in states),
+            max(promoted) if all(promoted) else 0,
+            any(state.has_unstored_removals for state in states),
+        )
 
 
 NO_MIRROR_STATE: Final = MirrorState()

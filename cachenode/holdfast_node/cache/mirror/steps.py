@@ -28,12 +28,15 @@ from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, counted_by
 from holdfast_node.cache.keyspace.eviction import RECENCY_NEW
 from holdfast_node.cache.keyspace.history import DELETED, EVICTED, EXPIRED, PUT
 from holdfast_node.cache.mirror.mirror_state import MirroredKeyspace, Progress
-from holdfast_node.cache.op import MirroredChange, MirrorStep, Op
+from holdfast_node.cache.op import REMOVAL, MirroredChange, MirrorStep, Op
 from holdfast_node.cache.policy import Mirror, Role
 from holdfast_node.cache.results import OpResult
+from holdfast_node.feature_levels import PROMOTED_REVISION_LEVEL
 
 CLOCK_SKEW_MS_MAX: Final = 5000
 """By which a page's `asked_ms` may be ahead of this shard's clock. It may be from another shard's."""
+PARTS_MAX: Final = 256
+"""A shard that has had more separate pages does not name their revisions."""
 _DISAGREES: Final = OpResult(
     int(Reason.BUSY), message="the shard has other settings for the mirror than this node", retry_after_ms=20
 )
@@ -100,6 +103,14 @@ def write(space: MirroredKeyspace, op: Op) -> OpResult:
     return OpResult(value=result.SerializeToString())
 
 
+def note_removals(space: MirroredKeyspace, op: Op) -> None:
+    """For a write to a promoted mirror. A job that is created later must know that it has missed a removal."""
+    storing = [each for each in space.policy.consumers if each.stores]
+    for step in (*op.txn.then, *op.txn.otherwise) if op.txn else (op,):
+        if step.meaning == REMOVAL and not any(each.wants(step.key) for each in storing):
+            space.mirrored = replace(space.mirrored, has_unstored_removals=True)
+
+
 def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResult) -> None:
     found, least = result.range, space.mirrored.least(span)
     found.places.start, found.places.end = span
@@ -107,6 +118,11 @@ def _describe(space: MirroredKeyspace, span: KeyRange, result: pb.MirrorStepResu
     if least is not None:
         found.is_copied, found.complete_ms = True, least.complete_ms
         found.age_ms = max(0, space.stamp_ms - least.asked_ms)
+    found.promoted_revision = space.mirrored.promoted_revision
+    found.has_unstored_removals = space.mirrored.has_unstored_removals
+    if least and found.promoted_revision and len(parts := space.mirrored.cut(span).ranges) <= PARTS_MAX:
+        for part, progress in parts:
+            found.parts.add(places=part._asdict(), revision=progress.revision)
     result.revision = max([space.revision, *(each.progress.revision for each in space.mirrored.ranges)])
 
 
@@ -125,6 +141,8 @@ def _renumber(space: MirroredKeyspace, span: KeyRange, revision: int) -> bytes:
         if before < revision:
             space.buckets.set(key, HEADER.pack(recency, revision, deadline_ms) + record[HEADER_BYTES:])
     space.revision = max(space.revision, revision)
+    if space.policy.mirror.role == Role.PROMOTING and space.level >= PROMOTED_REVISION_LEVEL:
+        space.mirrored = replace(space.mirrored, promoted_revision=space.revision)
     return following
 
 
