@@ -48,6 +48,9 @@ FEATURES: Final = {
         "a merge does not prolong times to live",
         "the points of watches stay valid through a split and the merge that undoes it",
         "idempotency keys",
+        "write-behind keeps a removal before a write, and no restarted counter overwrites its row",
+        "a full queue accepts the repair of a refused change",
+        "one reader for each range of a consumer, and the right consume",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -76,6 +79,8 @@ DEVICE_CREDENTIALS_LEVEL: Final = 4
 PROMOTED_REVISION_LEVEL: Final = 5
 REAL_TIME_LEVEL: Final = 5
 IDEMPOTENCY_LEVEL: Final = 5
+MARKS_LEVEL: Final = 5
+READERS_LEVEL: Final = 5
 
 
 def known(level: int) -> int:

@@ -101,6 +101,67 @@ def test_a_consumer_gets_a_copy_and_then_the_latest_change_of_each_key(client):
     assert drained(client, "c") == {}
 
 
+def marks(client, **how):
+    page = client.changes.take("db", **how)
+    return {
+        each.key.decode(): (each.value, bool(each.removed_at), each.counted_from) for each in page.changes
+    }
+
+
+def test_a_write_is_marked_until_the_removal_before_it_is_confirmed(client):
+    """Also within a transaction, after a refusal, and if the key changes while its page is applied."""
+    storing(client)
+    client.remove("a")
+    client.put("a", "1")
+    client.txn(then=[Step.remove("b"), Step.put("b", "1")])
+    drained(client, refusing="a")
+    assert marks(client, refused=True) == {"a": (b"1", True, None)}
+    client.put("a", "2")
+    client.txn(then=[Step.remove("b"), Step.put("b", "2")])
+    assert marks(client) == dict.fromkeys("ab", (b"2", True, None))
+
+    page = client.changes.take("db")
+    client.put("a", "3")
+    client.changes.confirm(page)
+    assert marks(client) == {"a": (b"3", False, None)}
+
+
+def test_a_counter_says_where_it_began_unless_its_row_is_known(client):
+    """One that has left the cache continues from its queued write."""
+    client.put("older", "7")
+    storing(client)
+    client.put("stored", "20")
+    drained(client)
+    client.put("queued", "500")
+    client.delete("queued")
+    for key in ("older", "stored", "queued", "new", "new", "set"):
+        client.increment(key)
+    client.put("set", "9")
+
+    assert marks(client) == {
+        "older": (b"8", False, 7), "stored": (b"21", False, None), "queued": (b"501", False, None),
+        "new": (b"2", False, 0), "set": (b"9", False, None),
+    }  # fmt: skip
+
+
+def test_a_discarded_write_is_never_taken_for_its_row(client):
+    """Neither by `wait` nor by the next increment. Nor is a write that was dropped with its queue."""
+    storing(client)
+    client.put("dropped", "1")
+    client.changes.drop("db", discard=True)
+    storing(client)
+    client.increment("n")
+    drained(client, refusing="n")
+    client.changes.confirm(client.changes.take("db", refused=True), discard=True)
+
+    assert reason_of(client.changes.wait, "dropped") is Reason.UNKNOWN_CONSUMER
+    assert reason_of(client.changes.wait, "n") is Reason.NOT_STORED
+    client.increment("n")
+    assert marks(client) == {"n": (b"2", False, 1)}
+    drained(client)
+    client.changes.wait("n")
+
+
 def test_a_page_whose_handler_raises_stays_in_the_queue(client):
     """The caller gets the exception itself. So does one who refuses a key that the page does not have."""
     client.changes.create("c")
@@ -432,7 +493,7 @@ def test_the_loop_outlasts_a_split_a_merge_and_a_lost_node(cluster):
             reshape("shard merge {1} {2}".format(*groups()))
             cluster.nodes[command(cluster, "shard list -n busy")[0]["leader"] or 1].kill()
             write()
-            written_ms = max(client.changes.take("c", limit=1).complete_ms, rounds[-1].complete_ms)
+            written_ms = max(client.changes.take("c", limit=1, peek=True).complete_ms, rounds[-1].complete_ms)
             eventually(lambda: rounds[-1].all_complete_ms > written_ms, "complete rounds")
             assert copy == written
         finally:

@@ -37,8 +37,8 @@ QUEUE_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.encoding.snapshot",
-                "(queue.refused if part.refused else queue.records).append(keys, records)",
-                "part.refused and queue.refused.append(keys, records)",
+                "queue.parts[at].append(keys, records)",
+                "at and queue.parts[at].append(keys, records)",
             ),
         ),
     ),

@@ -14,6 +14,21 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.Seal ahead_ms": 5,
     "messages holdfast_node.v1.Head promoted_revision": 5,
     "messages holdfast_node.v1.Head has_unstored_removals": 5,
+    "layouts <QqQ": 5,
+    "enums holdfast.v1.Right.Permission PERMISSION_CONSUME": 5,
+    "messages holdfast_node.v1.Queue forgotten_revision": 5,
+    "messages holdfast_node.v1.Queue leases": 5,
+    "messages holdfast_node.v1.ReaderLease": 5,
+    "messages holdfast_node.v1.Receipt lease_ms": 5,
+    "messages holdfast_node.v1.Records marks": 5,
+    "messages holdfast_node.v1.Records discarded": 5,
+    "messages holdfast.v1.Confirm discard": 5,
+    "messages holdfast.v1.Confirm reader": 5,
+    "messages holdfast.v1.Confirm lease_ms": 5,
+    "messages holdfast.v1.Take reader": 5,
+    "messages holdfast.v1.Take lease_ms": 5,
+    "messages holdfast.v1.Take peek": 5,
+    "layouts <QQqQ": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
     "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
     "messages holdfast_node.v1.DiskReport": 5,
@@ -43,7 +58,7 @@ def describe() -> Described:
     from holdfast_node import feature_levels
     from holdfast_node.cache.encoding import commands, snapshot
     from holdfast_node.cache.keyspace import bucket, keyspace
-    from holdfast_node.cache.queues import change_queue
+    from holdfast_node.cache.queues import change_queue, marks
     from holdfast_node.node import data_directory
     from holdfast_node.placement import commands as placement_commands
     from holdfast_node.placement import image
@@ -51,7 +66,7 @@ def describe() -> Described:
     from holdfast_raft.transport import stream
     from holdfast_raft.wal import committed_index, records
 
-    modules = (commands, snapshot, bucket, change_queue, keyspace, home, image)
+    modules = (commands, snapshot, bucket, change_queue, marks, keyspace, home, image)
     modules += (files, committed_index, records, stream)
     return {
         "level": feature_levels.LEVEL_MAX,

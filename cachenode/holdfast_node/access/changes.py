@@ -173,13 +173,13 @@ class Change:
         return {"role": role}
 
     def _check_right(self, right: pb.Right) -> None:
-        if right.permission not in (t.READ, t.WRITE, t.ADMIN, t.MONITOR, t.DEVICE):
-            raise _invalid("permission", "is required: read, write, admin, monitor or device")
+        if right.permission not in (t.READ, t.WRITE, t.CONSUME, t.ADMIN, t.MONITOR, t.DEVICE):
+            raise _invalid("permission", "is required: read, write, consume, admin, monitor or device")
         if right.namespace != t.ALL:
             if right.permission == t.MONITOR:
                 raise _invalid("namespace", "must be * for monitor, which is about the whole cluster")
             self._check_namespace(right.namespace)
-        if right.prefix and right.permission in (t.ADMIN, t.MONITOR, t.DEVICE):
+        if right.prefix and right.permission not in (t.READ, t.WRITE):
             raise _invalid("prefix", "is only for read and write")
         if len(right.prefix) > KEY_BYTES_MAX:
             raise _invalid("prefix", f"may have {KEY_BYTES_MAX} bytes, has {len(right.prefix)}")

@@ -16,7 +16,17 @@ from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE, HASH_BYTES
 from holdfast.v1 import access_pb2 as pb
 
-from holdfast_node.access.table import ADMIN, ALL, BUILT_IN_ROLES, CALLER, DEVICE, MONITOR, READ, WRITE
+from holdfast_node.access.table import (
+    ADMIN,
+    ALL,
+    BUILT_IN_ROLES,
+    CALLER,
+    CONSUME,
+    DEVICE,
+    MONITOR,
+    READ,
+    WRITE,
+)
 from holdfast_node.cache.op import GET, INCREMENT, KEY_AT, KIND_AT, PUT, RETURN_PREVIOUS_AT, Op
 
 
@@ -119,18 +129,33 @@ class Grants:
     def administers(self, namespace: str) -> bool:
         return self.is_admin or (namespace != JOBS_NAMESPACE and (ADMIN, namespace, b"") in self.rights)
 
+    def consumes(self, namespace: str) -> bool:
+        return self.administers(namespace) or self._has(CONSUME, namespace)
+
     @property
     def is_device(self) -> bool:
         """In any namespace."""
         return any(permission == DEVICE for permission, _, _ in self.rights)
 
     def is_device_in(self, namespace: str) -> bool:
-        is_granted = (DEVICE, namespace, b"") in self.rights or (DEVICE, ALL, b"") in self.rights
+        return self._has(DEVICE, namespace)
+
+    def _has(self, permission: int, namespace: str) -> bool:
+        is_granted = (permission, namespace, b"") in self.rights or (permission, ALL, b"") in self.rights
         return is_granted and namespace != JOBS_NAMESPACE
+
+    def may_count(self, namespace: str) -> bool:
+        """Whether it may see the sizes and rates of the namespace and its queues."""
+        return self.may_monitor or b"" in self.to_keys(namespace).read or self.consumes(namespace)
 
     def sees(self, namespace: str) -> bool:
         """Whether it may learn that the namespace exists, and where its shards are."""
-        return self.may_monitor or any(self.to_keys(namespace)) or self.is_device_in(namespace)
+        return (
+            self.may_monitor
+            or any(self.to_keys(namespace))
+            or self.is_device_in(namespace)
+            or self.consumes(namespace)
+        )
 
 
 EVERYTHING = Grants("", BUILT_IN_ROLES["admin"].rights)

@@ -26,7 +26,7 @@ ENABLED, RESTORE, RESTORED, RECOVERED = "enabled", "restore", "restored", "recov
 USER, ROLE, TOKEN, NAMESPACE, REVOKED = "user/", "role/", "token/", "namespace/", "revoked/"
 READ, WRITE = pb.Right.PERMISSION_READ, pb.Right.PERMISSION_WRITE
 ADMIN, MONITOR = pb.Right.PERMISSION_ADMIN, pb.Right.PERMISSION_MONITOR
-DEVICE = pb.Right.PERMISSION_DEVICE
+DEVICE, CONSUME = pb.Right.PERMISSION_DEVICE, pb.Right.PERMISSION_CONSUME
 ALL: Final = "*"
 CALLER: Final = b"{user}"
 

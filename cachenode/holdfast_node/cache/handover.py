@@ -157,6 +157,7 @@ def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: i
         new.queues[number] = queue.cut(KeyRange(start, end))
         new.queues[number].copy_again(revision)
         new.queues[number].first_revision = revision
+        new.queues[number].forgotten_revision = queue.forgotten_revision and revision
     packed, items = revision.to_bytes(8, "little"), old.buckets.items(start, end)
     while some := list(islice(items, STEP_KEYS)):
         new.buckets.append([key for key, _ in some], [record[:1] + packed + record[9:] for _, record in some])

@@ -71,6 +71,9 @@ class Take(NamedTuple):
     is_set_aside: bool = False
     copy_number: int = 0
     page_bytes: int = 0
+    reader: str = ""
+    lease_ms: int = 0
+    peeks: bool = False
 
 
 class Confirm(NamedTuple):
@@ -80,6 +83,9 @@ class Confirm(NamedTuple):
     revision: int
     is_set_aside: bool = False
     refusals: tuple[tuple[bytes, str], ...] = ()
+    discards: bool = False
+    reader: str = ""
+    lease_ms: int | None = None
 
 
 class MirroredChange(NamedTuple):

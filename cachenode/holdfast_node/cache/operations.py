@@ -105,6 +105,11 @@ def _delete(op: Op, old: bytes | None, _: int, revision: int) -> Decision:
     return OpResult(0, revision, previous, deleted=1), DELETED, None
 
 
+def integer_of(value: bytes) -> int | None:
+    """None: it is not the decimal text of an int64."""
+    return number if _INTEGER.match(value) and INT64_MIN <= (number := int(value)) <= INT64_MAX else None
+
+
 def _increment(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decision:
     summand = op.sum
     assert summand is not None, "the decoder gives every Increment a sum"
@@ -114,10 +119,9 @@ def _increment(op: Op, old: bytes | None, stamp_ms: int, revision: int) -> Decis
     else:
         recency, present, deadline_ms = _unpack(old)
         recency = min(recency + 1, RECENCY_MAX)
-        text = old[HEADER_BYTES:]
-        base = int(text) if _INTEGER.match(text) else INT64_MAX + 1
-        if not INT64_MIN <= base <= INT64_MAX:
+        if (number := integer_of(old[HEADER_BYTES:])) is None:
             return _refused(Reason.WRONG_TYPE, "the value is not the decimal text of an int64", present)
+        base = number
     total = base + summand.by
     if not summand.minimum <= total <= summand.maximum:
         message = f"the sum {total} is outside {summand.minimum}..{summand.maximum}"

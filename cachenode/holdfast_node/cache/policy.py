@@ -78,6 +78,10 @@ class Consumer(NamedTuple):
     starts_over: bool = False
     copy_number: int = 0
 
+    @property
+    def is_of_write_behind(self) -> bool:
+        return self.stores and self.name.startswith(("write-behind.", "write-behind-"))
+
     def wants(self, place: bytes) -> bool:
         return place.startswith(self.prefix, self.hash_bytes)
 

@@ -29,7 +29,7 @@ class Page(NamedTuple):
 
 
 class QueuedChange(NamedTuple):
-    """As holdfast.v1.Change."""
+    """As holdfast.v1.Change. marks: removed_at, counted_from and counted_at."""
 
     kind: int
     key: bytes
@@ -38,6 +38,7 @@ class QueuedChange(NamedTuple):
     ttl_ms: int = 0
     copied: bool = False
     refusal: str = ""
+    marks: tuple[int, int, int] | None = None
 
 
 class QueueFigures(NamedTuple):

@@ -170,7 +170,7 @@ class State:
     def queues_memory_bytes(self) -> int:
         """The part of `memory_bytes` that the queues take. Values that they share with keys count again."""
         queues = self._space.queues.values()
-        return sum(_memory_bytes(queue.records) + _memory_bytes(queue.refused) for queue in queues)
+        return sum(_memory_bytes(part) for queue in queues for part in queue.parts)
 
     @property
     def disk_bytes(self) -> int:
@@ -183,7 +183,7 @@ class State:
     def queues_disk_bytes(self) -> int:
         """The part of `disk_bytes` that the queues take."""
         queues = self._space.queues.values()
-        return sum(_disk_bytes(each.records) + _disk_bytes(each.refused) for each in queues) if queues else 0
+        return sum(_disk_bytes(part) for queue in queues for part in queue.parts) if queues else 0
 
     @property
     def history_disk_bytes(self) -> int:
@@ -212,8 +212,7 @@ class State:
         """`ChangeQueue.verdict` of each consumer that stores the key, by its name."""
         return {
             queue.consumer.name: queue.verdict(self._space.buckets, key, revision)
-            for queue in self._space.queues.values()
-            if queue.consumer.stores and queue.consumer.wants(key)
+            for queue in self._space.storing(key)
         }
 
     @property
@@ -673,7 +672,8 @@ class State:
         """
         left = self._space.buckets.free(count)
         for queue in self._space.queues.values():
-            left = queue.refused.free(queue.records.free(left))
+            for part in queue.parts:
+                left = part.free(left)
         left = self._space.history.free(left)
         return self._sessions.free(left) <= 0
 

@@ -9,6 +9,7 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.consumers import READER
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.types import Outcome
@@ -17,7 +18,8 @@ from holdfast.v1.placement_pb2 import SetNamespaceRequest
 from holdfast.v1.types_pb2 import LEVEL_ANY
 
 from holdfast_node.cache.policy import Consumer
-from holdfast_node.feature_levels import QUEUES_LEVEL
+from holdfast_node.cache.queues.consuming import NEEDS_LEASE
+from holdfast_node.feature_levels import QUEUES_LEVEL, READERS_LEVEL
 from holdfast_node.node.node import NodeCore
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -29,6 +31,7 @@ from holdfast_node.rpc.guards import Guards
 
 NEWS_S: Final = 1.0
 """How long this node may take to learn of a new consumer."""
+HELD_RETRY_MS: Final = 200
 PARALLEL_MAX: Final = 16
 """Shards that are asked together, after as many were empty."""
 OPERATION_REFUSALS_MAX: Final = 500
@@ -81,6 +84,11 @@ class Queues:
         if (level := self._context.feature_level) < QUEUES_LEVEL:
             raise _too_early(level)
 
+    @property
+    def has_readers(self) -> bool:
+        """Whether all nodes know the fields of feature level 5 in a Take and a Confirm."""
+        return self._context.feature_level >= READERS_LEVEL
+
     # ---- pages ----
 
     async def pages(self, namespace: str, take: pb.Take, call: Call) -> AsyncGenerator[Taken]:
@@ -105,10 +113,32 @@ class Queues:
     async def _page(self, namespace: str, take: pb.Take, span: KeyRange, call: Call) -> Taken:
         operation, began = pb.Operation(take=take), self._context.now()
         operation.take.places.start, operation.take.places.end = span
-        answers, result = await self._ask(namespace, operation, take.consumer, call)
+        try:
+            answers, result = await self._take_with_lease(namespace, operation, call)
+        except HoldfastError as problem:
+            if problem.field != READER:
+                raise
+            raise error(Reason.BUSY, problem.message, field=READER, retry_after_ms=HELD_RETRY_MS) from None
         # A linearizable read has what was acknowledged before it began, and the stamp is of its end.
         complete_ms = max(0, answers.stamp_ms - math.ceil(1000 * (self._context.now() - began)))
         return Taken(result.changes, complete_ms, is_fenced=answers.level == LEVEL_ANY)
+
+    async def _take_with_lease(self, namespace: str, operation: pb.Operation, call: Call) -> Answered:
+        """The page is read after the lease is set, so no other reader can have applied a later one."""
+        take, lease_ms = operation.take, operation.take.lease_ms
+        while True:
+            try:
+                return await self._ask(namespace, operation, take.consumer, call)
+            except HoldfastError as problem:
+                if problem.field != NEEDS_LEASE.field:
+                    raise
+            if entry := self._context.routing.map.at(namespace, take.places.start):  # it may have been split
+                take.places.end = entry.range.intersect(KeyRange(take.places.start, take.places.end)).end
+            lease = pb.Confirm(
+                consumer=take.consumer, places=take.places, reader=take.reader, lease_ms=lease_ms
+            )
+            await self.confirm(namespace, lease, {}, call)
+            take.lease_ms = min(1, lease_ms)  # it has begun during this call, however slow the shard is
 
     async def confirm(
         self, namespace: str, page: pb.Confirm, refusals: Mapping[bytes, Any], call: Call
@@ -168,7 +198,7 @@ class Queues:
     async def _check_confirmed(self, namespace: str, consumer: Consumer, call: Call) -> None:
         await self.consumer(namespace, call, number=consumer.id)
         for is_refused in (False, True):
-            take = pb.Take(consumer=consumer.id, limit=1, refused=is_refused)
+            take = pb.Take(consumer=consumer.id, limit=1, refused=is_refused, peek=self.has_readers)
             async with aclosing(self.pages(namespace, take, call)) as pages:
                 async for page, *_ in pages:
                     if page.changes:

@@ -9,6 +9,13 @@ from typing import Any, Final
 from zlib import crc32
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.consumers import (
+    LEASE_MS_DEFAULT,
+    LEASE_MS_MAX,
+    LEASE_MS_MIN,
+    READER_BYTES_MAX,
+    job_kind_of,
+)
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
@@ -17,6 +24,7 @@ from holdfast.v1 import changes_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import key_problem
+from holdfast_node.cache.policy import Consumer
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.queues.queues import Queues
 from holdfast_node.queues.waits import QueueWaits
@@ -50,30 +58,32 @@ class ChangesService:
         return methods_of(pb, "Changes", {"Take": self._take, "Confirm": self._confirm, "Wait": self._wait})
 
     async def _take(self, request: pb.ChangesTakeRequest, call: Call) -> pb.ChangesTakeResponse:
-        namespace = await self._enter_as_admin("Take", request, call)
+        namespace = await self._enter(request)
+        self._authorize("Take", namespace, call, request.consumer)
         span = _checked_span(request)
         if request.incarnation:
             self._check_incarnation(request.incarnation, "incarnation")
         consumer = await self._queues.consumer(
             namespace, call, name=request.consumer, number=request.consumer_id
         )
+        _check_reader(request, consumer)
         if call.is_forwarded:  # another node waits for the replicas here
             await self._waits.for_page(request, consumer.id, call.deadline, call)
             return pb.ChangesTakeResponse()
         confirmed = 0
         if request.receipt or request.refusals:
-            confirmed = await self._confirm_page(request, call)
+            receipt = await self._receipt("Take", namespace, request.receipt, call)
+            confirmed = await self._confirm_page(receipt, request.refusals, call)
+            self._authorize("Take", namespace, call, request.consumer)  # the receipt may be of another one
             request.ClearField("receipt")
             request.ClearField("refusals")
-        take = cache_pb2.Take(
-            consumer=consumer.id,
-            places=cache_pb2.Places(**span._asdict()),
-            limit=request.limit,
-            page_bytes=request.page_bytes,
-            refused=request.refused,
-        )
+        if request.release and not self._queues.has_readers:
+            return pb.ChangesTakeResponse(confirmed=confirmed)
+        take = self._operation(request, consumer, span)
         allowed_s = call.deadline - call.began
-        wait_s = 0.0 if request.refused else min(WAIT_SHARE * allowed_s, request.wait_ms / 1000)
+        wait_s = (
+            0.0 if request.refused or request.release else min(WAIT_SHARE * allowed_s, request.wait_ms / 1000)
+        )
         waits_until, answer_at = call.began + wait_s, call.began + ANSWER_SHARE * allowed_s
         if (gather_s := min(wait_s, GATHER_S_MAX, GATHER_S_A_CHANGE * (confirmed - 1))) > 0:
             await self._waits.gather(request, consumer.id, gather_s)
@@ -85,8 +95,26 @@ class ChangesService:
                 break
             await asyncio.sleep(pause_s)  # the hint was wrong, and may be so again
             pause_s = PAUSE_S
-        response.confirmed = confirmed
+        response.confirmed, response.lease_ms = confirmed, take.lease_ms
+        if request.peek:
+            response.ClearField("receipt")
         return response
+
+    def _operation(
+        self, request: pb.ChangesTakeRequest, consumer: Consumer, span: KeyRange
+    ) -> cache_pb2.Take:
+        take = cache_pb2.Take(
+            consumer=consumer.id,
+            places=cache_pb2.Places(**span._asdict()),
+            limit=request.limit,
+            page_bytes=request.page_bytes,
+            refused=request.refused,
+        )
+        if self._queues.has_readers:
+            take.reader, take.peek = request.reader, request.peek
+            if request.reader and not request.release:
+                take.lease_ms = request.lease_ms or LEASE_MS_DEFAULT
+        return take
 
     async def _first_page(
         self, request: pb.ChangesTakeRequest, take: cache_pb2.Take, answer_at: float, call: Call
@@ -115,35 +143,57 @@ class ChangesService:
         response.MergeFromString(page.SerializeToString())  # a copy would make an object for each change
         if page.changes or page.is_copy:
             confirm = cache_pb2.Confirm(
-                consumer=take.consumer, places=page.places, revision=page.revision, refused=take.refused
+                consumer=take.consumer,
+                places=page.places,
+                revision=page.revision,
+                refused=take.refused,
+                reader=take.reader,
             )
-            receipt = Receipt(confirm=confirm, incarnation=incarnation, namespace=namespace)
+            receipt = Receipt(
+                confirm=confirm, incarnation=incarnation, namespace=namespace, lease_ms=take.lease_ms
+            )
             if request.text:
                 receipt.key_sums.extend(crc32(change.key) for change in page.changes)
             response.receipt = receipt.SerializeToString()
         return response
 
     async def _confirm(self, request: pb.ChangesConfirmRequest, call: Call) -> pb.ChangesConfirmResponse:
-        await self._enter_as_admin("Confirm", request, call)
-        return pb.ChangesConfirmResponse(confirmed=await self._confirm_page(request, call))
+        namespace = await self._enter(request)
+        self._authorize("Confirm", namespace, call)
+        if request.renew and (request.receipt or request.refusals or request.discard):
+            raise messages.invalid("renew", "excludes receipt, refusals and discard")
+        receipt = await self._receipt("Confirm", namespace, request.renew or request.receipt, call)
+        if request.renew:
+            if not (receipt.lease_ms and receipt.confirm.reader):
+                raise messages.invalid("renew", "is of a page without a lease")
+            receipt.confirm.lease_ms = receipt.lease_ms
+        if request.discard and not receipt.confirm.refused:
+            raise messages.invalid("discard", "is only for a page of refused changes")
+        receipt.confirm.discard = request.discard and self._queues.has_readers
+        return pb.ChangesConfirmResponse(confirmed=await self._confirm_page(receipt, request.refusals, call))
 
-    async def _confirm_page(
-        self, request: pb.ChangesConfirmRequest | pb.ChangesTakeRequest, call: Call
-    ) -> int:
+    async def _receipt(self, method: str, namespace: str, data: bytes, call: Call) -> Receipt:
+        """Raises HoldfastError unless the caller may use it."""
         try:
-            receipt = parse(Receipt, request.receipt)
+            receipt = parse(Receipt, data)
         except WireError:
             receipt = Receipt()
         page = receipt.confirm
         if not page.consumer or page.refusals:
-            raise messages.invalid("receipt", "is not that of a Take" if request.receipt else "is required")
-        if receipt.namespace != request.namespace:
-            why = f"is of namespace {receipt.namespace[:80]}, but the call is for {request.namespace}"
+            raise messages.invalid("receipt", "is not that of a Take" if data else "is required")
+        if receipt.namespace != namespace:
+            why = f"is of namespace {receipt.namespace[:80]}, but the call is for {namespace}"
             raise messages.invalid("receipt", why)
         self._check_incarnation(receipt.incarnation, "receipt")
-        await self._queues.consumer(request.namespace, call, number=page.consumer)
-        refusals = self._refusals(request.refusals, receipt)
-        return await self._queues.confirm(request.namespace, page, refusals, call)
+        consumer = await self._queues.consumer(namespace, call, number=page.consumer)
+        self._authorize(method, namespace, call, consumer.name)
+        return receipt
+
+    async def _confirm_page(
+        self, receipt: Receipt, refusals: Sequence[cache_pb2.RefusedKey], call: Call
+    ) -> int:
+        by_place = self._refusals(refusals, receipt)
+        return await self._queues.confirm(receipt.namespace, receipt.confirm, by_place, call)
 
     def _refusals(
         self, refusals: Sequence[cache_pb2.RefusedKey], receipt: Receipt
@@ -193,18 +243,21 @@ class ChangesService:
         request.namespace = namespace = checked_namespace(request.namespace or DEFAULT_NAMESPACE)
         return namespace
 
-    async def _enter_as_admin(self, method: str, request: Any, call: Call) -> str:
-        namespace, act = await self._enter(request), f"Changes/{method}"
-        caller = call.caller
+    def _authorize(self, method: str, namespace: str, call: Call, consumer: str = "") -> None:
+        """A job loses what somebody else confirms, so its consumer is only for administrators."""
+        caller, act = call.caller, f"Changes/{method}"
 
         def check() -> None:
-            if self._context.gate.is_active and not caller.grants(act).administers(namespace):
-                what = f"call {act}, which needs the right admin on namespace {namespace}"
+            if not self._context.gate.is_active or (grants := caller.grants(act)).administers(namespace):
+                return
+            if (kind := job_kind_of(consumer)) or not grants.consumes(namespace):
+                right = "admin" if kind else "consume"
+                what = f"call {act}, which needs the right {right} on namespace {namespace}"
+                what += f" for a consumer that is named as that of a {kind} job" if kind else ""
                 raise caller.denied(what, {"act": act, "namespace": namespace})
 
         check()
         call.clearance = caller.passed(check)
-        return namespace
 
     def _place(self, namespace: str, field: str, key: bytes) -> bytes:
         if not 0 < len(key) <= limits.KEY_BYTES_MAX:
@@ -225,6 +278,21 @@ def _key_of(message: pb.ChangesWaitRequest | cache_pb2.RefusedKey, text_field: s
     if message.key and message.key_text:
         raise messages.invalid(text_field, "excludes key")
     return message.key or message.key_text.encode()
+
+
+def _check_reader(request: pb.ChangesTakeRequest, consumer: Consumer) -> None:
+    if not request.reader:
+        if request.lease_ms or request.release:
+            raise messages.invalid("reader", "is required with lease_ms and release")
+    elif (size := len(request.reader.encode())) > READER_BYTES_MAX:
+        raise messages.invalid("reader", f"may have {READER_BYTES_MAX} bytes, but has {size}")
+    elif request.lease_ms and not LEASE_MS_MIN <= request.lease_ms <= LEASE_MS_MAX:
+        raise messages.invalid("lease_ms", f"must be {LEASE_MS_MIN}..{LEASE_MS_MAX}, not {request.lease_ms}")
+    elif request.peek:
+        raise messages.invalid("peek", "excludes reader")
+    elif consumer.is_of_write_behind:
+        why = f"{consumer.name} is that of a job, whose table would lack what you confirm: create your own"
+        raise messages.invalid("consumer", why)
 
 
 def _checked_span(request: pb.ChangesTakeRequest) -> KeyRange:

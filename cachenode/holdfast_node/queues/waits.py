@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from holdfast._shared.consumers import wait_advice
 from holdfast._shared.retry import may_pass
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
@@ -123,7 +124,8 @@ class QueueWaits:
                 if (shard := self._local(entry)) is not None:
                     if not (names := await self._unconfirmed(shard, request, place, left_s)):
                         return
-                    late = error(Reason.DEADLINE, f"the write still waits for consumer {', '.join(names)}")
+                    message = f"the write still waits for consumer {', '.join(names)}"
+                    late = error(Reason.DEADLINE, f"{message}: {wait_advice(request.namespace)}")
                 elif not call.is_forwarded and (address := self._other_node(entry)):
                     await self._forward(address, request, min(left_s, 4 * REVIEW_S), call)
                     return
@@ -163,12 +165,17 @@ class QueueWaits:
             request.revision = revision  # later attempts wait for the same write
             await self._until([shard], is_decided, until - self._context.now(), after_confirm=True)
         verdicts = shard.state.verdicts(place, revision)
+        record = shard.state.get(place)
+        written = request.revision or (record.revision if record else 0)
         for name in before:
             verdict = verdicts.get(name, "")
             if verdict:
                 raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdict}")
-            if verdict == "" and request.revision and shard.state.has_missed(name, place, revision):
-                message = f"consumer {name} may not have got the write: its queue was dropped, or began later"
+            if verdict == "" and written and shard.state.has_missed(name, place, written):
+                message = (
+                    f"consumer {name} may not have got the write: its queue was dropped, or began later,"
+                    " or many of its changes were discarded. Write the key again"
+                )
                 raise error(Reason.UNKNOWN_CONSUMER, message, field="revision")
         return [name for name in before if verdicts.get(name, "") is None]
 

@@ -190,9 +190,10 @@ def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
     message.places.start, message.places.end = page.span
     message.revision, message.is_copy, message.middle = page.revision, page.is_copy, page.middle
     add = message.changes.add
-    for kind, place, value, revision, ttl_ms, is_copied, refusal in page.changes:
+    for kind, place, value, revision, ttl_ms, is_copied, refusal, marks in page.changes:
         key = place if units is None else units.key_at(place)
-        if ttl_ms or is_copied or refusal:
+        if ttl_ms or is_copied or refusal or marks:
+            removed_at, counted_from, counted_at = marks or (0, 0, 0)
             add(
                 kind=kind,
                 key=key,
@@ -201,6 +202,9 @@ def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
                 ttl_ms=ttl_ms,
                 copied=is_copied,
                 refusal=refusal,
+                removed_at=removed_at,
+                counted_from=counted_from if counted_at else None,
+                counted_at=counted_at,
             )
         else:  # each field takes its time
             add(kind=kind, key=key, value=value, revision=revision)

@@ -40,10 +40,27 @@ from holdfast_raft.errors import RaftError
 
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import Run, encode_batch
-from holdfast_node.cache.op import CONFIRM, DELETE, GET, KIND_AT, MIRROR_STEP, PUT_MANY, TOUCH, TXN, Op
+from holdfast_node.cache.op import (
+    CONFIRM,
+    DELETE,
+    GET,
+    KIND_AT,
+    MIRROR_STEP,
+    PUT_MANY,
+    TOUCH,
+    TXN,
+    Confirm,
+    Op,
+)
 from holdfast_node.cache.results import OpResult, Successes
 from holdfast_node.cache.sessions import IDEMPOTENT
-from holdfast_node.feature_levels import ACCESS_LEVEL, COLUMNS_LEVEL, IDEMPOTENCY_LEVEL, QUEUES_LEVEL
+from holdfast_node.feature_levels import (
+    ACCESS_LEVEL,
+    COLUMNS_LEVEL,
+    IDEMPOTENCY_LEVEL,
+    QUEUES_LEVEL,
+    READERS_LEVEL,
+)
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft
@@ -130,6 +147,8 @@ class Write:
         """As `level`, but it also looks at each operation."""
         if self.session.startswith(IDEMPOTENT):
             return IDEMPOTENCY_LEVEL
+        if any(isinstance(each := op.feature, Confirm) and (each.reader or each.discards) for op in self.ops):
+            return READERS_LEVEL
         is_new = any(op.meaning or op.feature or op.ends_with_revision for op in self.ops)
         return QUEUES_LEVEL if is_new else self.level
 

@@ -85,7 +85,7 @@ def _add_namespaces(answer: pb.GetStatusResponse, found: Gathered, grants: Grant
         visible += shards
         rows = [picture.shards[shard.group] for shard in shards]
         status = answer.namespaces.add(namespace=space, state=max(row.state for row in rows))
-        if not may_count(grants, name):
+        if not grants.may_count(name):
             continue
         _add_content(status, rows, picture)
         for consumer in status.namespace.consumers:
@@ -118,7 +118,7 @@ def _add_content(status: pb.NamespaceStatus, rows: list[pb.ShardStatus], picture
 def _add_shards(answer: pb.GetStatusResponse, found: Gathered, shards: list[Shard], grants: Grants) -> None:
     answer.shards.extend(found.picture.shards[shard.group] for shard in shards)
     for shard, row in () if grants.may_monitor else zip(shards, answer.shards, strict=True):
-        if not may_count(grants, shard.namespace):
+        if not grants.may_count(shard.namespace):
             for field in ("keys", "bytes", "lag", "changes_per_s"):
                 row.ClearField(field)
 
@@ -137,11 +137,6 @@ def _rates_message(rates: Sums, *, is_partial: bool) -> pb.Rates:
 def _latency(rates: Sums, name: str) -> pb.Latency | None:
     p50, p90, p99 = (percentile_ms(rates, name, SECONDS, percent) or 0.0 for percent in (50, 90, 99))
     return pb.Latency(p50_ms=p50, p90_ms=p90, p99_ms=p99) if rates[name] else None
-
-
-def may_count(grants: Grants, namespace: str) -> bool:
-    """Whether the caller may see the sizes and rates of a namespace."""
-    return grants.may_monitor or b"" in grants.to_keys(namespace).read
 
 
 def visible_problems(problems: list[Problem], grants: Grants) -> list[Problem]:
@@ -173,7 +168,7 @@ def _concerns(problem: Problem, grants: Grants) -> bool:
     if problem.kind == "worker-lost":
         return may_read_workers(grants)
     if problem.kind in _OF_FIGURES:
-        return may_count(grants, problem.namespace)
+        return grants.may_count(problem.namespace)
     return problem.kind in _REFUSING and bool(problem.namespace) and grants.sees(problem.namespace)
 
 

@@ -174,8 +174,11 @@ class Receipt(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int
     KEY_SUMS_FIELD_NUMBER: _builtins.int
+    LEASE_MS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     namespace: _builtins.str
+    lease_ms: _builtins.int
+    """Level 5. As in its Take."""
     @_builtins.property
     def confirm(self) -> _cache_pb2.Confirm: ...
     @_builtins.property
@@ -189,10 +192,11 @@ class Receipt(_message.Message):
         incarnation: _builtins.int = ...,
         namespace: _builtins.str = ...,
         key_sums: _abc.Iterable[_builtins.int] | None = ...,
+        lease_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confirm", b"confirm"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirm", b"confirm", "incarnation", b"incarnation", "key_sums", b"key_sums", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirm", b"confirm", "incarnation", b"incarnation", "key_sums", b"key_sums", "lease_ms", b"lease_ms", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -202,6 +202,8 @@ class Queue(_message.Message):
     ROUND_REVISION_FIELD_NUMBER: _builtins.int
     REACHED_FIELD_NUMBER: _builtins.int
     FIRST_REVISION_FIELD_NUMBER: _builtins.int
+    FORGOTTEN_REVISION_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
     copy_revision: _builtins.int
     """The revision at which the present copy began."""
     replaced_revision: _builtins.int
@@ -213,9 +215,15 @@ class Queue(_message.Message):
     reached: _builtins.bytes
     first_revision: _builtins.int
     """The queue may lack the changes up to it."""
+    forgotten_revision: _builtins.int
+    """Level 5. Writes up to it may have been discarded without a record."""
     @_builtins.property
     def copied(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The ranges that the consumer has copied: start and end of each, in order."""
+
+    @_builtins.property
+    def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReaderLease]:
+        """Level 5. In order."""
 
     def __init__(
         self,
@@ -228,14 +236,49 @@ class Queue(_message.Message):
         round_revision: _builtins.int = ...,
         reached: _builtins.bytes = ...,
         first_revision: _builtins.int = ...,
+        forgotten_revision: _builtins.int = ...,
+        leases: _abc.Iterable[Global___ReaderLease] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision", "first_revision", b"first_revision", "reached", b"reached", "replaced_revision", b"replaced_revision", "round_ms", b"round_ms", "round_revision", b"round_revision", "since_ms", b"since_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision", "first_revision", b"first_revision", "forgotten_revision", b"forgotten_revision", "leases", b"leases", "reached", b"reached", "replaced_revision", b"replaced_revision", "round_ms", b"round_ms", "round_revision", b"round_revision", "since_ms", b"since_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Queue: _TypeAlias = Queue  # noqa: Y015
+
+@_typing.final
+class ReaderLease(_message.Message):
+    """See Lease in leases.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    READER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    UNTIL_MS_FIELD_NUMBER: _builtins.int
+    start: _builtins.bytes
+    end: _builtins.bytes
+    reader: _builtins.str
+    revision: _builtins.int
+    until_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        start: _builtins.bytes = ...,
+        end: _builtins.bytes = ...,
+        reader: _builtins.str = ...,
+        revision: _builtins.int = ...,
+        until_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "reader", b"reader", "revision", b"revision", "start", b"start", "until_ms", b"until_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReaderLease: _TypeAlias = ReaderLease  # noqa: Y015
 
 @_typing.final
 class Sealed(_message.Message):
@@ -317,10 +360,16 @@ class Records(_message.Message):
     RECORDS_FIELD_NUMBER: _builtins.int
     CONSUMER_FIELD_NUMBER: _builtins.int
     REFUSED_FIELD_NUMBER: _builtins.int
+    MARKS_FIELD_NUMBER: _builtins.int
+    DISCARDED_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Level 4. The id of the consumer in whose queue they are; 0: they are the keys. See change_queue.py."""
     refused: _builtins.bool
     """They are set aside."""
+    marks: _builtins.bool
+    """Level 5. They are the marks of queued changes."""
+    discarded: _builtins.bool
+    """Level 5. They name the keys whose last change was discarded."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -336,10 +385,12 @@ class Records(_message.Message):
         records: _abc.Iterable[_builtins.bytes] | None = ...,
         consumer: _builtins.int = ...,
         refused: _builtins.bool = ...,
+        marks: _builtins.bool = ...,
+        discarded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "keys", b"keys", "records", b"records", "refused", b"refused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "discarded", b"discarded", "keys", b"keys", "marks", b"marks", "records", b"records", "refused", b"refused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,7 +10,7 @@ from holdfast_cli.commands import Function, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import json_fields, parse_bytes, print_rows
 
-PERMISSIONS = ("read", "write", "admin", "monitor", "device")
+PERMISSIONS = ("read", "write", "consume", "admin", "monitor", "device")
 
 _GRANT = """
 # Read a whole namespace
@@ -91,9 +91,10 @@ def show(options: Options, name: str) -> None:
 def grant(options: Options, name: str, permissions: tuple[str, ...], where: str, prefix: str | None) -> None:
     """Gives a role rights.
 
-    write does not include read. admin includes both, and changing or deleting the namespace; on '*' it is
-    everything. monitor, only on '*', shows nodes, shards and metrics. device lets a caller report to the
-    device document of its own name, and read its settings.
+    write does not include read. consume takes and confirms the changes of consumers. admin includes all
+    three, and changing or deleting the namespace; on '*' it is everything. monitor, only on '*', shows
+    nodes, shards and metrics. device lets a caller report to the device document of its own name, and read
+    its settings.
     """
     with sendable():
         request = pb.SetRoleRequest(name=name, grant=_rights(permissions, where, prefix))

@@ -160,13 +160,16 @@ def read(options: Options, name: str, confirm: bool, follow: bool, refused: bool
         _print_page(options, page)
 
     async def work(client: Client) -> None:
-        if confirm:
-            await client.changes.follow(name, show, once=not follow, refused=refused)
+        if confirm and not refused:
+            await client.changes.follow(name, show, once=not follow)
             return
         page = None
         while page is None or page.next:
-            page = await client.changes.take(name, start=page.next if page else b"", refused=refused)
+            start: bytes = page.next if page else b""
+            page = await client.changes.take(name, start=start, refused=refused, peek=not confirm)
             await show(page)
+            if confirm:
+                await client.changes.confirm(page, discard=True)
 
     with suppress(*[InterruptedCommandError] * follow):  # Ctrl-C is its normal end
         ask_cluster(options, namespace, None, work)
@@ -191,9 +194,9 @@ def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
 
 
 def _is_of_job(consumer: str) -> bool:
-    from holdfast._shared.jobs.kinds import KINDS  # help pages do not load the worker
+    from holdfast._shared.consumers import job_kind_of  # help pages do not load the SDK
 
-    return consumer.startswith(tuple(kind + separator for kind in KINDS for separator in ".-"))
+    return bool(job_kind_of(consumer))
 
 
 def _settings(consumer: Consumer) -> dict[str, Any]:

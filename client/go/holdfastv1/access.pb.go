@@ -34,13 +34,16 @@ const (
 	Right_PERMISSION_READ Right_Permission = 1
 	// Put, delete, touch. A write that returns a value needs READ too.
 	Right_PERMISSION_WRITE Right_Permission = 2
-	// READ and WRITE, and to change or delete the namespace. On "*": everything. Without a prefix.
+	// READ, WRITE and CONSUME, and to change or delete the namespace. On "*": everything. Without a prefix.
 	Right_PERMISSION_ADMIN Right_Permission = 3
 	// To see nodes, shards, plans and metrics. Only on "*", without a prefix.
 	Right_PERMISSION_MONITOR Right_Permission = 4
 	// The document of the device that the caller's credential names, or else that of the caller's name: to write
 	// `reported`, and read all but `labels`. No key. Without a prefix.
 	Right_PERMISSION_DEVICE Right_Permission = 5
+	// To take and confirm the changes of the namespace's consumers, with their values, except those of jobs and mirrors.
+	// Without a prefix. Needs feature level 5.
+	Right_PERMISSION_CONSUME Right_Permission = 6
 )
 
 // Enum value maps for Right_Permission.
@@ -52,6 +55,7 @@ var (
 		3: "PERMISSION_ADMIN",
 		4: "PERMISSION_MONITOR",
 		5: "PERMISSION_DEVICE",
+		6: "PERMISSION_CONSUME",
 	}
 	Right_Permission_value = map[string]int32{
 		"PERMISSION_UNSPECIFIED": 0,
@@ -60,6 +64,7 @@ var (
 		"PERMISSION_ADMIN":       3,
 		"PERMISSION_MONITOR":     4,
 		"PERMISSION_DEVICE":      5,
+		"PERMISSION_CONSUME":     6,
 	}
 )
 
@@ -2553,13 +2558,13 @@ var File_holdfast_v1_access_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x18holdfast/v1/access.proto\x12\vholdfast.v1\"\x97\x02\n" +
+	"\x18holdfast/v1/access.proto\x12\vholdfast.v1\"\xaf\x02\n" +
 	"\x05Right\x12=\n" +
 	"\n" +
 	"permission\x18\x01 \x01(\x0e2\x1d.holdfast.v1.Right.PermissionR\n" +
 	"permission\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x16\n" +
-	"\x06prefix\x18\x03 \x01(\fR\x06prefix\"\x98\x01\n" +
+	"\x06prefix\x18\x03 \x01(\fR\x06prefix\"\xb0\x01\n" +
 	"\n" +
 	"Permission\x12\x1a\n" +
 	"\x16PERMISSION_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -2567,7 +2572,8 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\x10PERMISSION_WRITE\x10\x02\x12\x14\n" +
 	"\x10PERMISSION_ADMIN\x10\x03\x12\x16\n" +
 	"\x12PERMISSION_MONITOR\x10\x04\x12\x15\n" +
-	"\x11PERMISSION_DEVICE\x10\x05\"F\n" +
+	"\x11PERMISSION_DEVICE\x10\x05\x12\x16\n" +
+	"\x12PERMISSION_CONSUME\x10\x06\"F\n" +
 	"\x04Role\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
 	"\x06rights\x18\x02 \x03(\v2\x12.holdfast.v1.RightR\x06rights\"0\n" +

@@ -6583,7 +6583,14 @@ type Take struct {
 	// BUSY until the shard has reached this Consumer.copy_number.
 	CopyNumber uint64 `protobuf:"varint,5,opt,name=copy_number,json=copyNumber,proto3" json:"copy_number,omitempty"`
 	// As in ChangesTakeRequest.
-	PageBytes     uint32 `protobuf:"varint,6,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
+	PageBytes uint32 `protobuf:"varint,6,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
+	// Level 5. CONDITION_FAILED with the field "reader": another one has a lease here. With the field "lease_ms": first
+	// send a Confirm with these two fields.
+	Reader string `protobuf:"bytes,7,opt,name=reader,proto3" json:"reader,omitempty"`
+	// With `reader`. 0: it is to have no lease here, and gets an empty page.
+	LeaseMs uint32 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	// Level 5. As in ChangesTakeRequest.
+	Peek          bool `protobuf:"varint,9,opt,name=peek,proto3" json:"peek,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6658,6 +6665,27 @@ func (x *Take) GetPageBytes() uint32 {
 		return x.PageBytes
 	}
 	return 0
+}
+
+func (x *Take) GetReader() string {
+	if x != nil {
+		return x.Reader
+	}
+	return ""
+}
+
+func (x *Take) GetLeaseMs() uint32 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
+}
+
+func (x *Take) GetPeek() bool {
+	if x != nil {
+		return x.Peek
+	}
+	return false
 }
 
 // All changes that a shard had queued for these places at this revision. The fields are those of
@@ -6749,7 +6777,14 @@ type Confirm struct {
 	// As in its Take.
 	Refused bool `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
 	// As in ChangesConfirmRequest.
-	Refusals      []*RefusedKey `protobuf:"bytes,5,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	Refusals []*RefusedKey `protobuf:"bytes,5,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	// Level 5, as are the following. As in ChangesConfirmRequest.
+	Discard bool `protobuf:"varint,6,opt,name=discard,proto3" json:"discard,omitempty"`
+	// As in its Take.
+	Reader string `protobuf:"bytes,7,opt,name=reader,proto3" json:"reader,omitempty"`
+	// Confirm nothing, but lease the places to `reader` for this long; 0: end its leases there. With `revision`: only if
+	// it has had them since that page.
+	LeaseMs       *uint32 `protobuf:"varint,8,opt,name=lease_ms,json=leaseMs,proto3,oneof" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6817,6 +6852,27 @@ func (x *Confirm) GetRefusals() []*RefusedKey {
 		return x.Refusals
 	}
 	return nil
+}
+
+func (x *Confirm) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
+func (x *Confirm) GetReader() string {
+	if x != nil {
+		return x.Reader
+	}
+	return ""
+}
+
+func (x *Confirm) GetLeaseMs() uint32 {
+	if x != nil && x.LeaseMs != nil {
+		return *x.LeaseMs
+	}
+	return 0
 }
 
 // A write to the places of one shard that is part of a mirror. Between nodes; clients call Mirrors. Result.value is a
@@ -7579,7 +7635,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x05probe\x18\t \x01(\x04R\x05probe\x12\x15\n" +
 	"\x06age_ms\x18\n" +
 	" \x01(\x04R\x05ageMs\x12%\n" +
-	"\x0eaccess_version\x18\v \x01(\x04R\raccessVersion\"\xbf\x01\n" +
+	"\x0eaccess_version\x18\v \x01(\x04R\raccessVersion\"\x86\x02\n" +
 	"\x04Take\x12\x1a\n" +
 	"\bconsumer\x18\x01 \x01(\x04R\bconsumer\x12+\n" +
 	"\x06places\x18\x02 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x14\n" +
@@ -7588,20 +7644,27 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\vcopy_number\x18\x05 \x01(\x04R\n" +
 	"copyNumber\x12\x1d\n" +
 	"\n" +
-	"page_bytes\x18\x06 \x01(\rR\tpageBytes\"\xb5\x01\n" +
+	"page_bytes\x18\x06 \x01(\rR\tpageBytes\x12\x16\n" +
+	"\x06reader\x18\a \x01(\tR\x06reader\x12\x19\n" +
+	"\blease_ms\x18\b \x01(\rR\aleaseMs\x12\x12\n" +
+	"\x04peek\x18\t \x01(\bR\x04peek\"\xb5\x01\n" +
 	"\n" +
 	"ChangePage\x12-\n" +
 	"\achanges\x18\x01 \x03(\v2\x13.holdfast.v1.ChangeR\achanges\x12+\n" +
 	"\x06places\x18\x02 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x17\n" +
 	"\ais_copy\x18\x03 \x01(\bR\x06isCopy\x12\x1a\n" +
 	"\brevision\x18\x0f \x01(\x04R\brevision\x12\x16\n" +
-	"\x06middle\x18\x10 \x01(\fR\x06middle\"\xbd\x01\n" +
+	"\x06middle\x18\x10 \x01(\fR\x06middle\"\x9c\x02\n" +
 	"\aConfirm\x12\x1a\n" +
 	"\bconsumer\x18\x01 \x01(\x04R\bconsumer\x12+\n" +
 	"\x06places\x18\x02 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\arefused\x18\x04 \x01(\bR\arefused\x123\n" +
-	"\brefusals\x18\x05 \x03(\v2\x17.holdfast.v1.RefusedKeyR\brefusals\"\xad\x03\n" +
+	"\brefusals\x18\x05 \x03(\v2\x17.holdfast.v1.RefusedKeyR\brefusals\x12\x18\n" +
+	"\adiscard\x18\x06 \x01(\bR\adiscard\x12\x16\n" +
+	"\x06reader\x18\a \x01(\tR\x06reader\x12\x1e\n" +
+	"\blease_ms\x18\b \x01(\rH\x00R\aleaseMs\x88\x01\x01B\v\n" +
+	"\t_lease_ms\"\xad\x03\n" +
 	"\n" +
 	"MirrorStep\x126\n" +
 	"\x06action\x18\x01 \x01(\x0e2\x1e.holdfast.v1.MirrorStep.ActionR\x06action\x12+\n" +
@@ -7999,6 +8062,7 @@ func file_holdfast_v1_cache_proto_init() {
 		(*WatchRequest_Probe)(nil),
 	}
 	file_holdfast_v1_cache_proto_msgTypes[70].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[77].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

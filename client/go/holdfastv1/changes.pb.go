@@ -52,7 +52,17 @@ type ChangesTakeRequest struct {
 	ConsumerId  uint64 `protobuf:"varint,11,opt,name=consumer_id,json=consumerId,proto3" json:"consumer_id,omitempty"`
 	Incarnation uint64 `protobuf:"varint,12,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// A page ends with the change that reaches this size. 0, or more than 1 MiB: 1 MiB.
-	PageBytes     uint32 `protobuf:"varint,16,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
+	PageBytes uint32 `protobuf:"varint,16,opt,name=page_bytes,json=pageBytes,proto3" json:"page_bytes,omitempty"`
+	// A random id of this run of the caller, at most 128 bytes. It gets a lease on the range in each shard that has a page
+	// for it, and always in the namespace's first shard. Ignored below feature level 5. Absent: the call takes no lease,
+	// and fails where a reader has one, unless it has `refused` or `peek`.
+	Reader string `protobuf:"bytes,17,opt,name=reader,proto3" json:"reader,omitempty"`
+	// With `reader`: the length of its leases, 1000..600000. A page comes with at least three quarters of it. 0: 10000.
+	LeaseMs uint32 `protobuf:"varint,18,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	// With `reader`: take nothing, and end each of its leases that overlaps the range. Default: false.
+	Release bool `protobuf:"varint,19,opt,name=release,proto3" json:"release,omitempty"`
+	// Only look, whoever has a lease. The page has no receipt. Excludes `reader`. Default: false.
+	Peek          bool `protobuf:"varint,20,opt,name=peek,proto3" json:"peek,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -178,6 +188,34 @@ func (x *ChangesTakeRequest) GetPageBytes() uint32 {
 	return 0
 }
 
+func (x *ChangesTakeRequest) GetReader() string {
+	if x != nil {
+		return x.Reader
+	}
+	return ""
+}
+
+func (x *ChangesTakeRequest) GetLeaseMs() uint32 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
+}
+
+func (x *ChangesTakeRequest) GetRelease() bool {
+	if x != nil {
+		return x.Release
+	}
+	return false
+}
+
+func (x *ChangesTakeRequest) GetPeek() bool {
+	if x != nil {
+		return x.Peek
+	}
+	return false
+}
+
 type ChangesTakeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Of one shard, in the order of their keys' places.
@@ -208,7 +246,9 @@ type ChangesTakeResponse struct {
 	// were made there.
 	IsFenced bool `protobuf:"varint,17,opt,name=is_fenced,json=isFenced,proto3" json:"is_fenced,omitempty"`
 	// The ranges between `from` and `places`, in which nothing was queued. Nodes of 0.3.0 do not name them.
-	Skipped       []*RangeRevision `protobuf:"bytes,30,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	Skipped []*RangeRevision `protobuf:"bytes,30,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	// The length of the reader's leases. 0: it has none, as below feature level 5.
+	LeaseMs       uint32 `protobuf:"varint,18,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -334,6 +374,13 @@ func (x *ChangesTakeResponse) GetSkipped() []*RangeRevision {
 	return nil
 }
 
+func (x *ChangesTakeResponse) GetLeaseMs() uint32 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
+}
+
 type ChangesConfirmRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent: "default".
@@ -341,7 +388,12 @@ type ChangesConfirmRequest struct {
 	Receipt   []byte `protobuf:"bytes,2,opt,name=receipt,proto3" json:"receipt,omitempty"`
 	// Keys of the page that the consumer could not apply, at most 4000. They are set aside with their values, until a
 	// later change replaces them, or until they are confirmed from a Take with `refused`. They count for `bytes_max`.
-	Refusals      []*RefusedKey `protobuf:"bytes,3,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	Refusals []*RefusedKey `protobuf:"bytes,3,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	// For a page of refused changes: those that are not in `refusals` were given up, so Wait must not report them as
+	// stored. Ignored below feature level 5. Default: they were applied.
+	Discard bool `protobuf:"varint,4,opt,name=discard,proto3" json:"discard,omitempty"`
+	// Instead of `receipt`: that of a page with a lease, which is still being applied. Confirms nothing, and renews the lease.
+	Renew         []byte `protobuf:"bytes,5,opt,name=renew,proto3" json:"renew,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -393,6 +445,20 @@ func (x *ChangesConfirmRequest) GetReceipt() []byte {
 func (x *ChangesConfirmRequest) GetRefusals() []*RefusedKey {
 	if x != nil {
 		return x.Refusals
+	}
+	return nil
+}
+
+func (x *ChangesConfirmRequest) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
+func (x *ChangesConfirmRequest) GetRenew() []byte {
+	if x != nil {
+		return x.Renew
 	}
 	return nil
 }
@@ -553,7 +619,7 @@ var File_holdfast_v1_changes_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_changes_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/changes.proto\x12\vholdfast.v1\x1a\x17holdfast/v1/cache.proto\"\x86\x03\n" +
+	"\x19holdfast/v1/changes.proto\x12\vholdfast.v1\x1a\x17holdfast/v1/cache.proto\"\xe7\x03\n" +
 	"\x12ChangesTakeRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
 	"\bconsumer\x18\x02 \x01(\tR\bconsumer\x12\x12\n" +
@@ -570,7 +636,11 @@ const file_holdfast_v1_changes_proto_rawDesc = "" +
 	"consumerId\x12 \n" +
 	"\vincarnation\x18\f \x01(\x04R\vincarnation\x12\x1d\n" +
 	"\n" +
-	"page_bytes\x18\x10 \x01(\rR\tpageBytes\"\xc1\x03\n" +
+	"page_bytes\x18\x10 \x01(\rR\tpageBytes\x12\x16\n" +
+	"\x06reader\x18\x11 \x01(\tR\x06reader\x12\x19\n" +
+	"\blease_ms\x18\x12 \x01(\rR\aleaseMs\x12\x18\n" +
+	"\arelease\x18\x13 \x01(\bR\arelease\x12\x12\n" +
+	"\x04peek\x18\x14 \x01(\bR\x04peek\"\xdc\x03\n" +
 	"\x13ChangesTakeResponse\x12-\n" +
 	"\achanges\x18\x01 \x03(\v2\x13.holdfast.v1.ChangeR\achanges\x12+\n" +
 	"\x06places\x18\x02 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x17\n" +
@@ -586,11 +656,14 @@ const file_holdfast_v1_changes_proto_rawDesc = "" +
 	"\brevision\x18\x0f \x01(\x04R\brevision\x12\x16\n" +
 	"\x06middle\x18\x10 \x01(\fR\x06middle\x12\x1b\n" +
 	"\tis_fenced\x18\x11 \x01(\bR\bisFenced\x124\n" +
-	"\askipped\x18\x1e \x03(\v2\x1a.holdfast.v1.RangeRevisionR\askipped\"\x84\x01\n" +
+	"\askipped\x18\x1e \x03(\v2\x1a.holdfast.v1.RangeRevisionR\askipped\x12\x19\n" +
+	"\blease_ms\x18\x12 \x01(\rR\aleaseMs\"\xb4\x01\n" +
 	"\x15ChangesConfirmRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\areceipt\x18\x02 \x01(\fR\areceipt\x123\n" +
-	"\brefusals\x18\x03 \x03(\v2\x17.holdfast.v1.RefusedKeyR\brefusals\"6\n" +
+	"\brefusals\x18\x03 \x03(\v2\x17.holdfast.v1.RefusedKeyR\brefusals\x12\x18\n" +
+	"\adiscard\x18\x04 \x01(\bR\adiscard\x12\x14\n" +
+	"\x05renew\x18\x05 \x01(\fR\x05renew\"6\n" +
 	"\x16ChangesConfirmResponse\x12\x1c\n" +
 	"\tconfirmed\x18\x01 \x01(\x04R\tconfirmed\"{\n" +
 	"\x12ChangesWaitRequest\x12\x1c\n" +

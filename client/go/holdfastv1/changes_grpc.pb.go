@@ -31,24 +31,26 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-// retry. Take and Confirm need the right `admin` on the namespace.
+// retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 //
 // Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-// change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-// caller at a time should take a range.
+// change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+// caller at a time gets a range.
 //
+// - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+// - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
 // - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
 // - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
 type ChangesClient interface {
 	// Returns a page of the changes that wait for a consumer.
 	Take(ctx context.Context, in *ChangesTakeRequest, opts ...grpc.CallOption) (*ChangesTakeResponse, error)
-	// Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+	// Removes the changes of a page from the consumer's queue. An administrator must
 	// check that the consumer is its own: a job or mirror loses what another caller confirms.
 	Confirm(ctx context.Context, in *ChangesConfirmRequest, opts ...grpc.CallOption) (*ChangesConfirmResponse, error)
 	// Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
 	// to write the key.
 	//
-	// - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
+	// - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key, or its write was discarded. The message says why.
 	// - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
 	// - DEADLINE_EXCEEDED: the write still waits in a queue.
 	Wait(ctx context.Context, in *ChangesWaitRequest, opts ...grpc.CallOption) (*ChangesWaitResponse, error)
@@ -97,24 +99,26 @@ func (c *changesClient) Wait(ctx context.Context, in *ChangesWaitRequest, opts .
 // for forward compatibility.
 //
 // Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-// retry. Take and Confirm need the right `admin` on the namespace.
+// retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 //
 // Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-// change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-// caller at a time should take a range.
+// change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+// caller at a time gets a range.
 //
+// - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+// - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
 // - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
 // - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
 type ChangesServer interface {
 	// Returns a page of the changes that wait for a consumer.
 	Take(context.Context, *ChangesTakeRequest) (*ChangesTakeResponse, error)
-	// Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+	// Removes the changes of a page from the consumer's queue. An administrator must
 	// check that the consumer is its own: a job or mirror loses what another caller confirms.
 	Confirm(context.Context, *ChangesConfirmRequest) (*ChangesConfirmResponse, error)
 	// Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
 	// to write the key.
 	//
-	// - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
+	// - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key, or its write was discarded. The message says why.
 	// - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
 	// - DEADLINE_EXCEEDED: the write still waits in a queue.
 	Wait(context.Context, *ChangesWaitRequest) (*ChangesWaitResponse, error)

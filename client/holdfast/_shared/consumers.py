@@ -9,6 +9,15 @@ from holdfast.keys import KEY_BYTES_MAX, NAMESPACE
 
 QUEUE_BYTES_MIN: Final = 1 << 20
 QUEUE_BYTES_MAX: Final = 1 << 40
+LEASE_MS_MIN, LEASE_MS_DEFAULT, LEASE_MS_MAX = 1000, 10_000, 600_000
+READER_BYTES_MAX: Final = 128
+READER: Final = "reader"
+"""The `field` of a refusal because of another reader's lease."""
+LEASE_LOST: Final = (
+    "another reader has taken over, and may have applied later changes before this one finished its page:"
+    " compare the keys of that page with their target"
+)
+DISCARDED: Final = "its last change was discarded; write or remove the key again"
 
 
 def settings_problem(consumer: Any) -> tuple[str, str] | None:
@@ -31,12 +40,23 @@ def settings_problem(consumer: Any) -> tuple[str, str] | None:
     return None
 
 
+def job_kind_of(consumer: str) -> str:
+    """The kind of job whose consumers have such names; '': none."""
+    from holdfast._shared.jobs.kinds import KINDS  # most programs never need the jobs
+
+    return next((kind for kind in KINDS if consumer.startswith((f"{kind}.", f"{kind}-"))), "")
+
+
 def has_consumers_text(namespace: str, consumers: Sequence[str]) -> str:
     """Why a namespace must not be deleted or replaced."""
     return (
         f"namespace {namespace} has consumers, which would lose their unconfirmed changes:"
         f" {', '.join(consumers)}. {drop_advice(namespace, consumers[0])}"
     )
+
+
+def wait_advice(namespace: str) -> str:
+    return f"see `holdfast job list` for the cause, or without a job `holdfast consumer list -n {namespace}`"
 
 
 def drop_advice(namespace: str, consumer: str) -> str:

@@ -13,10 +13,20 @@ from typing import Any, Final, Protocol
 from holdfast._blocking.adapters import Adapter, blocking
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._process.home_loop import HomeLoop
-from holdfast._shared.consumers import QUEUE_BYTES_MAX, QUEUE_BYTES_MIN
+from holdfast._shared.consumers import (
+    LEASE_MS_DEFAULT,
+    LEASE_MS_MAX,
+    LEASE_MS_MIN,
+    QUEUE_BYTES_MAX,
+    QUEUE_BYTES_MIN,
+    READER,
+    wait_advice,
+)
 from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision, key_bytes
+from holdfast._shared.retry import may_pass
 from holdfast.changes._follow import Follower, Handled
+from holdfast.changes._reader import Reader, new_id
 from holdfast.changes._results import (
     PAGE_CHANGES_MAX,
     ChangePage,
@@ -26,7 +36,7 @@ from holdfast.changes._results import (
     consumer_of,
     page_of,
 )
-from holdfast.errors import ClientUnusableError, DeadlineError, Reason, error
+from holdfast.errors import ClientUnusableError, DeadlineError, HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
 from holdfast.units import EVERYWHERE
@@ -67,13 +77,14 @@ class _Client(Protocol):
 class ChangeQueues:
     """The consumers of the client's namespace. Each has a queue that keeps changes until it confirms them.
 
-    All methods but `list` and `wait` need the right `admin` on the namespace. Errors are those of `Client`.
+    `create` and `drop` need the right `admin`, and reading needs `consume`. Errors are those of `Client`.
     Where a method takes a `Consumer` instead of a name, it fails if that one was dropped (UNKNOWN_CONSUMER)
     or the cluster was recovered since (BAD_TOKEN), so no gap goes unnoticed.
     """
 
     def __init__(self, client: _Client, service: Service) -> None:
         self._client, self._service = client, service
+        self._following: dict[str, pb.ChangesTakeRequest] = {}  # other Takes of this client share its leases
 
     # ---- consumers ----
 
@@ -151,23 +162,27 @@ class ChangeQueues:
         parallel: int = 8,
         limit: int = PAGE_CHANGES_MAX,
         wait_s: float = 0.5,
+        lease_s: float | None = LEASE_MS_DEFAULT / 1000,
     ) -> int:
         """Calls `handle` with each page of changes, and confirms the page when it returns.
 
         It runs until it is cancelled, and outlasts outages. If `handle` raises, it ends with that exception,
-        and the page stays in the queue. A change may come twice. Run it in one process at a time.
+        and the page stays in the queue. A change may come twice. It waits while another `follow` reads the
+        consumer, and raises CONDITION_FAILED if that one takes over.
 
         Args:
             consumer: or its name.
             handle: may return {key: reason} for changes that it cannot apply. They are set aside.
             on_round: is told up to which time all is handled, also while nothing changes.
-            once: return after one round through all keys, and fail in an outage.
+            once: return after one round through all keys, and fail in an outage or if another reader stays.
             refused: handle only the changes that are set aside. Needs `once`.
             empty: also call `handle` with pages that have no change.
             parallel: so many pages of different ranges are handled at a time, 1 to 64. As many again are
                 read ahead. A page has about 1 MiB at most, and less if there are more than 8.
             limit: changes in a page, 1 to 4000.
             wait_s: the length of a round in which nothing changes, 0.01 to 10.
+            lease_s: another reader may take over if this process is silent for so long, 1 to 600.
+                None: take no lease, because the target itself refuses a former reader.
 
         Returns:
             With `once`: the time up to which all is handled, in ms since 1970.
@@ -178,7 +193,7 @@ class ChangeQueues:
             raise invalid("wait_s", f"must be 0.01 to {WAIT_S_MAX:g} s, not {wait_s}")
         if flag(refused, "refused") and not once:
             raise invalid("refused", "needs once=True: what is refused again would come again at once")
-        request = self._take_request(consumer, limit, refused)
+        request, lease_ms = self._take_request(consumer, limit, refused), _lease_ms(lease_s)
 
         async def take(places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
             request.page_bytes = follower.page_bytes
@@ -196,7 +211,28 @@ class ChangeQueues:
         call, on_round = _awaiting(handle, "handle"), on_round and _awaiting(on_round, "on_round")
         check = self._client._home.check
         follower = Follower(take, self.confirm, cuts, check, checked, on_round, parallel, once, empty)
-        return await follower.run()
+        if not lease_ms or (refused and request.reader):
+            return await follower.run()
+        request.reader, request.lease_ms = new_id(), lease_ms
+        return await self._run_as_reader(follower, request)
+
+    async def _run_as_reader(self, follower: Follower, request: pb.ChangesTakeRequest) -> int:
+        follower.reader = reader = Reader(self._call, request)
+        releases = True
+        try:
+            await follower.insist(partial(reader.acquire, self._slow(None)))
+            self._following[request.consumer] = request
+            return await follower.run()
+        except HoldfastError as problem:
+            # The handler of a blocking client may still be at work on another range.
+            is_of_cluster = may_pass(problem.reason) or problem.field == READER
+            releases = not (is_of_cluster and follower.has_cut_off_handler)
+            raise
+        finally:
+            if self._following.get(request.consumer) is request:
+                del self._following[request.consumer]
+            if releases:  # in a task of its own: after a TaskGroup has failed, this one may seem cancelled
+                await asyncio.create_task(reader.release())
 
     async def take(
         self,
@@ -207,6 +243,7 @@ class ChangeQueues:
         limit: int = PAGE_CHANGES_MAX,
         wait_s: float = 0,
         refused: bool = False,
+        peek: bool = False,
         timeout_s: float | None = None,
     ) -> ChangePage:
         """Reads a page. Its changes stay in the queue until `confirm`. Most programs use `follow` instead.
@@ -218,23 +255,34 @@ class ChangeQueues:
             limit: changes in the page, 1 to 4000.
             wait_s: if there is no change, wait for one this long, at most 10 s.
             refused: only the changes that are set aside, with the reasons.
+            peek: only look, also while another client follows the consumer. The page cannot be confirmed.
             timeout_s: seconds until the call fails.
         """
         if not 0 <= real(wait_s, "wait_s") <= WAIT_S_MAX:
             raise invalid("wait_s", f"must be 0 to {WAIT_S_MAX:g} s, not {wait_s}")
         places = KeyRange(octets(start, "start"), octets(end, "end"))
-        return await self._take(self._take_request(consumer, limit, refused), places, None, wait_s, timeout_s)
+        request = self._take_request(consumer, limit, refused)
+        if flag(peek, "peek"):
+            request.peek, request.reader, request.lease_ms = True, "", 0
+        return await self._take(request, places, None, wait_s, timeout_s)
 
     async def confirm(
-        self, page: ChangePage, refusals: Refusals | None = None, *, timeout_s: float | None = None
+        self,
+        page: ChangePage,
+        refusals: Refusals | None = None,
+        *,
+        discard: bool = False,
+        timeout_s: float | None = None,
     ) -> int:
         """Removes a page's changes from the queue, and returns how many. Keys that have changed again stay.
 
         refusals: {key: reason}. These changes are set aside instead, until a later one replaces them.
+        discard: of a page of refused changes: the others were given up, so `wait` must not call them stored.
         """
         if not isinstance(page, ChangePage):
             raise wrong_type("page", "a page of `take`", page)
         request = pb.ChangesConfirmRequest(namespace=self._client.namespace, **_receipt(page, refusals))
+        request.discard = flag(discard, "discard")
         if not page.receipt:
             return 0
         return int((await self._call(request, self._slow(timeout_s), page.places.start)).confirmed)
@@ -258,8 +306,9 @@ class ChangeQueues:
         try:
             await self._call(request, timeout_s, self._service.map.units_of(namespace).placed(raw))
         except DeadlineError as problem:  # the last attempt often ends without a word from its node
-            message = f"{raw[:80]!r} is not known to be stored yet ({problem.message})"
-            raise error(Reason.DEADLINE, f"{message}: see `holdfast consumer list`") from None
+            advice = f": {wait_advice(namespace)}"
+            message = f"{raw[:80]!r} is not known to be stored yet ({problem.message.replace(advice, '')})"
+            raise error(Reason.DEADLINE, message + advice) from None
 
     # ---- parts ----
 
@@ -267,9 +316,12 @@ class ChangeQueues:
         if not 1 <= whole(limit, "limit") <= PAGE_CHANGES_MAX:
             raise invalid("limit", f"must be 1 to {PAGE_CHANGES_MAX}, not {limit}")
         known = consumer if isinstance(consumer, Consumer) else Consumer(consumer)
+        running = self._following.get(_name(known.name), pb.ChangesTakeRequest())
         return pb.ChangesTakeRequest(
             namespace=self._client.namespace,
-            consumer=_name(known.name),
+            consumer=known.name,
+            reader=running.reader,
+            lease_ms=running.lease_ms,
             consumer_id=known.id,
             incarnation=known.incarnation,
             limit=limit,
@@ -310,6 +362,12 @@ def _name(given: str) -> str:
     if not text(given, "consumer"):
         raise invalid("consumer", "needs a name")
     return given
+
+
+def _lease_ms(lease_s: float | None) -> int:
+    if lease_s is not None and not LEASE_MS_MIN <= 1000 * real(lease_s, "lease_s") <= LEASE_MS_MAX:
+        raise invalid("lease_s", f"must be {LEASE_MS_MIN // 1000} to {LEASE_MS_MAX // 1000} s, not {lease_s}")
+    return round(1000 * (lease_s or 0))
 
 
 def _receipt(page: ChangePage, refusals: Refusals | None, name: str = "refusals") -> dict[str, Any]:
@@ -370,6 +428,7 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
         parallel: int = 8,
         limit: int = PAGE_CHANGES_MAX,
         wait_s: float = 0.5,
+        lease_s: float | None = LEASE_MS_DEFAULT / 1000,
     ) -> int:
         """See `ChangeQueues.follow`. The functions run in the caller's thread, one call at a time."""
         asked: asyncio.Queue[_Asked | None] = asyncio.Queue()
@@ -389,7 +448,7 @@ class BlockingChangeQueues(Adapter[ChangeQueues]):
         def start() -> asyncio.Task[int]:
             work = self._inner.follow(
                 consumer, relayed(handle), on_round=on_round and relayed(on_round), once=once,
-                refused=refused, empty=empty, parallel=parallel, limit=limit, wait_s=wait_s,
+                refused=refused, empty=empty, parallel=parallel, limit=limit, wait_s=wait_s, lease_s=lease_s,
             )  # fmt: skip
             task = asyncio.create_task(work)
             task.add_done_callback(ended)

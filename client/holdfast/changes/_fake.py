@@ -8,12 +8,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from holdfast._shared.consumers import settings_problem
+from holdfast._shared.consumers import DISCARDED, READER, settings_problem
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import NOT_YET, UNSTORED
@@ -36,11 +37,28 @@ _NAMES: Final = {
 
 @dataclass
 class _Queue:
-    """copied_to: the first copy has reached this key; None: it has ended."""
+    """A reader has all of it until it ends: no process can die here.
+
+    copied_to: the first copy has reached this key; None: it has ended.
+    """
 
     consumer: types_pb2.Consumer
     copied_to: bytes | None
+    first_revision: int
     changes: dict[bytes, Change] = field(default_factory=dict)
+    discarded: set[bytes] = field(default_factory=set)
+    reader: str = ""
+
+    def add(self, change: Change) -> None:
+        before = self.changes.get(change.key)
+        if self.consumer.stores and before and change.kind is EventKind.PUT:
+            is_removal = before.kind is EventKind.DELETED
+            change = change._replace(removed_at=before.revision if is_removal else before.removed_at)
+        self.changes[change.key] = change
+        self.discarded.discard(change.key)
+
+    def has_missed(self, revision: int) -> bool:
+        return 0 < revision <= self.first_revision and not self.consumer.copies
 
     def stores(self, key: bytes) -> bool:
         return self.consumer.stores and key.startswith(self.consumer.prefix)
@@ -85,15 +103,43 @@ class FakeChanges:
         cached = {step.key for step in steps if step.put.cached or step.increment.cached}
         if any(queue.stores(key) and key in queue.changes for queue in queues for key in cached):
             raise error(Reason.BUSY, "a change of the key is not in the database yet", field=UNSTORED)
+        counts = [count for at in range(len(steps)) for count in self._counts(steps, at)]
         result: wire.Result = store.apply(operation, now_ms)
         removed = [step.key for step in steps if step.delete.removes and not result.HasField("error")]
         if removed and queues and store.revision == self._revision:  # absent keys have no event
             result.revision = store.revision = store.revision + 1
         for queue in queues:
             for key in filter(queue.stores, removed):
-                queue.changes[key] = Change(EventKind.DELETED, key, None, store.revision)
+                queue.add(Change(EventKind.DELETED, key, None, store.revision))
         self._follow_history(cached)
+        for queue, key, start, at in () if result.HasField("error") else counts:
+            change = queue.changes[key]
+            queue.changes[key] = change._replace(counted_from=start, counted_at=at or change.revision)
         return result
+
+    def _counts(self, steps: Any, at: int) -> Iterator[tuple[_Queue, bytes, int | None, int]]:
+        """Lets a key's first increment continue from its queued write, and yields the marks that it needs."""
+        step, key = steps[at], steps[at].key
+        pending = [(queue, queue.changes.get(key)) for queue in self._queues.values() if queue.stores(key)]
+        if not pending or not step.HasField("increment") or step.increment.cached:
+            return
+        before, after = _writes_of(key, steps[:at]), _writes_of(key, steps[at:])
+        if set(before) - {"delete", "cached"} or before[-1:] == ["cached"]:
+            return
+        record = None if before else self._store.keys.get(key)
+        values = [
+            each.value for each in (record, *(c for _, c in pending)) if each and each.value is not None
+        ]
+        if values:
+            if not (re.fullmatch(rb"-?[0-9]{1,19}", values[0]) and -(2**63) <= int(values[0]) < 2**63):
+                raise error(Reason.WRONG_TYPE, "the value is not the decimal text of an int64")
+            step.increment.initial = int(values[0])
+        for queue, change in pending if set(after) == {"increment"} else ():
+            is_doubted = not record or key in queue.discarded or queue.has_missed(record.revision)
+            if change and change.counted_at:
+                yield queue, key, change.counted_from, change.counted_at
+            elif change.copied if change else is_doubted:
+                yield queue, key, step.increment.initial, 0
 
     def _follow_history(self, cached: Any = ()) -> None:
         events, self._revision = self._store.events_after(self._revision), self._store.revision
@@ -108,7 +154,7 @@ class FakeChanges:
                     change = change._replace(kind=EventKind.PUT, value=previous)
                 elif kind in (EventKind.EXPIRED, EventKind.EVICTED) and before is not None:
                     change = change._replace(value=before.value)
-                queue.changes[key] = change
+                queue.add(change)
 
     # ---- the methods ----
 
@@ -143,7 +189,7 @@ class FakeChanges:
             raise invalid("set_consumer", f"a namespace has at most {CONSUMERS_MAX} consumers")
         else:
             asked.id = self._created = self._created + 1
-            self._queues[asked.name] = _Queue(asked, b"" if asked.copies else None)
+            self._queues[asked.name] = _Queue(asked, b"" if asked.copies else None, self._revision)
         return placement_pb2.SetNamespaceResponse(
             namespace=placement_pb2.Namespace(consumers=[self._described(asked.name)]),
             incarnation=self.incarnation,
@@ -197,6 +243,7 @@ class FakeChanges:
         if request.receipt:
             await self._confirm(request, timeout_s)
             self._backend.watches.deliver()
+        await self._lease(request, timeout_s)
         await self._until(lambda: bool(self._waiting(request)), request.wait_ms / 1000)
         queue, waiting, now_ms = self._queues[request.consumer], self._waiting(request), self._backend.now_ms
         changes, rest = waiting[: request.limit], waiting[request.limit :]
@@ -209,17 +256,29 @@ class FakeChanges:
             changes=[_message(change, now_ms) for change in changes],
             places=cache_pb2.Places(start=getattr(request, "from"), end=following or request.until),
             is_copy=is_copy,
-            receipt=receipt.encode() if changes or is_copy else b"",
+            receipt=receipt.encode() if (changes or is_copy) and not request.peek else b"",
             next=following,
             incarnation=self.incarnation,
             complete_ms=now_ms,
             consumer_id=queue.consumer.id,
         )
 
+    async def _lease(self, request: Any, timeout_s: float) -> None:
+        queue = self._queue(request.consumer, request.consumer_id)
+        if request.release:
+            queue.reader = "" if queue.reader == request.reader else queue.reader
+            self._backend.watches.deliver()
+        elif request.reader or not (request.refused or request.peek):
+            if not await self._until(lambda: queue.reader in ("", request.reader), timeout_s):
+                message = f"consumer {request.consumer} is being read by {queue.reader!r}"
+                raise error(Reason.BUSY, message, field=READER)
+            queue.reader = request.reader
+
     async def _confirm(self, request: Any, _: float) -> Any:
         name, number, seen, copied_to = json.loads(request.receipt)
         queue, confirmed = self._queue(name, number), 0
         reasons = {each.key: each.reason for each in request.refusals}
+        discards = getattr(request, "discard", False)
         for text, revision, refusal in seen:
             key = bytes.fromhex(text)
             change = queue.changes.get(key)
@@ -230,6 +289,11 @@ class FakeChanges:
                 queue.changes[key] = change._replace(refusal=reasons.get(key, ""))
                 if key not in reasons:
                     del queue.changes[key]
+                    queue.discarded.update([key] if discards else [])
+            elif change is not None and key not in reasons and not discards:
+                if change.counted_at <= revision:
+                    change = change._replace(counted_from=None, counted_at=0)
+                queue.changes[key] = change if change.removed_at > revision else change._replace(removed_at=0)
         if copied_to is not None and queue.copied_to is not None:
             queue.copied_to = bytes.fromhex(copied_to) or None
         return pb.ChangesConfirmResponse(confirmed=confirmed)
@@ -243,6 +307,12 @@ class FakeChanges:
             reasons = (change.refusal for change in waiting if not change.refusal.startswith(NOT_YET))
             if refusal := next(filter(None, reasons), ""):
                 raise error(Reason.NOT_STORED, f"the database has refused it: {refusal}")
+            if any(request.key in queue.discarded for queue in storing):
+                raise error(Reason.NOT_STORED, DISCARDED)
+            record = self._store.keys.get(request.key)
+            written = request.revision or (record.revision if record else 0)
+            if any(queue.has_missed(written) for queue in storing):
+                raise error(Reason.UNKNOWN_CONSUMER, "the write is older than the consumer's queue")
             return not waiting
 
         if not await self._until(is_stored, timeout_s):
@@ -257,6 +327,20 @@ class FakeChanges:
                     await woken
                     self._follow_history()
         return holds()
+
+
+def _writes_of(key: bytes, steps: Any) -> list[str]:
+    """What the steps do to the key's value."""
+    kinds = (
+        "cached"
+        if step.put.cached or step.increment.cached
+        else "remove"
+        if step.delete.removes
+        else step.WhichOneof("kind")
+        for step in steps
+        if step.key == key
+    )
+    return [kind for kind in kinds if kind not in ("get", "touch")]
 
 
 def _hidden_writes(steps: Any) -> Iterator[bytes]:

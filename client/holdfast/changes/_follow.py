@@ -4,6 +4,7 @@ Invariants:
 - The ranges are disjoint and cover all places. Each has one task, which hands out one page at a time. So the
   changes of a key are handled in their order.
 - A page is confirmed only after it was handled, and before its range is taken again.
+- The lease of a page is renewed from its arrival until it is confirmed.
 - During a copy, a round may give parts of its range to further tasks. It ends when they have.
 - Ranges only follow the shard map to share the work. Nodes serve any range, so an outdated map does no harm.
 """
@@ -20,6 +21,8 @@ from itertools import count, pairwise
 from typing import Final, TypeVar
 
 from holdfast._shared import retry
+from holdfast._shared.consumers import READER
+from holdfast.changes._reader import Reader
 from holdfast.changes._results import ChangePage, Refusals, Round
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
@@ -57,22 +60,31 @@ class Follower:
     parallel: int
     once: bool
     empty: bool = False
+    reader: Reader | None = None
 
     def __post_init__(self) -> None:
         self._complete_ms = {EVERYWHERE: 0}
         self._tasks = asyncio.TaskGroup()
         self._further_tasks = 0
+        self.has_cut_off_handler = False
+        self._renewing = asyncio.TaskGroup()
+        self._renewals: dict[bytes, asyncio.Task[None]] = {}  # by receipt
 
     async def run(self) -> int:
         """Returns `Round.all_complete_ms`. Raises the first exception of any range."""
         try:
-            async with self._tasks:
-                self._tasks.create_task(self._follow(EVERYWHERE))
+            async with self._renewing:
+                if self.reader:
+                    self._renewals[b""] = self._renewing.create_task(self.reader.keep())
+                async with self._tasks:
+                    self._tasks.create_task(self._follow(EVERYWHERE))
+                for renewal in self._renewals.values():
+                    renewal.cancel()
         except BaseExceptionGroup as group:
             first = group.exceptions[0]
         else:
             return min(self._complete_ms.values())
-        raise first
+        raise first.exceptions[0] if isinstance(first, BaseExceptionGroup) else first
 
     async def _follow(self, places: KeyRange) -> None:
         handled: Handled | None = None
@@ -128,15 +140,14 @@ class Follower:
         self, places: KeyRange, handled: Handled | None, may_wait: bool, halves: _Halves
     ) -> tuple[Handled | None, int]:
         """As `_round`, without the parts that it adds to `halves`."""
-        page = await self._insist(partial(self.take, places, handled, may_wait))
+        page = await self._take(places, handled, may_wait)
         handled, complete_ms = None, page.complete_ms
         while page.next:  # the next page travels while this one is handled
             if page.middle and self._task_count < min(self.parallel, COPY_TASKS_MAX):
                 self._further_tasks += 1
                 halves.append(self._tasks.create_task(self._half(KeyRange(page.middle, places.end), halves)))
                 places = KeyRange(places.start, page.middle)
-            take = partial(self.take, KeyRange(page.next, places.end), handled, False)
-            coming = self._tasks.create_task(self._insist(take))
+            coming = self._tasks.create_task(self._take(KeyRange(page.next, places.end), handled, False))
             handled = await self._handle(page)
             page = await coming
             complete_ms = min(complete_ms, page.complete_ms)
@@ -146,18 +157,36 @@ class Follower:
             await confirming
         return handled, complete_ms
 
+    async def _take(self, places: KeyRange, handled: Handled | None, may_wait: bool) -> ChangePage:
+        page = await self.insist(partial(self.take, places, handled, may_wait))
+        self._end_renewal(handled)
+        if self.reader and page.receipt:
+            self._renewals[page.receipt] = self._renewing.create_task(self.reader.keep(page))
+        return page
+
+    def _end_renewal(self, handled: Handled | None) -> None:
+        if self.reader and handled:
+            self._renewals.pop(handled[0].receipt).cancel()
+
     async def _handle(self, page: ChangePage) -> Handled | None:
         if page.changes or page.is_copy:
-            return page, await self.handle(page)
+            if self.reader:
+                await self.insist(partial(self.reader.check, page))
+            try:
+                return page, await self.handle(page)
+            except asyncio.CancelledError:
+                self.has_cut_off_handler = True
+                raise
         if self.empty:
             await self.handle(page)
         return None
 
     async def _confirm(self, handled: Handled | None) -> None:
         if handled is not None:
-            await self._insist(partial(self.confirm, *handled))
+            await self.insist(partial(self.confirm, *handled))
+            self._end_renewal(handled)
 
-    async def _insist(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def insist(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeats a call for as long as the cluster is not available. With `once` it fails instead."""
         for attempt in count(1):
             try:
@@ -167,6 +196,7 @@ class Follower:
                 if self.once or not retry.may_pass(problem.reason):
                     raise
                 level = logging.WARNING if attempt == 1 else logging.INFO
-                log.log(level, "changes wait until the cluster answers: %s", problem)
+                until = "the other reader ends" if problem.field == READER else "the cluster answers"
+                log.log(level, "changes wait until %s: %s", until, problem)
             await asyncio.sleep(retry.backoff_ms(attempt, random.random(), PAUSE_MS_MAX) / 1000)
         raise AssertionError("the loop has no end")

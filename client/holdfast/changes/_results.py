@@ -22,7 +22,7 @@ class Backlog(NamedTuple):
     """What waits for a consumer. The figures are up to a few seconds old.
 
     All are None while they are not known: a shard or the placement group has no leader, or the user may
-    neither monitor nor read all keys of the namespace.
+    neither monitor, nor consume, nor read all keys of the namespace.
 
     Attributes:
         keys: changes that are neither confirmed nor refused.

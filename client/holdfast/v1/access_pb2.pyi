@@ -41,12 +41,16 @@ class Right(_message.Message):
         PERMISSION_WRITE: Right._Permission.ValueType  # 2
         """Put, delete, touch. A write that returns a value needs READ too."""
         PERMISSION_ADMIN: Right._Permission.ValueType  # 3
-        """READ and WRITE, and to change or delete the namespace. On "*": everything. Without a prefix."""
+        """READ, WRITE and CONSUME, and to change or delete the namespace. On "*": everything. Without a prefix."""
         PERMISSION_MONITOR: Right._Permission.ValueType  # 4
         """To see nodes, shards, plans and metrics. Only on "*", without a prefix."""
         PERMISSION_DEVICE: Right._Permission.ValueType  # 5
         """The document of the device that the caller's credential names, or else that of the caller's name: to write
         `reported`, and read all but `labels`. No key. Without a prefix.
+        """
+        PERMISSION_CONSUME: Right._Permission.ValueType  # 6
+        """To take and confirm the changes of the namespace's consumers, with their values, except those of jobs and mirrors.
+        Without a prefix. Needs feature level 5.
         """
 
     class Permission(_Permission, metaclass=_PermissionEnumTypeWrapper): ...
@@ -56,12 +60,16 @@ class Right(_message.Message):
     PERMISSION_WRITE: Right.Permission.ValueType  # 2
     """Put, delete, touch. A write that returns a value needs READ too."""
     PERMISSION_ADMIN: Right.Permission.ValueType  # 3
-    """READ and WRITE, and to change or delete the namespace. On "*": everything. Without a prefix."""
+    """READ, WRITE and CONSUME, and to change or delete the namespace. On "*": everything. Without a prefix."""
     PERMISSION_MONITOR: Right.Permission.ValueType  # 4
     """To see nodes, shards, plans and metrics. Only on "*", without a prefix."""
     PERMISSION_DEVICE: Right.Permission.ValueType  # 5
     """The document of the device that the caller's credential names, or else that of the caller's name: to write
     `reported`, and read all but `labels`. No key. Without a prefix.
+    """
+    PERMISSION_CONSUME: Right.Permission.ValueType  # 6
+    """To take and confirm the changes of the namespace's consumers, with their values, except those of jobs and mirrors.
+    Without a prefix. Needs feature level 5.
     """
 
     PERMISSION_FIELD_NUMBER: _builtins.int

@@ -3206,6 +3206,9 @@ class Take(_message.Message):
     REFUSED_FIELD_NUMBER: _builtins.int
     COPY_NUMBER_FIELD_NUMBER: _builtins.int
     PAGE_BYTES_FIELD_NUMBER: _builtins.int
+    READER_FIELD_NUMBER: _builtins.int
+    LEASE_MS_FIELD_NUMBER: _builtins.int
+    PEEK_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     """Consumer.id."""
     limit: _builtins.int
@@ -3215,6 +3218,14 @@ class Take(_message.Message):
     """BUSY until the shard has reached this Consumer.copy_number."""
     page_bytes: _builtins.int
     """As in ChangesTakeRequest."""
+    reader: _builtins.str
+    """Level 5. CONDITION_FAILED with the field "reader": another one has a lease here. With the field "lease_ms": first
+    send a Confirm with these two fields.
+    """
+    lease_ms: _builtins.int
+    """With `reader`. 0: it is to have no lease here, and gets an empty page."""
+    peek: _builtins.bool
+    """Level 5. As in ChangesTakeRequest."""
     @_builtins.property
     def places(self) -> Global___Places: ...
     def __init__(
@@ -3226,10 +3237,13 @@ class Take(_message.Message):
         refused: _builtins.bool = ...,
         copy_number: _builtins.int = ...,
         page_bytes: _builtins.int = ...,
+        reader: _builtins.str = ...,
+        lease_ms: _builtins.int = ...,
+        peek: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "copy_number", b"copy_number", "limit", b"limit", "page_bytes", b"page_bytes", "places", b"places", "refused", b"refused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "copy_number", b"copy_number", "lease_ms", b"lease_ms", "limit", b"limit", "page_bytes", b"page_bytes", "peek", b"peek", "places", b"places", "reader", b"reader", "refused", b"refused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3285,10 +3299,21 @@ class Confirm(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     REFUSED_FIELD_NUMBER: _builtins.int
     REFUSALS_FIELD_NUMBER: _builtins.int
+    DISCARD_FIELD_NUMBER: _builtins.int
+    READER_FIELD_NUMBER: _builtins.int
+    LEASE_MS_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     revision: _builtins.int
     refused: _builtins.bool
     """As in its Take."""
+    discard: _builtins.bool
+    """Level 5, as are the following. As in ChangesConfirmRequest."""
+    reader: _builtins.str
+    """As in its Take."""
+    lease_ms: _builtins.int
+    """Confirm nothing, but lease the places to `reader` for this long; 0: end its leases there. With `revision`: only if
+    it has had them since that page.
+    """
     @_builtins.property
     def places(self) -> Global___Places:
         """As in ChangePage."""
@@ -3305,12 +3330,17 @@ class Confirm(_message.Message):
         revision: _builtins.int = ...,
         refused: _builtins.bool = ...,
         refusals: _abc.Iterable[Global___RefusedKey] | None = ...,
+        discard: _builtins.bool = ...,
+        reader: _builtins.str = ...,
+        lease_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease_ms", b"_lease_ms", "lease_ms", b"lease_ms", "places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "places", b"places", "refusals", b"refusals", "refused", b"refused", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease_ms", b"_lease_ms", "consumer", b"consumer", "discard", b"discard", "lease_ms", b"lease_ms", "places", b"places", "reader", b"reader", "refusals", b"refusals", "refused", b"refused", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__lease_ms: _TypeAlias = _typing.Literal["lease_ms"]  # noqa: Y015
+    _WhichOneofArgType__lease_ms: _TypeAlias = _typing.Literal["_lease_ms", b"_lease_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease_ms) -> _WhichOneofReturnType__lease_ms | None: ...
 
 Global___Confirm: _TypeAlias = Confirm  # noqa: Y015
 

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from holdfast.v1 import cache_pb2 as holdfast_dot_v1_dot_cache__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/changes.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/cache.proto\"\x8f\x02\n\x12\x43hangesTakeRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x10\n\x08\x63onsumer\x18\x02 \x01(\t\x12\x0c\n\x04\x66rom\x18\x03 \x01(\x0c\x12\r\n\x05limit\x18\x04 \x01(\r\x12\x0f\n\x07wait_ms\x18\x05 \x01(\r\x12\x0c\n\x04text\x18\x06 \x01(\x08\x12\r\n\x05until\x18\x07 \x01(\x0c\x12\x0f\n\x07receipt\x18\x08 \x01(\x0c\x12)\n\x08refusals\x18\t \x03(\x0b\x32\x17.holdfast.v1.RefusedKey\x12\x0f\n\x07refused\x18\n \x01(\x08\x12\x13\n\x0b\x63onsumer_id\x18\x0b \x01(\x04\x12\x13\n\x0bincarnation\x18\x0c \x01(\x04\x12\x12\n\npage_bytes\x18\x10 \x01(\r\"\xc4\x02\n\x13\x43hangesTakeResponse\x12$\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x13.holdfast.v1.Change\x12#\n\x06places\x18\x02 \x01(\x0b\x32\x13.holdfast.v1.Places\x12\x0f\n\x07is_copy\x18\x03 \x01(\x08\x12\x0f\n\x07receipt\x18\x04 \x01(\x0c\x12\x0c\n\x04next\x18\x05 \x01(\x0c\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x13\n\x0b\x63omplete_ms\x18\x07 \x01(\x04\x12\x13\n\x0b\x63onsumer_id\x18\x08 \x01(\x04\x12\x11\n\tconfirmed\x18\t \x01(\x04\x12\x10\n\x08revision\x18\x0f \x01(\x04\x12\x0e\n\x06middle\x18\x10 \x01(\x0c\x12\x11\n\tis_fenced\x18\x11 \x01(\x08\x12+\n\x07skipped\x18\x1e \x03(\x0b\x32\x1a.holdfast.v1.RangeRevision\"f\n\x15\x43hangesConfirmRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07receipt\x18\x02 \x01(\x0c\x12)\n\x08refusals\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.RefusedKey\"+\n\x16\x43hangesConfirmResponse\x12\x11\n\tconfirmed\x18\x01 \x01(\x04\"X\n\x12\x43hangesWaitRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08key_text\x18\x04 \x01(\t\"\x15\n\x13\x43hangesWaitResponse2\xf3\x01\n\x07\x43hanges\x12I\n\x04Take\x12\x1f.holdfast.v1.ChangesTakeRequest\x1a .holdfast.v1.ChangesTakeResponse\x12R\n\x07\x43onfirm\x12\".holdfast.v1.ChangesConfirmRequest\x1a#.holdfast.v1.ChangesConfirmResponse\x12I\n\x04Wait\x12\x1f.holdfast.v1.ChangesWaitRequest\x1a .holdfast.v1.ChangesWaitResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19holdfast/v1/changes.proto\x12\x0bholdfast.v1\x1a\x17holdfast/v1/cache.proto\"\xd0\x02\n\x12\x43hangesTakeRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x10\n\x08\x63onsumer\x18\x02 \x01(\t\x12\x0c\n\x04\x66rom\x18\x03 \x01(\x0c\x12\r\n\x05limit\x18\x04 \x01(\r\x12\x0f\n\x07wait_ms\x18\x05 \x01(\r\x12\x0c\n\x04text\x18\x06 \x01(\x08\x12\r\n\x05until\x18\x07 \x01(\x0c\x12\x0f\n\x07receipt\x18\x08 \x01(\x0c\x12)\n\x08refusals\x18\t \x03(\x0b\x32\x17.holdfast.v1.RefusedKey\x12\x0f\n\x07refused\x18\n \x01(\x08\x12\x13\n\x0b\x63onsumer_id\x18\x0b \x01(\x04\x12\x13\n\x0bincarnation\x18\x0c \x01(\x04\x12\x12\n\npage_bytes\x18\x10 \x01(\r\x12\x0e\n\x06reader\x18\x11 \x01(\t\x12\x10\n\x08lease_ms\x18\x12 \x01(\r\x12\x0f\n\x07release\x18\x13 \x01(\x08\x12\x0c\n\x04peek\x18\x14 \x01(\x08\"\xd6\x02\n\x13\x43hangesTakeResponse\x12$\n\x07\x63hanges\x18\x01 \x03(\x0b\x32\x13.holdfast.v1.Change\x12#\n\x06places\x18\x02 \x01(\x0b\x32\x13.holdfast.v1.Places\x12\x0f\n\x07is_copy\x18\x03 \x01(\x08\x12\x0f\n\x07receipt\x18\x04 \x01(\x0c\x12\x0c\n\x04next\x18\x05 \x01(\x0c\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x13\n\x0b\x63omplete_ms\x18\x07 \x01(\x04\x12\x13\n\x0b\x63onsumer_id\x18\x08 \x01(\x04\x12\x11\n\tconfirmed\x18\t \x01(\x04\x12\x10\n\x08revision\x18\x0f \x01(\x04\x12\x0e\n\x06middle\x18\x10 \x01(\x0c\x12\x11\n\tis_fenced\x18\x11 \x01(\x08\x12+\n\x07skipped\x18\x1e \x03(\x0b\x32\x1a.holdfast.v1.RangeRevision\x12\x10\n\x08lease_ms\x18\x12 \x01(\r\"\x86\x01\n\x15\x43hangesConfirmRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0f\n\x07receipt\x18\x02 \x01(\x0c\x12)\n\x08refusals\x18\x03 \x03(\x0b\x32\x17.holdfast.v1.RefusedKey\x12\x0f\n\x07\x64iscard\x18\x04 \x01(\x08\x12\r\n\x05renew\x18\x05 \x01(\x0c\"+\n\x16\x43hangesConfirmResponse\x12\x11\n\tconfirmed\x18\x01 \x01(\x04\"X\n\x12\x43hangesWaitRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\x0c\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x10\n\x08key_text\x18\x04 \x01(\t\"\x15\n\x13\x43hangesWaitResponse2\xf3\x01\n\x07\x43hanges\x12I\n\x04Take\x12\x1f.holdfast.v1.ChangesTakeRequest\x1a .holdfast.v1.ChangesTakeResponse\x12R\n\x07\x43onfirm\x12\".holdfast.v1.ChangesConfirmRequest\x1a#.holdfast.v1.ChangesConfirmResponse\x12I\n\x04Wait\x12\x1f.holdfast.v1.ChangesWaitRequest\x1a .holdfast.v1.ChangesWaitResponseB%\n\x0bholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -24,17 +24,17 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\013holdfast.v1Z\026holdfast/v1;holdfastv1'
   _globals['_CHANGESTAKEREQUEST']._serialized_start=68
-  _globals['_CHANGESTAKEREQUEST']._serialized_end=339
-  _globals['_CHANGESTAKERESPONSE']._serialized_start=342
-  _globals['_CHANGESTAKERESPONSE']._serialized_end=666
-  _globals['_CHANGESCONFIRMREQUEST']._serialized_start=668
-  _globals['_CHANGESCONFIRMREQUEST']._serialized_end=770
-  _globals['_CHANGESCONFIRMRESPONSE']._serialized_start=772
-  _globals['_CHANGESCONFIRMRESPONSE']._serialized_end=815
-  _globals['_CHANGESWAITREQUEST']._serialized_start=817
-  _globals['_CHANGESWAITREQUEST']._serialized_end=905
-  _globals['_CHANGESWAITRESPONSE']._serialized_start=907
-  _globals['_CHANGESWAITRESPONSE']._serialized_end=928
-  _globals['_CHANGES']._serialized_start=931
-  _globals['_CHANGES']._serialized_end=1174
+  _globals['_CHANGESTAKEREQUEST']._serialized_end=404
+  _globals['_CHANGESTAKERESPONSE']._serialized_start=407
+  _globals['_CHANGESTAKERESPONSE']._serialized_end=749
+  _globals['_CHANGESCONFIRMREQUEST']._serialized_start=752
+  _globals['_CHANGESCONFIRMREQUEST']._serialized_end=886
+  _globals['_CHANGESCONFIRMRESPONSE']._serialized_start=888
+  _globals['_CHANGESCONFIRMRESPONSE']._serialized_end=931
+  _globals['_CHANGESWAITREQUEST']._serialized_start=933
+  _globals['_CHANGESWAITREQUEST']._serialized_end=1021
+  _globals['_CHANGESWAITRESPONSE']._serialized_start=1023
+  _globals['_CHANGESWAITRESPONSE']._serialized_end=1044
+  _globals['_CHANGES']._serialized_start=1047
+  _globals['_CHANGES']._serialized_end=1290
 # @@protoc_insertion_point(module_scope)

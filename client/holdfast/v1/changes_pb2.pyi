@@ -36,6 +36,10 @@ class ChangesTakeRequest(_message.Message):
     CONSUMER_ID_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     PAGE_BYTES_FIELD_NUMBER: _builtins.int
+    READER_FIELD_NUMBER: _builtins.int
+    LEASE_MS_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    PEEK_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Absent: "default"."""
     consumer: _builtins.str
@@ -62,6 +66,17 @@ class ChangesTakeRequest(_message.Message):
     incarnation: _builtins.int
     page_bytes: _builtins.int
     """A page ends with the change that reaches this size. 0, or more than 1 MiB: 1 MiB."""
+    reader: _builtins.str
+    """A random id of this run of the caller, at most 128 bytes. It gets a lease on the range in each shard that has a page
+    for it, and always in the namespace's first shard. Ignored below feature level 5. Absent: the call takes no lease,
+    and fails where a reader has one, unless it has `refused` or `peek`.
+    """
+    lease_ms: _builtins.int
+    """With `reader`: the length of its leases, 1000..600000. A page comes with at least three quarters of it. 0: 10000."""
+    release: _builtins.bool
+    """With `reader`: take nothing, and end each of its leases that overlaps the range. Default: false."""
+    peek: _builtins.bool
+    """Only look, whoever has a lease. The page has no receipt. Excludes `reader`. Default: false."""
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.RefusedKey]:
         """With `receipt`, as in ChangesConfirmRequest."""
@@ -81,10 +96,14 @@ class ChangesTakeRequest(_message.Message):
         consumer_id: _builtins.int = ...,
         incarnation: _builtins.int = ...,
         page_bytes: _builtins.int = ...,
+        reader: _builtins.str = ...,
+        lease_ms: _builtins.int = ...,
+        release: _builtins.bool = ...,
+        peek: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "consumer_id", b"consumer_id", "from", b"from", "incarnation", b"incarnation", "limit", b"limit", "namespace", b"namespace", "page_bytes", b"page_bytes", "receipt", b"receipt", "refusals", b"refusals", "refused", b"refused", "text", b"text", "until", b"until", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "consumer_id", b"consumer_id", "from", b"from", "incarnation", b"incarnation", "lease_ms", b"lease_ms", "limit", b"limit", "namespace", b"namespace", "page_bytes", b"page_bytes", "peek", b"peek", "reader", b"reader", "receipt", b"receipt", "refusals", b"refusals", "refused", b"refused", "release", b"release", "text", b"text", "until", b"until", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -107,6 +126,7 @@ class ChangesTakeResponse(_message.Message):
     MIDDLE_FIELD_NUMBER: _builtins.int
     IS_FENCED_FIELD_NUMBER: _builtins.int
     SKIPPED_FIELD_NUMBER: _builtins.int
+    LEASE_MS_FIELD_NUMBER: _builtins.int
     is_copy: _builtins.bool
     receipt: _builtins.bytes
     """To be confirmed, also if there are no changes. Absent: there is nothing to confirm."""
@@ -132,6 +152,8 @@ class ChangesTakeResponse(_message.Message):
     """The namespace refuses writes because a mirror may have taken over. So the page may lack any number of changes that
     were made there.
     """
+    lease_ms: _builtins.int
+    """The length of the reader's leases. 0: it has none, as below feature level 5."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.Change]:
         """Of one shard, in the order of their keys' places."""
@@ -162,10 +184,11 @@ class ChangesTakeResponse(_message.Message):
         middle: _builtins.bytes = ...,
         is_fenced: _builtins.bool = ...,
         skipped: _abc.Iterable[_cache_pb2.RangeRevision] | None = ...,
+        lease_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["places", b"places"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "is_fenced", b"is_fenced", "middle", b"middle", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision", "skipped", b"skipped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "complete_ms", b"complete_ms", "confirmed", b"confirmed", "consumer_id", b"consumer_id", "incarnation", b"incarnation", "is_copy", b"is_copy", "is_fenced", b"is_fenced", "lease_ms", b"lease_ms", "middle", b"middle", "next", b"next", "places", b"places", "receipt", b"receipt", "revision", b"revision", "skipped", b"skipped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -178,9 +201,17 @@ class ChangesConfirmRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     RECEIPT_FIELD_NUMBER: _builtins.int
     REFUSALS_FIELD_NUMBER: _builtins.int
+    DISCARD_FIELD_NUMBER: _builtins.int
+    RENEW_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Absent: "default"."""
     receipt: _builtins.bytes
+    discard: _builtins.bool
+    """For a page of refused changes: those that are not in `refusals` were given up, so Wait must not report them as
+    stored. Ignored below feature level 5. Default: they were applied.
+    """
+    renew: _builtins.bytes
+    """Instead of `receipt`: that of a page with a lease, which is still being applied. Confirms nothing, and renews the lease."""
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[_cache_pb2.RefusedKey]:
         """Keys of the page that the consumer could not apply, at most 4000. They are set aside with their values, until a
@@ -193,10 +224,12 @@ class ChangesConfirmRequest(_message.Message):
         namespace: _builtins.str = ...,
         receipt: _builtins.bytes = ...,
         refusals: _abc.Iterable[_cache_pb2.RefusedKey] | None = ...,
+        discard: _builtins.bool = ...,
+        renew: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "receipt", b"receipt", "refusals", b"refusals"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["discard", b"discard", "namespace", b"namespace", "receipt", b"receipt", "refusals", b"refusals", "renew", b"renew"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -32,12 +32,14 @@ if _version_not_supported:
 
 class ChangesStub(object):
     """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `admin` on the namespace.
+    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 
     Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-    caller at a time should take a range.
+    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+    caller at a time gets a range.
 
+    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
     - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
@@ -67,12 +69,14 @@ class ChangesStub(object):
 
 class ChangesServicer(object):
     """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `admin` on the namespace.
+    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 
     Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-    caller at a time should take a range.
+    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+    caller at a time gets a range.
 
+    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
     - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
@@ -85,7 +89,7 @@ class ChangesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Confirm(self, request, context):
-        """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+        """Removes the changes of a page from the consumer's queue. An administrator must
         check that the consumer is its own: a job or mirror loses what another caller confirms.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -96,7 +100,7 @@ class ChangesServicer(object):
         """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
         to write the key.
 
-        - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
+        - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key, or its write was discarded. The message says why.
         - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
         - DEADLINE_EXCEEDED: the write still waits in a queue.
         """
@@ -132,12 +136,14 @@ def add_ChangesServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Changes(object):
     """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `admin` on the namespace.
+    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 
     Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-    caller at a time should take a range.
+    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+    caller at a time gets a range.
 
+    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
     - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """

@@ -28,12 +28,14 @@ GRPC_VERSION: str
 
 class ChangesStub:
     """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `admin` on the namespace.
+    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 
     Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-    caller at a time should take a range.
+    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+    caller at a time gets a range.
 
+    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
     - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
@@ -45,14 +47,14 @@ class ChangesStub:
     Take: _grpc.UnaryUnaryMultiCallable[_changes_pb2.ChangesTakeRequest, _changes_pb2.ChangesTakeResponse]
     """Returns a page of the changes that wait for a consumer."""
     Confirm: _grpc.UnaryUnaryMultiCallable[_changes_pb2.ChangesConfirmRequest, _changes_pb2.ChangesConfirmResponse]
-    """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+    """Removes the changes of a page from the consumer's queue. An administrator must
     check that the consumer is its own: a job or mirror loses what another caller confirms.
     """
     Wait: _grpc.UnaryUnaryMultiCallable[_changes_pb2.ChangesWaitRequest, _changes_pb2.ChangesWaitResponse]
     """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
     to write the key.
 
-    - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
+    - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key, or its write was discarded. The message says why.
     - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
     - DEADLINE_EXCEEDED: the write still waits in a queue.
     """
@@ -60,12 +62,14 @@ class ChangesStub:
 @_typing.type_check_only
 class ChangesAsyncStub(ChangesStub):
     """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `admin` on the namespace.
+    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 
     Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-    caller at a time should take a range.
+    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+    caller at a time gets a range.
 
+    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
     - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
@@ -74,26 +78,28 @@ class ChangesAsyncStub(ChangesStub):
     Take: _aio.UnaryUnaryMultiCallable[_changes_pb2.ChangesTakeRequest, _changes_pb2.ChangesTakeResponse]  # type: ignore[assignment]
     """Returns a page of the changes that wait for a consumer."""
     Confirm: _aio.UnaryUnaryMultiCallable[_changes_pb2.ChangesConfirmRequest, _changes_pb2.ChangesConfirmResponse]  # type: ignore[assignment]
-    """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+    """Removes the changes of a page from the consumer's queue. An administrator must
     check that the consumer is its own: a job or mirror loses what another caller confirms.
     """
     Wait: _aio.UnaryUnaryMultiCallable[_changes_pb2.ChangesWaitRequest, _changes_pb2.ChangesWaitResponse]  # type: ignore[assignment]
     """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
     to write the key.
 
-    - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
+    - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key, or its write was discarded. The message says why.
     - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
     - DEADLINE_EXCEEDED: the write still waits in a queue.
     """
 
 class ChangesServicer(metaclass=_abc_1.ABCMeta):
     """Call any node. Create the consumer with Placement.SetNamespace. All methods need feature level 4, and are safe to
-    retry. Take and Confirm need the right `admin` on the namespace.
+    retry. Take and Confirm need the right `consume` on the namespace; for the consumer of a job or mirror, `admin`.
 
     Repeat: Take with the last `next`, apply the changes, and confirm the receipt, with Confirm or with the next Take. A
-    change comes again until it is confirmed, and a later change of its key replaces it. For one consumer, only one
-    caller at a time should take a range.
+    change comes again until it is confirmed, and a later change of its key replaces it. Send `reader`, so that only one
+    caller at a time gets a range.
 
+    - BUSY with the field "reader": another reader has a lease on a part of the range. Try again.
+    - CONDITION_FAILED with the field "reader": the receipt's lease is lost. Another reader may have applied later changes.
     - NOT_FOUND (UNKNOWN_CONSUMER): the consumer was dropped, or is not the one of `consumer_id`. Changes may be missing.
     - BAD_TOKEN: the cluster was recovered since `incarnation`, or since the receipt. It may have lost changes.
     """
@@ -112,7 +118,7 @@ class ChangesServicer(metaclass=_abc_1.ABCMeta):
         request: _changes_pb2.ChangesConfirmRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_changes_pb2.ChangesConfirmResponse, _abc.Awaitable[_changes_pb2.ChangesConfirmResponse]]:
-        """Removes the changes of a page from the consumer's queue. Nodes do not know who reads a queue, so the caller must
+        """Removes the changes of a page from the consumer's queue. An administrator must
         check that the consumer is its own: a job or mirror loses what another caller confirms.
         """
 
@@ -125,7 +131,7 @@ class ChangesServicer(metaclass=_abc_1.ABCMeta):
         """Returns when all consumers that store a key have confirmed its write, or a later one. Needs the right to read or
         to write the key.
 
-        - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key. The message has its reason.
+        - FAILED_PRECONDITION (NOT_STORED): a consumer has refused the key, or its write was discarded. The message says why.
         - NOT_FOUND (UNKNOWN_CONSUMER): no consumer stores this key, or the write is older than its queue.
         - DEADLINE_EXCEEDED: the write still waits in a queue.
         """

@@ -101,9 +101,9 @@ class Pages:
 
     async def _run(self, handle: Callable[[ChangePage], Any], **how: Any) -> None:
         self._set_clock((await self._mirror.status()).clock_ms)
-        # A Take that waits would add its wait to the age of reads.
+        # A Take that waits would add its wait to the age of reads. The mirror itself refuses older pages.
         await self._source.client.changes.follow(
-            self._consumer, handle, empty=True, parallel=RANGES_MAX, wait_s=0.01, **how
+            self._consumer, handle, empty=True, parallel=RANGES_MAX, wait_s=0.01, lease_s=None, **how
         )
 
     def _is_beat_due(self, page: ChangePage, beat_s: float) -> bool:

@@ -107,7 +107,7 @@ class WriteBehind:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(
-                    self._changes.follow(self._consumer, self._hand_in, on_round=self._on_round)
+                    self._changes.follow(self._consumer, self._hand_in, on_round=self._on_round, lease_s=None)
                 )
                 tasks.create_task(self._store_pages())
                 tasks.create_task(self._retry_refused())

@@ -36,7 +36,7 @@ async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
             if each.refusal.startswith(NOT_YET) or (keys is not None and each.key not in keys)
         }
         if len(kept) < len(page.changes):
-            await tracker.client_for(job).changes.confirm(page, kept)
+            await tracker.client_for(job).changes.confirm(page, kept, discard=True)
             count += len(page.changes) - len(kept)
         if keys:
             keys.difference_update(each.key for each in page.changes if each.key not in kept)

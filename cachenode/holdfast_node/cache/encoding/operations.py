@@ -20,6 +20,7 @@ import zlib
 from collections.abc import Callable, Iterable
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.consumers import LEASE_MS_MAX, READER_BYTES_MAX
 from holdfast._shared.revised import REVISION_BYTES
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
@@ -443,7 +444,9 @@ def _decode_take(sequence: int, message: pb.Operation, _: bytes, __: Units | Non
         raise DecodeError("not_after_ms", "is for writes only")
     if limit > limits.PAGE_CHANGES_MAX:
         raise DecodeError("take.limit", f"may be up to {limits.PAGE_CHANGES_MAX}; it is {limit}")
-    take = Take(part.consumer, part.refused, part.copy_number, part.page_bytes)
+    take = Take(
+        part.consumer, part.refused, part.copy_number, part.page_bytes, part.reader, part.lease_ms, part.peek
+    )
     return Op(sequence, TAKE, b"", level=LINEARIZABLE, range=span, limit=limit, feature=take)
 
 
@@ -459,7 +462,12 @@ def _decode_confirm(sequence: int, message: pb.Operation, data: bytes, units: Un
             )
     refusals = tuple((_place("confirm.refusals.key", each.key, units), each.reason) for each in part.refusals)
     not_after, span = _not_after(message), _queue_range("confirm", message, part)
-    confirm = Confirm(part.consumer, part.revision, part.refused, refusals)
+    lease_ms = part.lease_ms if part.HasField("lease_ms") else None
+    if lease_ms is not None and not part.reader:
+        raise DecodeError("confirm.lease_ms", "needs a reader")
+    confirm = Confirm(
+        part.consumer, part.revision, part.refused, refusals, part.discard, part.reader, lease_ms
+    )
     return Op(sequence, CONFIRM, b"", not_after, zlib.crc32(data), range=span, feature=confirm)
 
 
@@ -468,6 +476,8 @@ def _queue_range(name: str, message: pb.Operation, part: pb.Take | pb.Confirm) -
     check_known(name, part)
     if not part.consumer:
         raise DecodeError(f"{name}.consumer", "is required")
+    if len(part.reader.encode()) > READER_BYTES_MAX or part.lease_ms > LEASE_MS_MAX:
+        raise DecodeError(f"{name}.reader", f"may have {READER_BYTES_MAX} bytes and {LEASE_MS_MAX} ms")
     return _places(f"{name}.places", part.places)
 
 

@@ -29,6 +29,7 @@ from holdfast_node.cache.keyspace.history import ClosedLine, Piece, author_of, c
 from holdfast_node.cache.mirror.mirror_state import CopiedRange, MirrorState, Progress
 from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.queues.change_queue import QueueAge
+from holdfast_node.cache.queues.leases import Lease, Leases
 from holdfast_node.cache.results import OpResult, TxnOutcome
 from holdfast_node.cache.seal import Sealed, SealState
 from holdfast_node.cache.sessions import Applied, Session, Sessions, not_kept, value_bytes
@@ -45,9 +46,10 @@ _APPLIED_PER_CHUNK = 1000
 _EVENTS_PER_CHUNK = 1000
 _APPLIED_PER_STEP = 250
 _SIZE = struct.Struct("<I")
-_Owner = tuple[int, bool]
-"""Of records: the id of a consumer, and whether it has refused them."""
-_KEYS: _Owner = (0, False)
+_Owner = tuple[int, int]
+"""Of records: the id of a consumer, and the index among the `parts` of its queue."""
+_KEYS: _Owner = (0, 0)
+_QUEUED, _REFUSED, _MARKS, _DISCARDED = range(4)
 
 
 class CorruptImageError(ValueError):
@@ -80,9 +82,14 @@ class Image:
             (queue.copied, queue.copy_revision, queue.first_revision, queue.replaced_revision, queue.age)
             for queue in space.queues.values()
         ]
+        self._leases = [queue.leases for queue in space.queues.values()]
+        self._forgotten = [queue.forgotten_revision for queue in space.queues.values()]
         held = {_KEYS: space.buckets}
         for number, queue in space.queues.items():
-            held |= {(number, False): queue.records, (number, True): queue.refused}
+            # Below feature level 5 the digest must not name the parts that came with it.
+            held |= {
+                (number, at): part for at, part in enumerate(queue.parts) if at < _MARKS or part.key_count
+            }
         self._buckets = [bucket for buckets in held.values() for bucket in buckets.buckets_from()]
         self._owners = [owner for owner, buckets in held.items() for _ in buckets.buckets_from()]
         self._records = [bucket.records for bucket in self._buckets]
@@ -182,6 +189,10 @@ class Image:
                 replaced_revision=replaced_revision,
                 **age._asdict(),
             )
+        for queue, leases, forgotten in zip(head.queues, self._leases, self._forgotten, strict=True):
+            queue.forgotten_revision = forgotten
+            for (start, end), reader, revision, until_ms in leases:
+                queue.leases.add(start=start, end=end, reader=reader, revision=revision, until_ms=until_ms)
         for (start, end), progress in self._mirrored.ranges:
             head.mirrored.add(start=start, end=end, **progress._asdict())
         head.renewed_ms = self._mirrored.renewed_ms
@@ -254,6 +265,8 @@ class Image:
             digest.update(b"epoch %d" % self.policy.epoch)
         if self._queues:
             digest.update(repr((self.policy.consumers, self.policy.queue_bytes_max, self._queues)).encode())
+        if any(self._leases) or any(self._forgotten):
+            digest.update(ascii((self._leases, self._forgotten)).encode())
         if self.policy.mirror.role:
             digest.update(repr((self.policy.mirror, self._mirrored)).encode())
         if promoted := self._mirrored.promoted_revision:
@@ -276,14 +289,20 @@ def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
     yield b"".join(parts)
 
 
+def _no_records(consumer: int, at: int) -> pb.Records:
+    return pb.Records(
+        consumer=consumer, refused=at == _REFUSED, marks=at == _MARKS, discarded=at == _DISCARDED
+    )
+
+
 def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterator[pb.Chunk]:
     """The keys of one bucket; several chunks if the values are large."""
-    part, size = pb.Records(consumer=owner[0], refused=owner[1]), 0
+    part, size = _no_records(*owner), 0
     for key in sorted(records):
         record = records[key]
         if part.keys and size + len(key) + len(record) > CHUNK_BYTES_MAX:
             yield pb.Chunk(records=part)
-            part, size = pb.Records(consumer=owner[0], refused=owner[1]), 0
+            part, size = _no_records(*owner), 0
         part.keys.append(key)
         part.records.append(record)
         size += len(key) + len(record)
@@ -420,7 +439,11 @@ class Builder:
         for queue, stored in zip(space.queues.values(), head.queues, strict=True):
             queue.copied = tuple(starmap(KeyRange, zip(stored.copied[::2], stored.copied[1::2], strict=True)))
             queue.copy_revision, queue.replaced_revision = stored.copy_revision, stored.replaced_revision
-            queue.first_revision = stored.first_revision
+            queue.first_revision, queue.forgotten_revision = stored.first_revision, stored.forgotten_revision
+            queue.leases = Leases(
+                Lease(KeyRange(each.start, each.end), each.reader, each.revision, each.until_ms)
+                for each in stored.leases
+            )
             queue.age = QueueAge(stored.since_ms, stored.round_ms, stored.round_revision, stored.reached)
         ranges = (
             CopiedRange(
@@ -460,7 +483,16 @@ class Builder:
         if not part.consumer:
             self.space.buckets.append(keys, records)
         elif (queue := self.space.queues.get(part.consumer)) is not None:
-            (queue.refused if part.refused else queue.records).append(keys, records)
+            at = (
+                _REFUSED
+                if part.refused
+                else _MARKS
+                if part.marks
+                else _DISCARDED
+                if part.discarded
+                else _QUEUED
+            )
+            queue.parts[at].append(keys, records)
         else:
             raise ValueError("records belong to a consumer that does not exist")
 

@@ -11,7 +11,7 @@ A change that the consumer has refused is set aside, in further buckets. It take
 there, so no earlier page can confirm it.
 
 Invariants:
-- A key is either queued or set aside, never both.
+- A key is at most one of these: queued, set aside, discarded. Only queued keys are in `marks`.
 - A queued record has the revision of its change, and only a later change replaces it.
 - A page has every queued change of its range. So a range and the shard's revision name exactly what the
   consumer has seen, also after splits and merges: revisions only grow.
@@ -29,6 +29,7 @@ from itertools import accumulate, islice
 from operator import add
 from typing import Final, NamedTuple
 
+from holdfast._shared.consumers import DISCARDED
 from holdfast._shared.retry import NOT_YET
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
@@ -39,16 +40,21 @@ from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED, Change
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.queues.leases import Leases
+from holdfast_node.cache.queues.marks import ASIDE_MARKS, Marks
 from holdfast_node.cache.results import ChangePage, QueuedChange, QueueFigures
+from holdfast_node.feature_levels import MARKS_LEVEL
 
 # The first byte of a record whose key is gone: this bit, the kind of the event, and whether a value follows.
 _GONE, _HAS_VALUE, _KIND = 0x80, 0x40, 0x0F
 # After the header of a record that is set aside: the revision of its change, whether it is from a copy, and
-# the length of the reason. Then the reason and the value follow.
+# the length of the reason. Then the reason and the value follow. With this bit, marks come before them.
+_MARKED: Final = 0x20
 _ASIDE: Final = struct.Struct("<Q?H")
 _new = tuple.__new__  # a third of the time of the constructor
 COPIED_RANGES_MAX: Final = 1024
 """Beyond it, a copy that touches no copied range is not recorded. A consumer that goes in order needs one."""
+DISCARDED_KEYS_MAX: Final = 10_000
 _PASSED_PAGES_MAX: Final = 16
 
 
@@ -94,6 +100,8 @@ class ChangeQueue:
         first_revision: the queue may lack the changes up to it.
         replaced_revision: when a change last replaced one that was set aside. An earlier page may have
             skipped a key that is queued now.
+        discarded: the keys whose last change was given up. They do not count for `bytes_max`.
+        forgotten_revision: writes up to it may be missing from `discarded`, which was emptied for its size.
         confirmations: how many this object has applied. Not part of the state.
     """
 
@@ -105,7 +113,11 @@ class ChangeQueue:
         "consumer",
         "copied",
         "copy_revision",
+        "discarded",
         "first_revision",
+        "forgotten_revision",
+        "leases",
+        "marks",
         "records",
         "refused",
         "replaced_revision",
@@ -115,9 +127,10 @@ class ChangeQueue:
         self.consumer = consumer
         self.bytes_max = consumer.bytes_max
         self.records, self.refused = Buckets(), Buckets()
+        self.marks, self.discarded, self.leases = Buckets(), Buckets(), Leases()
         self.copied: tuple[KeyRange, ...] = () if consumer.copies else (EVERYWHERE,)
         self.copy_revision = self.first_revision = revision
-        self.replaced_revision = self.confirmations = 0
+        self.replaced_revision = self.forgotten_revision = self.confirmations = 0
         self.age = QueueAge()
         # For keys that had changed again when they were confirmed: range, revision and refusals of the latest
         # pages. Not part of the state: a replica that lacks it learns it from the next confirmation.
@@ -127,7 +140,12 @@ class ChangeQueue:
 
     @property
     def byte_count(self) -> int:
-        return self.records.byte_count + self.refused.byte_count
+        return self.records.byte_count + self.refused.byte_count + self.marks.byte_count
+
+    @property
+    def parts(self) -> tuple[Buckets, ...]:
+        """All that it keeps by key, in the order of a snapshot."""
+        return self.records, self.refused, self.marks, self.discarded
 
     @property
     def is_full(self) -> bool:
@@ -145,10 +163,24 @@ class ChangeQueue:
         record = self.refused.get(key)
         return "" if record is None else _refused_change_of(key, record, 0).refusal
 
+    def change_of(self, key: bytes) -> QueuedChange | None:
+        """The key's change that is queued or set aside."""
+        if (record := self.records.get(key)) is not None:
+            return self._marked([_change_of(key, record, 0)])[0]
+        record = self.refused.get(key)
+        return None if record is None else _refused_change_of(key, record, 0)
+
+    def doubts(self, key: bytes, record: bytes) -> bool:
+        """Whether the row may lack the key's present record although no change of it waits."""
+        unseen = max(self.forgotten_revision, 0 if self.consumer.copies else self.first_revision)
+        return HEADER.unpack_from(record)[1] <= unseen or self.discarded.get(key) is not None
+
     def verdict(self, keys: Buckets, key: bytes, revision: int) -> str | None:
         """Why the key's write of this revision was refused. Empty: it is confirmed. None: it still waits."""
         if refusal := self.refusal_of(key):
             return None if refusal.startswith(NOT_YET) else refusal
+        if self.discarded.get(key) is not None:
+            return DISCARDED
         if self.records.get(key) is None:
             is_copied = any(key in span for span in self.copied)
             return "" if is_copied or keys.get(key) is None else None
@@ -158,6 +190,8 @@ class ChangeQueue:
 
     def has_missed(self, keys: Buckets, key: bytes, revision: int) -> bool:
         """Whether the consumer may never get the key's write of this revision, because it came too early."""
+        if revision <= self.forgotten_revision:
+            return True
         return revision <= self.first_revision and not (self.consumer.copies and keys.get(key) is not None)
 
     def figures(self, keys: Buckets, span: KeyRange, now_ms: int) -> QueueFigures:
@@ -182,7 +216,7 @@ class ChangeQueue:
 
     # ---- changes in ----
 
-    def add(self, changes: Sequence[Change], stamp_ms: int) -> None:
+    def add(self, changes: Sequence[Change], stamp_ms: int, level: int) -> None:
         """Queues those of the changes that the consumer wants."""
         consumer = self.consumer
         if consumer.prefix:
@@ -194,12 +228,14 @@ class ChangeQueue:
             return
         revision = changes[-1][2]
         self._note_arrival(stamp_ms, revision)
+        if consumer.stores and level >= MARKS_LEVEL:
+            self._inherit_marks([change[1] for change in changes], revision)
         if consumer.stores or all(change[0] == PUT for change in changes):
             self.records.set_all({change[1]: change[3] for change in changes})  # type: ignore[misc]  # no None
         else:
             for change in changes:
                 self.records.set(change[1], self._record_of(change))
-        if self.refused.key_count:
+        if self.refused.key_count or self.discarded.key_count:
             self._replace_refused([change[1] for change in changes], revision)
         if consumer.starts_over and self.is_full:
             self.records, self.refused = Buckets(), Buckets()
@@ -210,7 +246,31 @@ class ChangeQueue:
         if self.consumer.wants(key):
             self._note_arrival(stamp_ms, revision)
             self.records.set(key, HEADER.pack(_GONE | DELETED, revision, 0))
+            self.marks.remove(key)
             self._replace_refused((key,), revision)
+
+    def mark_count(self, key: bytes, start: int, revision: int) -> None:
+        """The key's queued write comes from increments that began at this number and revision."""
+        self._set_marks(key, Marks.of(self.marks.get(key))._replace(counted_from=start, counted_at=revision))
+
+    def _inherit_marks(self, keys: list[bytes], revision: int) -> None:
+        """Writes are about to replace the changes of these keys. They count as puts until `mark_count`."""
+        for key, record in _found(self.marks, keys):
+            self._set_marks(key, Marks.of(record)._replace(counted_from=0, counted_at=0))
+        for key, record in _found(self.records, keys):
+            if record[0] & _GONE:
+                self._set_marks(key, Marks(HEADER.unpack_from(record)[1]))
+        for key, record in _found(self.refused, keys):
+            change = _refused_change_of(key, record, 0)
+            removed_at = change.revision if change.kind == DELETED else (change.marks or Marks())[0]
+            if removed_at or change.marks:
+                self._set_marks(key, Marks(removed_at, 0, 0, HEADER.unpack_from(record)[1], revision))
+
+    def _set_marks(self, key: bytes, marks: Marks) -> None:
+        if any(marks):
+            self.marks.set(key, marks.record())
+        else:
+            self.marks.remove(key)
 
     def copy_again(self, revision: int) -> None:
         """Keys have changed without being queued."""
@@ -223,7 +283,7 @@ class ChangeQueue:
 
     def _replace_refused(self, keys: Iterable[bytes], revision: int) -> None:
         for key in keys:
-            if self.refused.remove(key) is not None:
+            if self.refused.remove(key) or self.discarded.remove(key):
                 self.replaced_revision = revision
                 self._passed.clear()  # these pages may have skipped the key
 
@@ -234,11 +294,7 @@ class ChangeQueue:
         if kind == TOUCHED:  # its record has the revision of the value, which may have been taken
             assert record is not None, "a touch has a record"
             return HEADER.pack(0, revision, HEADER.unpack_from(record)[2]) + record[HEADER_BYTES:]
-        before = None
-        if (queued := self.records.get(key)) is not None:
-            before = _change_of(key, queued, 0)
-        elif (aside := self.refused.get(key)) is not None:
-            before = _refused_change_of(key, aside, 0)
+        before = self.change_of(key)
         if kind == DELETED or before is None or before.value is None:
             return HEADER.pack(_GONE | kind, revision, 0)
         return HEADER.pack(_GONE | _HAS_VALUE | kind, revision, 0) + before.value
@@ -254,7 +310,7 @@ class ChangeQueue:
             return self._take_copy(keys, KeyRange(span.start, end), limit, revision, stamp_ms)
         places, records = self.records.first_items(span.start, end, limit.changes + 1)
         length = _page_length(places, records, limit)
-        changes = _changes_of(places[:length], records[:length], stamp_ms)
+        changes = self._marked(_changes_of(places[:length], records[:length], stamp_ms))
         end = places[length] if length < len(places) else end
         return ChangePage(tuple(changes), KeyRange(span.start, end), revision, False)
 
@@ -269,11 +325,13 @@ class ChangeQueue:
         found = dict(zip(*keys.first_items(*span, visits + 1), strict=True)) | queued
         visited = sorted(found)
         places = list(filter(self.consumer.wants, visited[:visits]))
+        if marked := {key for key, record in _found(self.refused, places) if record[0] & _MARKED}:
+            places = [place for place in places if place not in marked]  # their copies would lack the marks
         records = [found[place] for place in places]
         length = _page_length(places, records, limit)
         changes = tuple(
-            each if each.key in queued else _new(QueuedChange, (*each[:5], True, ""))
-            for each in _changes_of(places[:length], records[:length], stamp_ms)
+            each if each.key in queued else _new(QueuedChange, (*each[:5], True, "", None))
+            for each in self._marked(_changes_of(places[:length], records[:length], stamp_ms))
         )
         if left := places[length:] or visited[visits:]:
             middle = keys.middle(left[0], span.end)
@@ -287,6 +345,12 @@ class ChangeQueue:
         changes = tuple(_refused_change_of(places[at], records[at], stamp_ms) for at in range(length))
         end = places[length] if length < len(places) else span.end
         return ChangePage(changes, KeyRange(span.start, end), revision, False)
+
+    def _marked(self, changes: list[QueuedChange]) -> list[QueuedChange]:
+        if not self.marks.key_count:
+            return changes
+        pairs = zip(changes, self.marks.get_all(change.key for change in changes), strict=True)
+        return [Marks.of(record).on(change) if record else change for change, record in pairs]
 
     def _first_part(self, span: KeyRange) -> tuple[bool, bytes]:
         """Whether the range begins with keys that have to be copied, and where that changes."""
@@ -311,9 +375,9 @@ class ChangeQueue:
             if is_copied and self.consumer.wants(key) and not any(key in span for span in self.copied):
                 record = keys.get(key) if self.refused.get(key) is None else None
             if record is not None and HEADER.unpack_from(record)[1] <= page_revision:
-                self._keep_refused(
-                    _change_of(key, record, 0)._replace(copied=is_copied), record, reason, revision
-                )
+                change = Marks.of(self.marks.remove(key)).on(_change_of(key, record, 0))
+                self._keep_refused(change._replace(copied=is_copied), record, reason, revision)
+                self.discarded.remove(key)
                 self.records.remove(key)
                 count += 1
         return count
@@ -331,10 +395,10 @@ class ChangeQueue:
     def _keep_refused(self, change: QueuedChange, record: bytes, reason: str, revision: int) -> None:
         first, _, deadline_ms = HEADER.unpack_from(record)
         text = reason.encode()
-        head = HEADER.pack(first, revision, deadline_ms) + _ASIDE.pack(
-            change.revision, change.copied, len(text)
-        )
-        self.refused.set(change.key, head + text + (change.value or b""))
+        head = HEADER.pack(first | _MARKED if change.marks else first, revision, deadline_ms)
+        head += _ASIDE.pack(change.revision, change.copied, len(text))
+        marks = ASIDE_MARKS.pack(*change.marks) if change.marks else b""
+        self.refused.set(change.key, head + marks + text + (change.value or b""))
 
     def confirm(
         self, span: KeyRange, revision: int, refusals: Mapping[bytes, str], now: tuple[int, int]
@@ -351,16 +415,46 @@ class ChangeQueue:
             self.copied = copied
         removed, following = _remove_up_to(self.records, span, revision)
         done = KeyRange(span.start, following or span.end)
+        self._end_marks(done, revision, refusals, is_set_aside=False)
         if self.consumer.stores and revision >= self.replaced_revision:
             rewritten = {key: reason for key, reason in refusals.items() if self.records.get(key) is not None}
             self._passed.append((done, revision, rewritten))
         self.age = self.age.after(self.records, done, revision, now)
         return removed, following
 
-    def confirm_refused(self, span: KeyRange, revision: int) -> tuple[int, bytes]:
+    def confirm_refused(
+        self, span: KeyRange, revision: int, refusals: Mapping[bytes, str]
+    ) -> tuple[int, bytes]:
         """As `confirm`, for a page of `take_refused`."""
         self.confirmations += 1
-        return _remove_up_to(self.refused, span, revision)
+        stop = b""
+        if self.replaced_revision > revision:  # later writes may have inherited marks of the page
+            stop = _visits_end(self.marks, span)
+            span = KeyRange(span.start, stop or span.end)
+            self._end_marks(span, revision, refusals, is_set_aside=True)
+        removed, following = _remove_up_to(self.refused, span, revision)
+        return removed, following or stop
+
+    def discard(self, span: KeyRange, page_revision: int) -> tuple[int, bytes]:
+        """As `confirm_refused`, for changes that were not stored."""
+        self.confirmations += 1
+        for key, record in self.refused.items(span.start, _visits_end(self.refused, span) or span.end):
+            if HEADER.unpack_from(record)[1] <= page_revision:
+                self.discarded.set(key, HEADER.pack(0, _ASIDE.unpack_from(record, HEADER_BYTES)[0], 0))
+        if self.discarded.key_count > DISCARDED_KEYS_MAX:
+            revisions = (HEADER.unpack_from(record)[1] for _, record in self.discarded.items())
+            self.forgotten_revision = max(self.forgotten_revision, self.first_revision, *revisions)
+            self.discarded = Buckets()
+        return _remove_up_to(self.refused, span, page_revision)
+
+    def _end_marks(
+        self, span: KeyRange, revision: int, refusals: Mapping[bytes, str], *, is_set_aside: bool
+    ) -> None:
+        for key, record in list(self.marks.items(*span)):
+            if self.records.get(key) is None:
+                self.marks.remove(key)
+            elif key not in refusals:
+                self._set_marks(key, Marks.of(record).after_page(revision, is_set_aside=is_set_aside))
 
     # ---- hand-over ----
 
@@ -369,7 +463,9 @@ class ChangeQueue:
         part = ChangeQueue(self.consumer, self.copy_revision)
         part.records, part.refused = self.records.cut(*span), self.refused.cut(*span)
         part.bytes_max, part.age, part.replaced_revision = self.bytes_max, self.age, self.replaced_revision
-        part.first_revision = self.first_revision
+        part.marks, part.discarded = self.marks.cut(*span), self.discarded.cut(*span)
+        part.first_revision, part.forgotten_revision = self.first_revision, self.forgotten_revision
+        part.leases = self.leases.cut(span)
         if self.consumer.copies:
             part.copied = _united(copied.intersect(span) for copied in self.copied)
         return part
@@ -380,6 +476,10 @@ class ChangeQueue:
         self.age = QueueAge(min(times, default=0), min(times, default=0))
         self.records = self.records.joined(following.records.shifted(shift_ms))
         self.refused = self.refused.joined(following.refused.shifted(shift_ms))
+        self.marks = self.marks.joined(following.marks)
+        self.discarded = self.discarded.joined(following.discarded)
+        self.leases = self.leases.joined(following.leases, shift_ms)
+        self.forgotten_revision = max(self.forgotten_revision, following.forgotten_revision)
         if following.consumer.copy_number == self.consumer.copy_number:
             self.copied = _united((*self.copied, *following.copied))
         self.copy_revision = max(self.copy_revision, following.copy_revision)
@@ -388,11 +488,24 @@ class ChangeQueue:
 
 def _remove_up_to(records: Buckets, span: KeyRange, revision: int) -> tuple[int, bytes]:
     """Returns how many records it has removed, and where to continue; b'': nowhere."""
-    most, following = 2 * limits.DELETE_VISITS_MAX, b""  # a page, and as many keys that came after it
-    if sum(len(bucket.records) for bucket in records.overlapping(*span)) > most:
-        keys, _ = records.first_items(*span, most + 1)
-        following = keys[most] if len(keys) > most else b""
+    following = _visits_end(records, span)
     return records.remove_up_to(span.start, following or span.end, revision), following
+
+
+def _visits_end(records: Buckets, span: KeyRange) -> bytes:
+    """The first key that is too much for one confirmation; b'': none."""
+    most = 2 * limits.DELETE_VISITS_MAX  # a page, and as many keys that came after it
+    if sum(len(bucket.records) for bucket in records.overlapping(*span)) <= most:
+        return b""
+    keys, _ = records.first_items(*span, most + 1)
+    return keys[most] if len(keys) > most else b""
+
+
+def _found(records: Buckets, keys: list[bytes]) -> Iterable[tuple[bytes, bytes]]:
+    """Those of the keys that have a record, each with it."""
+    if not records.key_count:
+        return ()
+    return [(key, record) for key, record in zip(keys, records.get_all(keys), strict=True) if record]
 
 
 def _page_length(keys: list[bytes], records: list[bytes], limit: PageLimit) -> int:
@@ -407,7 +520,7 @@ def _changes_of(keys: list[bytes], records: list[bytes], stamp_ms: int) -> list[
     return [
         _change_of(key, record, stamp_ms)
         if deadline_ms or first & _GONE
-        else _new(QueuedChange, (PUT, key, record[HEADER_BYTES:], revision, 0, False, ""))
+        else _new(QueuedChange, (PUT, key, record[HEADER_BYTES:], revision, 0, False, "", None))
         for key, record, (first, revision, deadline_ms) in rows
     ]
 
@@ -419,14 +532,18 @@ def _change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
             first & _KIND, key, record[HEADER_BYTES:] if first & _HAS_VALUE else None, revision
         )
     ttl_ms = max(deadline_ms - stamp_ms, 1) if deadline_ms else 0
-    return _new(QueuedChange, (PUT, key, record[HEADER_BYTES:], revision, ttl_ms, False, ""))
+    return _new(QueuedChange, (PUT, key, record[HEADER_BYTES:], revision, ttl_ms, False, "", None))
 
 
 def _refused_change_of(key: bytes, record: bytes, stamp_ms: int) -> QueuedChange:
     revision, is_copied, reason_bytes = _ASIDE.unpack_from(record, HEADER_BYTES)
-    rest = record[HEADER_BYTES + _ASIDE.size :]
+    rest, marks = record[HEADER_BYTES + _ASIDE.size :], None
+    if record[0] & _MARKED:
+        rest, marks = rest[ASIDE_MARKS.size :], ASIDE_MARKS.unpack_from(rest)
     change = _change_of(key, record[:HEADER_BYTES] + rest[reason_bytes:], stamp_ms)
-    return change._replace(revision=revision, copied=is_copied, refusal=rest[:reason_bytes].decode())
+    return change._replace(
+        revision=revision, copied=is_copied, refusal=rest[:reason_bytes].decode(), marks=marks
+    )
 
 
 def _united(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
@@ -461,6 +578,10 @@ class QueuedKeyspace(Keyspace):
                 queue.copy_again(self.revision)
             queue.bytes_max = min(consumer.bytes_max, policy.queue_bytes_max or consumer.bytes_max)
 
+    def storing(self, key: bytes) -> list[ChangeQueue]:
+        """The queues of the consumers that store the key."""
+        return [each for each in self.queues.values() if each.consumer.stores and each.consumer.wants(key)]
+
     def begin_queueing(self) -> None:
         """An entry begins."""
         self._queued_events = len(self.history.events)
@@ -477,4 +598,4 @@ class QueuedKeyspace(Keyspace):
         if len(self.history.events) != self._queued_events:
             changes = self.unqueued_changes()
             for queue in self.queues.values():
-                queue.add(changes, self.stamp_ms)
+                queue.add(changes, self.stamp_ms, self.level)

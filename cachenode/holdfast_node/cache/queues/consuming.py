@@ -6,7 +6,8 @@ short paths for puts need not know of queues.
 Invariants:
 - A consumer that stores never gets a cached value, and gets a deletion only for a removal.
 - No cached value replaces a write or removal that is not stored yet: it was loaded from an older row.
-- A full queue is exceeded by at most one entry, apart from deletions and touches, which always pass.
+- A full queue is exceeded by at most one entry, apart from deletions and touches, which always pass, and
+  from what may repair its refused changes.
 """
 
 from __future__ import annotations
@@ -14,19 +15,30 @@ from __future__ import annotations
 from typing import Final
 
 from holdfast._shared.cached_values import LOADING
+from holdfast._shared.consumers import LEASE_LOST, READER
 from holdfast._shared.retry import UNSTORED
 from holdfast.errors import Reason
+from holdfast.keys import KeyRange
 
 from holdfast_node.cache import operations
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, Confirm, Op, Take
 from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.queues import counting
 from holdfast_node.cache.queues.change_queue import ChangeQueue, PageLimit, QueuedKeyspace
-from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.queues.leases import LEASES_MAX, Lease
+from holdfast_node.cache.results import ChangePage, OpResult
+from holdfast_node.feature_levels import MARKS_LEVEL
 from holdfast_node.limits import SCAN_BYTES_MAX
 
 FULL_RETRY_MS: Final = 1000
 UNSTORED_RETRY_MS: Final = 50
+PARENTS_FULLNESS, REPAIRS_FULLNESS = 1.5, 2.0
+"""How far a queue may exceed its bound for other keys than the refused ones, and for these."""
+NEEDS_LEASE: Final = OpResult(
+    int(Reason.CONDITION_FAILED), message="the reader's lease must be set first", field="lease_ms"
+)
+_LOST: Final = OpResult(int(Reason.CONDITION_FAILED), message=LEASE_LOST, field=READER)
 _STORING: Final = (PUT, COMPARE_AND_SET, INCREMENT)
 _NO_CONSUMER: Final = OpResult(
     int(Reason.BUSY), message="the shard does not have this consumer yet, or no longer", retry_after_ms=20
@@ -45,16 +57,51 @@ def take(space: QueuedKeyspace, op: Op, now_ms: int) -> OpResult:
     if (queue := space.queues.get(asked.consumer)) is None or queue.consumer.copy_number < asked.copy_number:
         return _NO_CONSUMER
     now_ms = now_ms or space.stamp_ms
+    if answer := _by_leases(queue, asked, op.range, space.revision, now_ms):
+        return answer
     limit = PageLimit(op.limit, min(asked.page_bytes or SCAN_BYTES_MAX, SCAN_BYTES_MAX))
     if asked.is_set_aside:
         return OpResult(changes=queue.take_refused(op.range, limit, space.revision, now_ms))
     return OpResult(changes=queue.take(space.buckets, op.range, limit, space.revision, now_ms))
 
 
+def _by_leases(
+    queue: ChangeQueue, asked: Take, span: KeyRange, revision: int, now_ms: int
+) -> OpResult | None:
+    """The answer to a Take that gets no changes because of the leases."""
+    leases, reader = queue.leases, asked.reader
+    if reader and not asked.lease_ms:
+        is_released = leases.released(span, reader) == leases
+        return OpResult(changes=ChangePage((), span, revision, False)) if is_released else NEEDS_LEASE
+    if asked.peeks or (asked.is_set_aside and not reader):
+        return None
+    if rival := leases.rival(span, reader, now_ms):
+        return _held(queue, rival, now_ms)
+    if not reader or leases.holds(span, reader, revision, now_ms + asked.lease_ms * 3 // 4):
+        return None
+    # Idle shards get no entries. The first one does, so that a second reader finds the consumer taken.
+    has_page = any(queue.refused.items(*span)) if asked.is_set_aside else queue.has_page(span)
+    return NEEDS_LEASE if has_page or not span.start else None
+
+
+def _held(queue: ChangeQueue, rival: Lease, now_ms: int) -> OpResult:
+    message = (
+        f"consumer {queue.consumer.name} is being read by {rival.reader!r}: wait until that reader ends."
+        f" If it has died, its lease ends in {rival.until_ms - now_ms} ms"
+    )
+    return OpResult(int(Reason.CONDITION_FAILED), message=message, field=READER)
+
+
 def write(space: QueuedKeyspace, op: Op) -> OpResult:
     """Applies one write, as `operations.write` does in a shard without consumers."""
-    if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and _is_stored(space, op.key):
+    if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and space.storing(op.key):
         return _MARKER_WITHOUT_FLAG
+    if (
+        op.kind == INCREMENT
+        and space.level >= MARKS_LEVEL
+        and not (op.meaning or counting.is_plain(space, op.key))
+    ):
+        return _write_with_checks(space, op)
     if not (op.meaning or space.has_full_queue or op.txn):
         return operations.write(space, op)
     if op.meaning == CACHED and not (space.has_full_queue or op.txn):
@@ -72,7 +119,10 @@ def _write_with_checks(space: QueuedKeyspace, op: Op) -> OpResult:
         for step in steps:
             if queue.consumer.wants(step.key) and (refusal := _refusal(space, queue, step)):
                 return refusal
-    revision = space.revision
+    prepared = counting.prepared(space, op, steps) if space.level >= MARKS_LEVEL else (op, [])
+    if isinstance(prepared, OpResult):
+        return prepared
+    (op, counts), revision = prepared, space.revision
     result = operations.write(space, op)
     if op.meaning and not result.error:
         if op.txn is not None and result.txn is not None:
@@ -80,6 +130,10 @@ def _write_with_checks(space: QueuedKeyspace, op: Op) -> OpResult:
         else:
             steps = (op,)
         result = _queue_by_meaning(space, steps, result, has_revision=result.revision > revision)
+    if counts and not result.error:
+        space.queue_changes()
+        for each in counts:
+            each.queue.mark_count(each.key, each.start, each.revision or result.revision)
     return result
 
 
@@ -93,12 +147,8 @@ def _fill(space: QueuedKeyspace, op: Op) -> OpResult | None:
     changes = space.unqueued_changes()
     for queue in space.queues.values():
         if not queue.consumer.stores:
-            queue.add(changes, space.stamp_ms)
+            queue.add(changes, space.stamp_ms, space.level)
     return result
-
-
-def _is_stored(space: QueuedKeyspace, key: bytes) -> bool:
-    return any(queue.consumer.stores and queue.consumer.wants(key) for queue in space.queues.values())
 
 
 def _hidden_write(consumer: Consumer, steps: tuple[Op, ...]) -> OpResult | None:
@@ -131,13 +181,38 @@ def _refusal(space: QueuedKeyspace, queue: ChangeQueue, step: Op) -> OpResult | 
     grows = step.kind in _STORING or (consumer.stores and step.meaning == REMOVAL)
     if not (grows and space.has_full_queue and queue.is_full and not consumer.starts_over):
         return None
+    return None if space.level >= MARKS_LEVEL and _may_repair(space, queue, step) else _full(queue)
+
+
+def _may_repair(space: QueuedKeyspace, queue: ChangeQueue, step: Op) -> bool:
+    """Whether a full queue takes the write, because its refused changes may never leave without it."""
+    if queue.refused.get(step.key) and (refused := queue.change_of(step.key)):
+        if len(step.value) <= len(refused.value or b""):
+            return True
+        fullness = REPAIRS_FULLNESS
+    elif queue.records.key_count:
+        return False
+    else:  # it may be the parent of a refused row. One at a time, so that a flood of bad rows gets errors
+        fullness = PARENTS_FULLNESS
+    bound = fullness * queue.consumer.bytes_max
+    return queue.byte_count < min(bound, space.policy.queue_bytes_max or bound)
+
+
+def _full(queue: ChangeQueue) -> OpResult:
+    consumer, advice = queue.consumer, "Try again when the consumer has caught up"
+    if queue.refused.key_count:
+        repair = "Refused changes stay until their keys are written again: see " + (
+            "`holdfast write-behind refused`, then `retry` or `discard`, or raise the job's --queue-size"
+            if consumer.is_of_write_behind
+            else f"`holdfast consumer read {consumer.name} --refused`, which discards them with --confirm"
+        )
+        advice = f"{advice}. {repair}" if queue.records.key_count else repair
     cause = (
         "its limit" if queue.bytes_max == consumer.bytes_max else "all that a node's memory or disk allows"
     )
     message = (
         f"the queue of consumer {consumer.name} has reached {cause}, {queue.bytes_max} bytes in this shard,"
-        f" with {queue.records.key_count} waiting and {queue.refused.key_count} refused changes. Try again"
-        " when the consumer has caught up"
+        f" with {queue.records.key_count} waiting and {queue.refused.key_count} refused changes. {advice}"
     )
     return OpResult(int(Reason.OUT_OF_SPACE), message=message, field="consumer", retry_after_ms=FULL_RETRY_MS)
 
@@ -154,7 +229,10 @@ def _queue_by_meaning(
     changes = space.unqueued_changes()
     uncached = [each for each in changes if each[0] != PUT_EVENT or meanings.get(each[1]) != CACHED]
     for queue in space.queues.values():
-        queue.add(uncached if queue.consumer.stores else changes, space.stamp_ms)
+        for step in steps if queue.consumer.stores and space.level >= MARKS_LEVEL else ():
+            if step.meaning == REMOVAL != meanings[step.key]:  # the later write inherits it as a mark
+                queue.add_removal(step.key, space.revision, space.stamp_ms)
+        queue.add(uncached if queue.consumer.stores else changes, space.stamp_ms, space.level)
         for key in removed if queue.consumer.stores else ():
             queue.add_removal(key, space.revision, space.stamp_ms)
     return result
@@ -170,14 +248,42 @@ def confirm(space: QueuedKeyspace, op: Op) -> OpResult:
     if page.revision > space.revision:
         message = f"is {page.revision}, but the shard has only reached {space.revision}: it is of no page"
         return OpResult(int(Reason.INVALID), message=message, field="confirm.revision")
+    is_of_page = page.revision or page.lease_ms is None
+    if page.reader and is_of_page and not queue.leases.holds(op.range, page.reader, page.revision):
+        return _LOST
+    if page.lease_ms is not None:
+        return _lease(space, queue, op.range, page.reader, page.lease_ms)
+    if not (page.reader or page.is_set_aside):
+        if queue.leases.rival(op.range, "", space.stamp_ms):
+            return _LOST
+        queue.leases = queue.leases.without_others(op.range, "")
     space.queue_changes()
     refusals = {key: reason for key, reason in page.refusals if key in op.range}
     if refusals:  # what is set aside must be newer than every page so far
         space.revision += 1
     if page.is_set_aside:
         refused = queue.refuse_again(refusals, page.revision, space.revision)
-        count, following = queue.confirm_refused(op.range, page.revision)
+        if page.discards and queue.consumer.stores:
+            count, following = queue.discard(op.range, page.revision)
+        else:
+            count, following = queue.confirm_refused(op.range, page.revision, refusals)
     else:
         refused = queue.set_aside(space.buckets, refusals, page.revision, space.revision)
         count, following = queue.confirm(op.range, page.revision, refusals, (space.stamp_ms, space.revision))
     return OpResult(deleted=refused + count, more=bool(following), next=following)
+
+
+def _lease(space: QueuedKeyspace, queue: ChangeQueue, span: KeyRange, reader: str, lease_ms: int) -> OpResult:
+    leases, now_ms = queue.leases, space.stamp_ms
+    if not lease_ms:
+        queue.leases = leases.released(span, reader)
+        return OpResult()
+    if rival := leases.rival(span, reader, now_ms):
+        return _held(queue, rival, now_ms)
+    if not leases.holds(span, reader, space.revision):
+        if sum(each.until_ms > now_ms for each in leases) >= LEASES_MAX:
+            message = f"a consumer may have {LEASES_MAX} leases in a shard: take fewer and larger ranges"
+            return OpResult(int(Reason.TOO_MANY_KEYS), message=message)
+        space.revision += 1
+    queue.leases = leases.granted(Lease(span, reader, space.revision, now_ms + lease_ms), now_ms)
+    return OpResult(revision=space.revision)

@@ -17,11 +17,12 @@ from holdfast_node.access import changes
 from holdfast_node.access.changes import Change
 from holdfast_node.access.gate import ANONYMOUS
 from holdfast_node.access.identity import covers
-from holdfast_node.access.table import NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
+from holdfast_node.access.table import CONSUME, NAMESPACE, REVOKED, ROLE, TOKEN, USER, Rows
 from holdfast_node.feature_levels import (
     ACCESS_LEVEL,
     DEVICE_CREDENTIALS_LEVEL,
     EARLIER_CERTIFICATES_LEVEL,
+    READERS_LEVEL,
     REVOCATION_LEVEL,
 )
 from holdfast_node.node.access_sync import SPREAD_S, AccessSync
@@ -53,6 +54,8 @@ def _level_of(key: str, row: bytes) -> int:
         return DEVICE_CREDENTIALS_LEVEL  # an older node would give it all rights of its user
     if key.startswith(REVOKED) and pb.Revocation.FromString(row).HasField("earlier_than"):
         return EARLIER_CERTIFICATES_LEVEL
+    if key.startswith(ROLE) and any(each.permission == CONSUME for each in pb.Role.FromString(row).rights):
+        return READERS_LEVEL
     return REVOCATION_LEVEL if key.startswith(REVOKED) else ACCESS_LEVEL
 
 

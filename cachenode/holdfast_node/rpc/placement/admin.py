@@ -272,7 +272,7 @@ class PlacementAdmin:
             state, answer = leading.state, pb.ListNamespacesResponse(incarnation=leading.state.incarnation)
             current = leading.loads.current_shards()
             for name in filter(grants.sees, sorted(state.namespaces)):
-                may_count = grants.may_monitor or b"" in grants.to_keys(name).read
+                may_count = grants.may_count(name)
                 loads = current if may_count else {}
                 answer.namespaces.append(
                     placement_convert.namespace_message(state.namespaces[name], state.row(name), loads)

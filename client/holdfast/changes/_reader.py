@@ -1,0 +1,77 @@
+"""Keeps the leases of one run of `follow`: that of the first place, and that of each unconfirmed page.
+
+Every `follow` begins with the first place, so a second one waits there. Safety rests on the leases of pages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared import retry
+from holdfast._shared.consumers import LEASE_LOST, READER
+from holdfast.changes._results import ChangePage
+from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
+from holdfast.v1 import changes_pb2 as pb
+
+CALL_S_MIN: Final = 2.0
+_BEFORE_ALL_KEYS: Final = b"\0"
+
+
+def new_id() -> str:
+    """It tells whoever waits which process has the lease."""
+    host = socket.gethostname().encode("ascii", "replace").decode()[:64]
+    return f"{host}/{os.getpid()}/{os.urandom(8).hex()}"
+
+
+class Reader:
+    """call: given a request, a timeout and a place. common: the fields of each Take."""
+
+    def __init__(
+        self, call: Callable[[Any, float, bytes], Awaitable[Any]], common: pb.ChangesTakeRequest
+    ) -> None:
+        self._call, self._common, self._lease_s = call, common, common.lease_ms / 1000
+        self._call_s = max(CALL_S_MIN, self._lease_s / 2)
+
+    async def acquire(self, timeout_s: float) -> None:
+        """Outwaits the lease of a reader that has died. Raises BusyError while another one lives."""
+        await self._take(self._lease_s + timeout_s, until=_BEFORE_ALL_KEYS)
+
+    async def release(self) -> None:
+        with suppress(HoldfastError, ClientUnusableError):  # the leases also end by themselves
+            await self._take(CALL_S_MIN, release=True)
+
+    async def keep(self, page: ChangePage | None = None) -> None:
+        """Renews the lease of the page, or of the first place, until it is cancelled or the lease is lost."""
+        due_s = (page.asked_at if page else elapsed_ms() / 1000) + self._lease_s / 4
+        while True:
+            await asyncio.sleep(due_s - elapsed_ms() / 1000)
+            due_s = elapsed_ms() / 1000 + self._lease_s / 4
+            try:
+                await (self._renew(page) if page else self._take(self._call_s, until=_BEFORE_ALL_KEYS))
+            except HoldfastError as problem:
+                if problem.field == READER:
+                    raise error(Reason.CONDITION_FAILED, LEASE_LOST, field=READER) from None
+                if not retry.may_pass(problem.reason):
+                    raise
+
+    async def check(self, page: ChangePage) -> None:
+        """Before a page is handled: it may have waited, or this process may have been frozen."""
+        if elapsed_ms() / 1000 > page.asked_at + self._lease_s / 2:
+            await self._renew(page)
+
+    async def _renew(self, page: ChangePage) -> None:
+        if page.message is not None and page.message.lease_ms:
+            request = pb.ChangesConfirmRequest(namespace=self._common.namespace, renew=page.receipt)
+            await self._call(request, self._call_s, page.places.start)
+
+    async def _take(self, timeout_s: float, **fields: Any) -> None:
+        request = pb.ChangesTakeRequest(**fields)
+        request.MergeFrom(self._common)
+        request.refused, request.limit = True, 1  # older nodes know no leases, and answer with a page
+        await self._call(request, timeout_s, b"")
