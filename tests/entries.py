@@ -20,7 +20,7 @@ def operation(
     """The bytes of an Operation. Reads have no not_after."""
     names = {
         "get": pb.Get, "put": pb.Put, "delete": pb.Delete, "compare_and_set": pb.CompareAndSet,
-        "increment": pb.Increment, "touch": pb.Touch, "scan": pb.Scan, "txn": pb.Txn,
+        "increment": pb.Increment, "touch": pb.Touch, "scan": pb.Scan, "txn": pb.Txn, "confirm": pb.Confirm,
     }  # fmt: skip
     message = pb.Operation(sequence=sequence, key=key, **{kind: names[kind](**fields)})
     if kind not in ("get", "scan"):

@@ -187,6 +187,26 @@ def test_the_socket_in_the_data_directory_needs_no_token(cluster, monkeypatch):
         assert cluster.run("user show admin --endpoints unix:admin.sock", 0, {"HOLDFAST_TOKEN": ""})
 
 
+def test_the_right_consume_reads_consumers_and_nothing_else(cluster):
+    """Neither keys, nor the queue of a job, even with its receipt."""
+    cluster.run("namespace create fed")
+    owner = cluster.connect(cluster.user("feeder", "admin -n fed"), namespace="fed")
+    with owner, cluster.connect(cluster.user("indexer", "consume -n fed"), namespace="fed") as client:
+        for name in ("search", "mirror.west"):
+            owner.changes.create(name)
+        owner.put("k", "v")
+        pages = []
+        client.changes.follow("search", pages.append, once=True)
+        assert [change.value for page in pages for change in page.changes] == [b"v"]
+        assert len(client.changes.list()) == 2
+        for call, argument in (
+            (client.get, "k"), (client.changes.create, "other"), (client.changes.drop, "search"),
+            (client.changes.take, "mirror.west"), (client.changes.confirm, owner.changes.take("mirror.west")),
+        ):  # fmt: skip
+            with pytest.raises(PermissionDeniedError):
+                call(argument)
+
+
 def test_a_cache_with_rights_to_its_keys_works_beside_a_consumer_that_stores(cluster):
     """Its user hears only of the consumers of namespaces that it may use, also after a later grant."""
     for namespace in ("stored", "other"):

@@ -360,7 +360,7 @@ def test_each_row_needs_its_own_right(cluster, caller):
 
 @pytest.mark.parametrize("caller", MAY)
 def test_changes(cluster, caller):
-    """Take and Confirm need `admin`, also as operations of a stream. Wait needs any right to its key."""
+    """Take and Confirm need `consume`, and are no operations of a stream. Wait needs any right to its key."""
     refusal = "UNAUTHENTICATED" if MAY[caller] is None else "PERMISSION_DENIED"
     is_admin = caller in ("admin", "owner")
     for channel, options in ways(cluster, caller):

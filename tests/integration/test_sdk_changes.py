@@ -162,6 +162,66 @@ def test_a_discarded_write_is_never_taken_for_its_row(client):
     client.changes.wait("n")
 
 
+def test_a_second_reader_waits_until_the_first_has_ended(client):
+    """The leases are so long that only their release lets it go on."""
+    client.changes.create("c")
+    client.put("k", "old")
+    applied = []
+
+    def read(handle):
+        client.changes.follow("c", handle, once=True, lease_s=600)
+
+    def apply(page):
+        applied.extend(change.value for change in page.changes)
+
+    def slowly(page):
+        client.put("k", "new")
+        second.start()
+        second.join(0.5)
+        apply(page)
+
+    second = threading.Thread(target=read, args=(apply,), daemon=True)
+    read(slowly)
+    second.join(60)
+    assert applied == [b"old", b"new"]
+
+
+@pytest.mark.slow
+def test_a_slow_reader_keeps_its_lease_and_a_frozen_one_learns_of_its_loss(cluster):
+    """Its page is in the second shard, and that is split meanwhile. The frozen one confirms nothing."""
+    command(cluster, "namespace create leased")
+
+    def split(key):
+        line = f"shard split {command(cluster, 'shard list -n leased')[-1]['group']} --at {key} --wait"
+        eventually(lambda: "error" not in command(cluster, line, None), line)
+
+    async def handle(page):
+        await asyncio.to_thread(split, "p")
+        with pytest.raises(HoldfastError, match="is being read by"):
+            await asyncio.to_thread(other.changes.take, "c", start=b"p", timeout_s=6)
+        with pytest.raises(ZeroDivisionError):  # this call blocks the loop that renews
+            other.changes.follow("c", lambda page: 1 / 0)
+
+    async def read():
+        async with holdfast.connect(cluster.endpoints, namespace="leased", timeout_s=60) as first:
+            await first.changes.follow("c", handle, lease_s=4)
+
+    with holdfast.connect_blocking(cluster.endpoints, namespace="leased", timeout_s=60) as other:
+        split("g")
+        other.changes.create("c")
+        other.put("x", "1")
+        with pytest.raises(HoldfastError, match="another reader has taken over"):
+            asyncio.run(read())
+        assert drained(other, "c") == {"x": b"1"}
+
+
+def test_no_reader_takes_the_changes_of_write_behind(real):
+    """`wait` would call them stored."""
+    real.changes.create("write-behind.users", stores=True)
+    with pytest.raises(HoldfastError, match="is that of a job"):
+        drained(real, "write-behind.users")
+
+
 def test_a_page_whose_handler_raises_stays_in_the_queue(client):
     """The caller gets the exception itself. So does one who refuses a key that the page does not have."""
     client.changes.create("c")

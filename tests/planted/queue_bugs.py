@@ -1,4 +1,4 @@
-"""Planted bugs of the queues of changes. The simulator's profile `queues` finds them."""
+"""Planted bugs of the queues of changes. The simulator's profiles `queues` and `readers` find them."""
 
 from __future__ import annotations
 
@@ -145,5 +145,54 @@ QUEUE_BUGS = (
                 _CONSUMING, "_hidden_write(queue.consumer, steps)", "_hidden_write(queue.consumer, steps[:1])"
             ),
         ),
+    ),
+)
+
+READER_BUGS = (
+    Bug(
+        "removal-swallowed",
+        "A write replaces a queued removal without a mark.",
+        _RULE,
+        "A key is removed and written between two pages.",
+        (Edit(_QUEUE, "if record[0] & _GONE:", "if record[0] & 0:"),),
+    ),
+    Bug(
+        "refusal-ends-marks",
+        "A confirmation ends the marks of a key that it refuses.",
+        _RULE,
+        "A marked key is written between a page and the confirmation that refuses it.",
+        (Edit(_QUEUE, "elif key not in refusals:", "elif key:"),),
+    ),
+    Bug(
+        "marks-not-joined",
+        "A merge loses the marks of its sources.",
+        _RULE,
+        "A merge while a marked write is queued.",
+        (Edit(_QUEUE, "self.marks.joined(following.marks)", "Buckets()"),),
+    ),
+    Bug(
+        "restart-not-marked",
+        "The increment of an absent key has no mark.",
+        _RULE,
+        "A counter is stored, evicted and incremented.",
+        (
+            Edit(
+                "holdfast_node.cache.queues.counting", "counts.append(Count(queue, step.key, start))", "pass"
+            ),
+        ),
+    ),
+    Bug(
+        "leases-not-cut",
+        "The targets of a split have no leases.",
+        _RULE,
+        "The second reader asks first after a split.",
+        (Edit(_QUEUE, "self.leases.cut(span)", "Leases()"),),
+    ),
+    Bug(
+        "former-reader-confirms",
+        "A reader confirms a page although it has lost the lease.",
+        _RULE,
+        "A receipt is used after another reader has taken over.",
+        (Edit(_CONSUMING, "if page.reader and is_of_page and", "if False and is_of_page and"),),
     ),
 )

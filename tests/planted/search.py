@@ -24,7 +24,7 @@ import click
 from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
-from tests.planted.queue_bugs import QUEUE_BUGS
+from tests.planted.queue_bugs import QUEUE_BUGS, READER_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 from tests.planted.time_bugs import TIME_BUGS
 
@@ -37,6 +37,7 @@ SEARCHED_IN = {
     **{bug.name: "reshape" for bug in RESHAPE_BUGS},
     **{bug.name: "eviction" for bug in EVICTION_BUGS},
     **{bug.name: "queues" for bug in QUEUE_BUGS},
+    **{bug.name: "readers" for bug in READER_BUGS},
     **{bug.name: "time" for bug in TIME_BUGS},
     **{bug.name: "idempotency" for bug in IDEMPOTENCY_BUGS},
 }

@@ -21,7 +21,7 @@ from holdfast_node.cache.policy import UNITS, Policy
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.cache.state import State
-from holdfast_node.feature_levels import REAL_TIME_LEVEL
+from holdfast_node.feature_levels import MARKS_LEVEL, REAL_TIME_LEVEL
 
 from tests.property.cache_model import Model, Refused
 from tests.sim import violation as rule
@@ -60,6 +60,7 @@ class LineageModel(Model):
         """log position of the next entry"""
         self.answers: Iterator[OpResult] = iter(())
         self._answer = OpResult()
+        self.confirms: list[tuple[Any, Any, OpResult, int]] = []  # range, Confirm, answer and stamp
         self.writes: list[tuple[bytes, int, bytes | None, bool]] = []
 
     def apply(self, entry: bytes) -> list[list[OpResult]]:
@@ -104,11 +105,15 @@ class LineageModel(Model):
 
     def write(self, op: Op) -> OpResult:
         answer, revision = self._answer, self.revision
+        if op.consumer:
+            self.confirms.append((op.range, op.feature, answer, self.stamp))
         if answer.error and (op.consumer or "consumer" in answer.message):
             raise Refused(Reason(answer.error))
         if op.consumer:
-            self.revision += bool(op.feature.refusals)
+            self.revision += bool(op.feature.refusals) or answer.revision > revision
             return answer
+        if self.level >= MARKS_LEVEL and self.policy.consumers and not answer.error:
+            op = _continued(op, answer)
         result = super().write(op)
         steps: Iterable[tuple[Op, OpResult]] = [(op, result)]
         if op.txn is not None and result.txn is not None:
@@ -301,3 +306,12 @@ class LineageBook(GroupBook):
 
 def _as_result(result: object) -> OpResult:
     return OpResult(int(result.reason)) if isinstance(result, HoldfastError) else result  # type: ignore[return-value]
+
+
+def _continued(op: Op, answer: OpResult) -> Op:
+    """An absent counter may continue from a queue, which the model lacks. readers.py checks the numbers."""
+    if op.txn is not None and answer.txn is not None:
+        branch = "then" if answer.txn.succeeded else "otherwise"
+        steps: Any = tuple(map(_continued, getattr(op.txn, branch), answer.txn.results))
+        return op._replace(txn=op.txn._replace(**{branch: steps}))
+    return op._replace(sum=op.sum._replace(initial=answer.number - op.sum.by)) if op.sum else op

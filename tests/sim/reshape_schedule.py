@@ -15,7 +15,13 @@ from unittest.mock import patch
 
 from holdfast_node.cache.encoding.commands import encode_expire
 from holdfast_node.cache.policy import Consumer, Policy
-from holdfast_node.feature_levels import EVICTION_LEVEL, IDEMPOTENCY_LEVEL, QUEUES_LEVEL, REAL_TIME_LEVEL
+from holdfast_node.feature_levels import (
+    EVICTION_LEVEL,
+    IDEMPOTENCY_LEVEL,
+    QUEUES_LEVEL,
+    READERS_LEVEL,
+    REAL_TIME_LEVEL,
+)
 from holdfast_node.placement import namespaces
 from holdfast_node.placement.cluster import PlannerRule, Planning
 from holdfast_node.placement.commands import SetNamespace, SetPlanning
@@ -23,7 +29,7 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.shard import leader_tasks
 
-from tests.sim import consumers, evictions, idempotency
+from tests.sim import consumers, evictions, idempotency, readers
 from tests.sim import violation as rule
 from tests.sim.clients import Client
 from tests.sim.cluster import SimNode
@@ -267,11 +273,14 @@ class IdempotencySchedule(ReshapeSchedule):
 class QueueSchedule(ReshapeSchedule):
     """Reshapes of a namespace whose changes go to a database and to a copy."""
 
+    LEVEL: int = QUEUES_LEVEL
+    LEDGER, WORKER = Ledger, consumers.Worker
+
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         super().__init__(plan, trace)
         rng, world = random.Random(f"{plan.seed}/consumers"), self.cluster.world
         prefix, sizes = rng.choice((b"", b"k")), (500, 900, 10_000)
-        self.ledger = Ledger(
+        self.ledger = self.LEDGER(
             Consumer(0, "database", prefix, stores=True, copies=False, bytes_max=rng.choice(sizes)),
             Consumer(0, "copy", bytes_max=rng.choice(sizes), starts_over=True),
         )
@@ -281,7 +290,7 @@ class QueueSchedule(ReshapeSchedule):
             world.at(world.now + rng.uniform(0, latest), partial(self._subscribe, table))
             for _ in range(2):
                 number, workload = 100 + len(self.workers), PROFILES[plan.profile].workload
-                self.workers.append(consumers.Worker(self.cluster, number, f"{plan.seed}", workload, table))
+                self.workers.append(self.WORKER(self.cluster, number, f"{plan.seed}", workload, table))
 
     def run(self) -> Report:
         """Raises Violation."""
@@ -290,7 +299,7 @@ class QueueSchedule(ReshapeSchedule):
 
     def _settings(self, rng: random.Random) -> dict[str, Any]:
         policy = rng.choice((Policy(), Policy(400), Policy(700)))
-        return {"policy": policy, "eviction_policy": rng.choice(("", "lru")), "level": QUEUES_LEVEL}
+        return {"policy": policy, "eviction_policy": rng.choice(("", "lru")), "level": self.LEVEL}
 
     def _make_client(self, number: int, profile: Profile) -> Client:
         return consumers.Writer(self.cluster, number, f"{self.plan.seed}", profile.workload)
@@ -338,8 +347,11 @@ class QueueSchedule(ReshapeSchedule):
                 for worker in self.workers:
                     worker.empty_rounds = 0
                 return f"group {shard.entry.group} has queued {queued}, or keys that will expire"
-        busy = [worker.number for worker in self.workers if worker.empty_rounds < 2]
+        busy = self._busy_workers()
         return f"the rounds of the workers {busy} still find something" if busy else ""
+
+    def _busy_workers(self) -> list[int]:
+        return [worker.number for worker in self.workers if worker.empty_rounds < 2]
 
     def _compare(self) -> None:
         within = self.cluster.world.now + PATIENCE
@@ -359,11 +371,22 @@ class QueueSchedule(ReshapeSchedule):
         return report
 
 
+class ReaderSchedule(QueueSchedule):
+    """The same with marks and leases."""
+
+    LEVEL, LEDGER, WORKER = READERS_LEVEL, readers.ReadersLedger, readers.Reader
+
+    def _busy_workers(self) -> list[int]:
+        """One of a table's two may wait for ever."""
+        done = [worker.table for worker in self.workers if worker.empty_rounds >= 2]
+        return [worker.number for worker in self.workers if worker.table not in done]
+
+
 def schedule_of(plan: Plan, trace: Callable[[str], None] | None = None) -> Schedule:
     """Creates the schedule for a plan's profile."""
     profile = PROFILES[plan.profile]
     if profile.consumers:
-        return QueueSchedule(plan, trace)
+        return (ReaderSchedule if plan.profile == "readers" else QueueSchedule)(plan, trace)
     if plan.profile == "time":
         return TimeSchedule(plan, trace)
     if plan.profile == "idempotency":

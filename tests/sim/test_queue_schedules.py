@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.sim.campaign import Result, problems, run_seed
+from tests.sim.readers import READERS_SEEN
 
 SEEDS = 10
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -27,3 +28,12 @@ def test_no_schedule_breaks_a_rule(total: Result) -> None:
 def test_every_fault_and_every_kind_of_page_happens(total: Result) -> None:
     """Otherwise the run would prove nothing for it."""
     assert problems(total, "queues") == []
+
+
+def test_marks_and_leases_hold_through_faults_and_reshapes() -> None:
+    """See readers.py."""
+    result = Result()
+    for seed in range(4):
+        run_seed(seed, "readers", None, result)
+    assert not result.failures, result.failures
+    assert [name for name in READERS_SEEN if not result.counts[name]] == []

@@ -15,6 +15,7 @@ from typing import Any, Final
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared import retry
 from holdfast._shared.consumers import LEASE_LOST, READER
+from holdfast._shared.protocol.arguments import TIMEOUT_S_MAX
 from holdfast.changes._results import ChangePage
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
 from holdfast.v1 import changes_pb2 as pb
@@ -40,7 +41,7 @@ class Reader:
 
     async def acquire(self, timeout_s: float) -> None:
         """Outwaits the lease of a reader that has died. Raises BusyError while another one lives."""
-        await self._take(self._lease_s + timeout_s, until=_BEFORE_ALL_KEYS)
+        await self._take(min(TIMEOUT_S_MAX, self._lease_s + timeout_s), until=_BEFORE_ALL_KEYS)
 
     async def release(self) -> None:
         with suppress(HoldfastError, ClientUnusableError):  # the leases also end by themselves

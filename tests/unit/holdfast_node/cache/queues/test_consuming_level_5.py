@@ -1,0 +1,120 @@
+"""Leases of readers, repairs in a full queue, and what a queue remembers of discarded changes."""
+
+from __future__ import annotations
+
+import pytest
+from holdfast.errors import Reason
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
+from holdfast_node.cache.encoding import commands
+from holdfast_node.cache.op import TAKE, Op, Take
+from holdfast_node.cache.policy import Consumer, Policy
+from holdfast_node.cache.queues import change_queue
+from holdfast_node.cache.queues.leases import LEASES_MAX
+from holdfast_node.cache.state import State
+
+from tests.entries import STAMP, apply, copy_of, operation, put
+
+JOB = Consumer(1, "write-behind.items", stores=True, copies=False, bytes_max=4000)
+
+
+@pytest.fixture
+def state() -> State:
+    state = State(Policy(consumers=(JOB,)))
+    state.apply(commands.encode_level(STAMP, 5))
+    return state
+
+
+def confirm(state, stamp=STAMP, **fields):
+    return apply(state, operation("confirm", consumer=JOB.id, **fields), stamp=stamp)[0]
+
+
+def refuse(state, *keys):
+    confirm(state, revision=state.revision, refusals=[{"key": key, "reason": "bad"} for key in keys])
+
+
+def take(state, span=EVERYWHERE, **fields):
+    return state.read(Op(0, TAKE, b"", range=span, limit=10, feature=Take(JOB.id, **fields)))
+
+
+def test_only_the_holder_of_a_lease_takes_and_confirms(state):
+    """Also after a snapshot. Anybody may look, and list the refused changes."""
+    confirm(state, reader="a", lease_ms=100)
+    state = copy_of(state)
+
+    for reader in ("", "b"):
+        assert take(state, reader=reader, lease_ms=100).field == "reader"
+        assert confirm(state, reader=reader, revision=state.revision).field == "reader"
+    assert confirm(state, reader="b", lease_ms=100).field == "reader"
+    for allowed in ({"reader": "a", "lease_ms": 100}, {"peeks": True}, {"is_set_aside": True}):
+        assert not take(state, **allowed).error
+
+
+@pytest.mark.parametrize("rival", [None, {"reader": "b", "lease_ms": 10}, {"revision": 1}])
+def test_a_page_is_lost_only_if_another_reader_came_between(state, rival):
+    """Even if its reader has the lease again."""
+    page = confirm(state, reader="a", lease_ms=100).revision
+    assert not (rival and confirm(state, STAMP + 100, **rival).error)
+    assert not confirm(state, STAMP + 200, reader="a", lease_ms=100).error
+
+    assert bool(confirm(state, STAMP + 200, reader="a", revision=page).error) == bool(rival)
+
+
+def test_an_idle_range_needs_no_lease_unless_it_is_the_first(state):
+    """So a reader adds no entries to idle shards."""
+    later, reader = KeyRange(b"k", b""), {"reader": "a", "lease_ms": 100}
+    assert (take(state, later, **reader).field, take(state, **reader).field) == ("", "lease_ms")
+    put(state, b"k", b"1")
+    assert take(state, later, **reader).field == "lease_ms"
+
+
+def test_leases_are_bounded(state):
+    """Expired ones make room."""
+    places = [{"start": b"%03d" % n, "end": b"%03d." % n} for n in range(LEASES_MAX + 1)]
+    errors = [confirm(state, reader="a", lease_ms=100, places=each).error for each in places]
+    assert errors == [0] * LEASES_MAX + [Reason.TOO_MANY_KEYS]
+    assert not confirm(state, STAMP + 100, reader="a", lease_ms=100, places=places[-1]).error
+    assert len(state.queues[JOB.id].leases) == 1
+
+
+def test_a_queue_full_of_refused_changes_takes_their_repairs_and_parents(state):
+    """Within bounds, and then its error names the way out."""
+    put(state, b"bad", bytes(4000))
+    refuse(state, b"bad")
+    assert not put(state, b"parent", bytes(2000)).error
+    refuse(state, b"parent")
+    full = put(state, b"other", b"1")
+    assert full.error == Reason.OUT_OF_SPACE
+    assert "write-behind refused" in full.message
+    assert "caught up" not in full.message
+
+    assert not put(state, b"bad", bytes(6000)).error
+    assert put(state, b"parent", bytes(2001)).error == Reason.OUT_OF_SPACE
+    assert not put(state, b"parent", bytes(2000)).error
+
+
+@pytest.mark.parametrize("discard", [False, True])
+def test_a_page_of_refused_changes_ends_its_marks_unless_it_is_discarded(state, discard):
+    """The key has changed since the page."""
+    apply(state, operation("increment", b"n", by=1))
+    refuse(state, b"n")
+    page = state.revision
+    apply(state, operation("increment", b"n", by=1))
+    confirm(state, revision=page, refused=True, discard=discard)
+
+    assert [each.marks for each in take(state).changes.changes] == [(0, 0, 1) if discard else None]
+
+
+def test_discarded_keys_that_are_forgotten_count_as_unknown(state, monkeypatch):
+    """Not as stored, also after a snapshot."""
+    monkeypatch.setattr(change_queue, "DISCARDED_KEYS_MAX", 1)
+    for key in (b"a", b"b"):
+        revision = put(state, key, b"5").revision
+        refuse(state, key)
+        confirm(state, revision=state.revision, refused=True, discard=True)
+        state = copy_of(state)
+
+    assert not state.queues[JOB.id].discarded.key_count
+    assert state.has_missed(JOB.name, b"b", revision)
+    apply(state, operation("increment", b"a", by=1))
+    assert take(state).changes.changes[0].marks == (0, 5, state.revision)
