@@ -15,6 +15,7 @@ from holdfast._admin.jobs import Jobs
 from holdfast.patterns import BlockingCached
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import Run, StoppedError
+from holdfast_worker.write_behind import delivery
 from holdfast_worker.write_behind import job as write_behind
 
 from tests import warm
@@ -279,8 +280,8 @@ def test_a_recovered_cluster_stops_the_job(site):
 
 def test_a_wait_outlasts_a_parent_that_comes_in_a_later_page(site, monkeypatch):
     """The parent is written only when the child is set aside. Many refused rows make their own tries rare."""
-    monkeypatch.setattr(write_behind, "RETRY_S_MIN", 600)
-    monkeypatch.setattr(write_behind, "RETRY_S_MAX", 600)
+    monkeypatch.setattr(delivery, "RETRY_S_MIN", 600)
+    monkeypatch.setattr(delivery, "RETRY_S_MAX", 600)
     site.sql("CREATE TABLE late (key TEXT PRIMARY KEY, value TEXT REFERENCES late)")
 
     async def act(run):
@@ -316,7 +317,7 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
             if page.changes and options.get("refused"):
                 await client.put("k", "newer")
                 await handed_in.wait()
-                if not job._turn.locked():
+                if not job._delivery.turn.locked():
                     await client.changes.wait("k")
             return page
 

@@ -400,7 +400,6 @@ def test_a_reason_shows_no_column_that_the_job_does_not_write(database):
         ("other (key text)", {}, "has no table t: create it, or use --create-table"),
         ("t (key text)", {"table": "Holdfast_Positions"}, "is where jobs keep their positions"),
         ("t (key text, value text)", {}, "has no primary key"),
-        ("t (a text, b text, value text, PRIMARY KEY (a, b))", {}, "several columns"),
         ("t (key text, value text)", {"key": column_of("key")}, "column key of table t has no unique index"),
         ("t (key text PRIMARY KEY, n int)", {}, "has no column value: .* It has: key, n"),
         ("t (key text PRIMARY KEY, n int)", {"columns": ["m"]}, "has no column m; it has: key, n"),
@@ -421,7 +420,7 @@ def test_a_table_that_cannot_work_is_named_at_once(database, definition, more, m
     ("url", "message"),
     [
         ("mysql://u:secret@h/d", "does not support mysql"),
-        ("secret", "is no URL"),
+        ("secret", "must have a form such as"),
         ("postgresql://u:x@secret@h/d", "%40"),
         ("sqlite://", "in memory"),
         ("sqlite:///{}/missing.db", "finds no database at"),
@@ -552,7 +551,9 @@ def test_a_locked_row_holds_up_no_other(database, monkeypatch):
     with database.engine.connect() as other:
         other.exec_driver_sql("BEGIN; SELECT FROM t WHERE key < 'c' FOR UPDATE")
         reasons = database.store(worker, page)
-        assert reasons == dict.fromkeys("ab", "not yet: another transaction keeps the row locked")
+        assert reasons == dict.fromkeys(
+            "ab", "another transaction keeps the row locked, or one that it needs"
+        )
         assert database("SELECT key FROM t WHERE value = 'new' ORDER BY key") == [("c",), ("d",)]
         other.exec_driver_sql("COMMIT")
         assert database.store(worker, page) == {}

@@ -20,7 +20,8 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.policy import Consumer, Policy
 from holdfast_worker.write_behind.dialect import Unusable
 from holdfast_worker.write_behind.mapping import Mapping, fields_of
-from holdfast_worker.write_behind.table import Row, Table
+from holdfast_worker.write_behind.statements import Row
+from holdfast_worker.write_behind.table import Table
 
 from tests.property.shard_row import KEYS, ShardRow
 

@@ -133,17 +133,17 @@ class Config:
         return Binding(read(settings, folder), None if namespaces is None else tuple(namespaces))
 
     def _database(self, settings: dict[str, str], folder: Path) -> Database:
-        from sqlalchemy import exc, make_url  # 20 MB, which a worker without databases does not need
+        # SQLAlchemy takes 20 MB, which a worker without databases does not need.
+        from holdfast_worker.database_urls import url_of
 
         if not (text := self._secret(settings, "url", folder)):
             raise ConfigError(
                 "give url, url_file or url_env for a database, or endpoints for a cluster, or broker"
             )
         try:
-            url = make_url(text.strip())
-        except (exc.ArgumentError, ValueError):
-            examples = "postgresql://USER@HOST/DATABASE or sqlite:///FILE"
-            raise ConfigError(f"its URL must have a form such as {examples}") from None
+            url = url_of(text.strip())
+        except ValueError as flaw:
+            raise ConfigError(str(flaw)) from None
         # The rest of such a password would count as the host, which errors name.
         if url.password and text.count("@") > 1 + (url.username or "").count("@"):
             raise ConfigError("its URL has two @: write the one in the password as %40, or use password_file")
@@ -157,11 +157,10 @@ class Config:
         if url.get_backend_name() == "sqlite":
             if url.database in {None, "", ":memory:"} or url.query.get("mode") == "memory":
                 raise ConfigError("a database in memory would lose every write: name a file, sqlite:///FILE")
-            if "uri" not in url.query:
-                try:
-                    url = url.set(database=str(folder / Path(str(url.database)).expanduser()))
-                except RuntimeError:
-                    raise ConfigError(f"{url.database}: there is no such home directory") from None
+            try:
+                url = url.set(database=str(folder / Path(str(url.database)).expanduser()))
+            except RuntimeError:
+                raise ConfigError(f"{url.database}: there is no such home directory") from None
         return Database(url.render_as_string(hide_password=False))
 
     def _cluster(self, settings: dict[str, str], folder: Path) -> Cluster:

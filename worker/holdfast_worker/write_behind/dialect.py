@@ -1,32 +1,77 @@
-"""What a job needs from a database, and the part of it that is the same SQL everywhere."""
+"""What a job needs from a database, and how it says that a row or the table is at fault."""
 
 from __future__ import annotations
 
 import abc
+import enum
+from collections import Counter
 from collections.abc import Sequence
-from typing import Any, ClassVar, Literal, NamedTuple
+from contextlib import AbstractContextManager
+from typing import Any, ClassVar, NamedTuple
 
 import sqlalchemy as sql
 
 from holdfast_worker.write_behind.cells import Column
-
-Verb = Literal["remove", "write", "update", "add", "find"]
-"""What happens to a row. `write` is `update` or `add`, whichever applies. `find` only expects a row."""
+from holdfast_worker.write_behind.links import Event, Link, Name
 
 
 class Unusable(Exception):
     """The database or the table takes no rows now. The text names the cause."""
 
 
-class Locked(Unusable):
-    """The transaction was rolled back, as it has waited too long for another one."""
+class Stage(enum.IntEnum):
+    """How far the changes before a row are, in the jobs that it needs."""
+
+    FRESH = 0
+    TRIED = 1  # each has had a try
+    SETTLED = 2  # no further one can be stored, but for those that cascade
+    FINAL = 3  # those are stored too
 
 
 class Refusal(NamedTuple):
-    """Why a row was not stored. may_be_order: it may pass after another row."""
+    """Why a row was not stored.
+
+    Attributes:
+        may_be_order: it may pass after another row of its table, or of those in `needs`.
+        may_cascade: it will pass at Stage.SETTLED.
+        is_lock: it may pass when another transaction has ended.
+    """
 
     reason: str
     may_be_order: bool = False
+    needs: frozenset[Name] = frozenset()
+    may_cascade: bool = False
+    is_lock: bool = False
+
+
+class Rejected(Exception):
+    """The transaction was rolled back because of a row. Without a refusal: because it took too long.
+
+    rows: the refusals by key, if it is known which rows are to blame.
+    """
+
+    def __init__(self, refusal: Refusal | None, rows: dict[bytes, Refusal] | None = None) -> None:
+        self.refusal, self.rows = refusal, rows
+
+
+class Traits(NamedTuple):
+    """What a table does besides holding rows.
+
+    Attributes:
+        width: the number of its columns.
+        interferes: a statement may do something other than it says.
+        may_alter: a trigger can change the row that is written.
+        soft_deletes: the text of a trigger or rule shows that it updates instead of deleting.
+        has_policies: row-level security applies to the worker.
+    """
+
+    width: int
+    interferes: bool
+    may_alter: bool
+    soft_deletes: bool
+    has_policies: bool = False
+    hides_rows: bool = False
+    has_heirs: bool = False
 
 
 class Dialect(abc.ABC):
@@ -34,9 +79,13 @@ class Dialect(abc.ABC):
 
     Attributes:
         TYPES: the SQL for each of `mapping.TYPES`.
+        LOCKING: the clause by which a query locks its rows.
+        NOW_MS: the query for the time.
     """
 
     TYPES: ClassVar[dict[str, str]]
+    LOCKING: ClassVar[str]
+    NOW_MS: ClassVar[str]
     engine: sql.Engine
 
     def __init__(self, schema: str, table: str) -> None:
@@ -51,7 +100,7 @@ class Dialect(abc.ABC):
         return ".".join(self.quoted(part) for part in (self.schema, self.table) if part)
 
     @abc.abstractmethod
-    def begin(self, connection: sql.Connection) -> None:
+    def begin(self, connection: sql.Connection, *, writes: bool = True) -> None:
         """Starts a transaction that is durable, and has limits on its time."""
 
     @abc.abstractmethod
@@ -59,35 +108,77 @@ class Dialect(abc.ABC):
         """Whether the table exists. If so, `schema` and `table` become the database's own names."""
 
     @abc.abstractmethod
-    def version(self, connection: sql.Connection) -> Any:
-        """Keeps the columns as they are until the commit. The result changes whenever they do."""
+    def version(self, connection: sql.Connection) -> tuple[Any, Any]:
+        """Keeps the table as it is until the commit.
+
+        The first result changes whenever its columns do, the second whenever `traits` or `links` do.
+        """
 
     @abc.abstractmethod
     def columns(self, connection: sql.Connection) -> list[Column]: ...
 
     @abc.abstractmethod
-    def prepare(self, connection: sql.Connection, key: Column, others: Sequence[Column]) -> None:
-        """Makes the statements, and lets the database check them."""
+    def traits(self, connection: sql.Connection) -> Traits: ...
 
     @abc.abstractmethod
-    def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Sequence[Any]]) -> int:
-        """Returns how many rows changed. It skips a key that the column, or a row, spells differently."""
+    def links(self, connection: sql.Connection) -> list[Link]:
+        """All of the database."""
 
     @abc.abstractmethod
-    def spellings(self, connection: sql.Connection, keys: Sequence[Any]) -> list[tuple[Any, Any]]:
-        """For each key: how the column spells it, and the key of the row that equals it, or None."""
+    def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
+        """Those that may have such a table, and whether the worker may read it."""
+
+    # ---- SQL, in which a row's cells are given ----
 
     @abc.abstractmethod
-    def holds(self, connection: sql.Connection, cells: Sequence[Any]) -> bool:
-        """Whether the table has this row."""
+    def given(self, at: int) -> str:
+        """A cell as it is given."""
 
     @abc.abstractmethod
-    def locked(self, connection: sql.Connection, keys: Sequence[Any]) -> list[int]:
-        """The indexes of the keys whose rows another transaction has locked. It locks the others."""
+    def cell(self, at: int, column: Column) -> str:
+        """A cell as a value for its column."""
 
     @abc.abstractmethod
-    def refusal(self, problem: Any) -> Refusal | None:
-        """Of an error of the driver. None: no row is to blame."""
+    def spelled(self, key: Column, value: str) -> str:
+        """A value as the column of a key spells it. It compares byte by byte."""
+
+    @abc.abstractmethod
+    def same(self, column: Column, stored: str, cell: str) -> str:
+        """Whether the column has what it would make of the cell."""
+
+    @abc.abstractmethod
+    def heads(self, table: str, names: str, cells: str, settings: str) -> tuple[str, str, str]:
+        """INSERT, UPDATE and DELETE, each up to its WHERE."""
+
+    @abc.abstractmethod
+    def explain(self, connection: sql.Connection, statement: str, width: int) -> None:
+        """Lets the database check a statement for rows of so many cells."""
+
+    @abc.abstractmethod
+    def run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> int:
+        """Returns how many rows have changed."""
+
+    @abc.abstractmethod
+    def select(
+        self, connection: sql.Connection, rows: Sequence[Sequence[Any]], condition: str, *values: str
+    ) -> Sequence[Any]:
+        """For each row that meets the condition: its index, and the values."""
+
+    @abc.abstractmethod
+    def counting(
+        self, connection: sql.Connection, events: Sequence[Event]
+    ) -> AbstractContextManager[Counter[Event]]:
+        """After the block, the counter says to how many rows each has happened in it, by whatever cause."""
+
+    @abc.abstractmethod
+    def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:
+        """For the rest of the transaction."""
+
+    # ---- errors and the connection ----
+
+    @abc.abstractmethod
+    def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
+        """Of an error of the driver. None: no row is to blame. needs: in case a foreign key has failed."""
 
     @abc.abstractmethod
     def is_late(self, problem: Any) -> bool:

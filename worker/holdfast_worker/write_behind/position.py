@@ -20,6 +20,7 @@ from holdfast._admin.jobs import Jobs
 from holdfast.client import Client
 
 from holdfast_worker.write_behind.dialect import Unusable
+from holdfast_worker.write_behind.order import Tries
 
 POSITIONS: Final = "holdfast_positions"
 _MOVED: Final = "the position row has changed: by another worker, or by a restore"
@@ -39,6 +40,7 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     cluster: str = ""
     incarnation: int = 0
     complete_ms: int = 0
+    tries: Tries = Tries()
 
 
 class Position(NamedTuple):

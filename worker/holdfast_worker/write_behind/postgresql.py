@@ -11,17 +11,20 @@ import contextlib
 import os
 import socket
 import zlib
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, Final
 
 import msgspec
 import sqlalchemy as sql
 
+from holdfast_worker.write_behind import column_types
 from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Unusable, Verb
+from holdfast_worker.write_behind.dialect import Dialect, Refusal, Traits, Unusable
+from holdfast_worker.write_behind.links import Event, Link, Name
 
 LOCK_MS: Final = 2000
-"""How long a transaction waits for another one."""
+"""How long a transaction waits for its table and its position row."""
 _CONNECTING: Final = {"connect_timeout": "10", "tcp_user_timeout": "20000", "keepalives_idle": "10"}
 _BEGIN: Final = """
     SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
@@ -29,6 +32,7 @@ _BEGIN: Final = """
     SET LOCAL lock_timeout = {lock_ms};
     SET LOCAL statement_timeout = '20s';
     SET LOCAL idle_in_transaction_session_timeout = '15s';
+    SET LOCAL jit = off;
     SET LOCAL DateStyle = ISO;
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'
 """
@@ -37,55 +41,75 @@ _FIND: Final = """
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass(%s)
 """
 _VERSION: Final = """
-    SELECT string_agg(concat_ws(' ', attname, atttypid, atttypmod, attnotnull, atthasdef), ','
-        ORDER BY attnum)
-    FROM pg_attribute WHERE attrelid = to_regclass(%s) AND attnum > 0
+    SELECT string_agg(concat_ws(' ', attrelid, attname, atttypid, atttypmod, attnotnull, atthasdef), ','
+        ORDER BY attnum), concat(
+        (SELECT (count(*), max(oid)) FROM pg_trigger), (SELECT (count(*), max(oid)) FROM pg_rewrite),
+        (SELECT array_agg(xmin) FROM pg_policy WHERE polrelid = %(table)s), row_security_active(%(table)s),
+        (SELECT count(*) FROM pg_inherits WHERE inhparent = %(table)s))
+    FROM pg_attribute WHERE attrelid = to_regclass(%(name)s) AND attnum > 0
 """
-# Follows domains and arrays down to the type of the elements.
-_COLUMNS: Final = """
-    WITH RECURSIVE layers(attnum, type, size, is_array, has_default) AS (
-        SELECT attnum, atttypid, atttypmod, false, atthasdef OR attidentity <> ''
-        FROM pg_attribute WHERE attrelid = %(table)s AND attnum > 0 AND NOT attisdropped
-      UNION ALL
-        SELECT attnum, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, greatest(size, typtypmod),
-            is_array OR typtype <> 'd', has_default OR typdefault IS NOT NULL
-        FROM layers JOIN pg_type t ON t.oid = type WHERE typtype = 'd' OR typcategory = 'A'
+"""Each foreign key has triggers, so they show its changes too."""
+# The bits of tgtype: 1 for each row, 2 before, 4 insert, 8 delete, 16 update.
+_TRAITS: Final = r"""
+    WITH triggers AS (
+        SELECT tgtype, prosrc FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid WHERE NOT tgisinternal
+        AND (tgrelid = %(table)s OR tgrelid IN (SELECT relid FROM pg_partition_tree(%(table)s)))
+    ), rules AS (
+        SELECT ev_type, is_instead, pg_get_ruledef(oid) ~ '\mUPDATE\s' AS updates
+        FROM pg_rewrite WHERE ev_class = %(table)s
+    ), policies AS (
+        SELECT polpermissive, pg_get_expr(polqual, polrelid) = 'true' AS shows_all FROM pg_policy
+        WHERE polrelid = %(table)s AND polcmd IN ('r', '*')
+        AND EXISTS (SELECT FROM unnest(polroles) AS r WHERE r = 0 OR pg_has_role(nullif(r, 0), 'USAGE'))
     )
-    SELECT attname, format_type(atttypid, atttypmod), nspname, typname, size, is_array,
-        attnotnull AND NOT has_default,
-        attnum IN (SELECT unnest(conkey) FROM pg_constraint WHERE conrelid = attrelid AND contype = 'p')
-    FROM layers JOIN pg_attribute USING (attnum) JOIN pg_type t ON t.oid = type
-        JOIN pg_namespace n ON n.oid = typnamespace
-    WHERE attrelid = %(table)s AND typtype <> 'd' AND typcategory <> 'A' ORDER BY attnum
+    SELECT (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
+        EXISTS (TABLE triggers) OR EXISTS (TABLE rules) OR has_policies OR has_heirs,
+        EXISTS (SELECT FROM triggers WHERE tgtype & 3 = 3 AND tgtype & 20 > 0),
+        EXISTS (SELECT FROM rules WHERE ev_type = '4' AND is_instead AND updates) OR EXISTS (
+            SELECT FROM triggers WHERE tgtype & 11 = 11 AND prosrc ~* '\mupdate\s.*\mreturn\s+null\M'),
+        has_policies,
+        has_policies AND (NOT EXISTS (SELECT FROM policies WHERE polpermissive AND shows_all)
+            OR EXISTS (SELECT FROM policies WHERE NOT polpermissive AND NOT shows_all)),
+        has_heirs
+    FROM pg_class c, row_security_active(c.oid) AS has_policies, LATERAL (
+        SELECT relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS has_heirs) AS h
+    WHERE c.oid = %(table)s
 """
+# The foreign key of a single partition counts for its whole table too.
+_LINKS: Final = """
+    SELECT DISTINCT cn.nspname, c.relname, pn.nspname, p.relname,
+        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY(conkey)),
+        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = confrelid AND attnum = ANY(confkey)),
+        confdeltype = 'c', confdeltype IN ('n', 'd'), confupdtype IN ('c', 'n', 'd')
+    FROM pg_constraint
+        JOIN pg_class c ON c.oid = ANY(ARRAY[conrelid, pg_partition_root(conrelid)])
+        JOIN pg_class p ON p.oid = ANY(ARRAY[confrelid, pg_partition_root(confrelid)])
+        JOIN pg_namespace cn ON cn.oid = c.relnamespace JOIN pg_namespace pn ON pn.oid = p.relnamespace
+    WHERE contype = 'f'
+"""
+_SCHEMAS: Final = """
+    SELECT nspname, has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = %s AND relkind = 'r'
+"""
+_COUNT: Final = """(
+    SELECT coalesce(sum(CASE given.cells ->> 2 WHEN 'DELETE' THEN pg_stat_get_xact_tuples_deleted(relid)
+        ELSE pg_stat_get_xact_tuples_updated(relid) END), 0)
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace,
+        LATERAL (SELECT c.oid AS relid UNION SELECT relid FROM pg_partition_tree(c.oid)) AS parts
+    WHERE nspname = CAST(given.cells ->> 0 AS name) AND relname = CAST(given.cells ->> 1 AS name)
+)"""
 _DISPLACE: Final = """
     SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = %s
     AND datname = current_database() AND usename = current_user AND pid <> pg_backend_pid()
 """
 _GIVEN: Final = "jsonb_array_elements(CAST(%s AS jsonb)) WITH ORDINALITY AS given(cells, place)"
-_KINDS: Final[dict[str, tuple[str, int | None]]] = {
-    **dict.fromkeys(("text", "varchar", "citext"), ("text", None)),
-    **dict.fromkeys(("json", "jsonb"), ("json", None)),
-    **{name: (name, None) for name in ("date", "time", "timetz", "timestamp", "timestamptz")},
-    "bpchar": ("padded", None),
-    "char": ("text", 1),
-    "name": ("text", 63),
-    "bytea": ("bytes", None),
-    "bool": ("boolean", None),
-    "int2": ("integer", 16),
-    "int4": ("integer", 32),
-    "int8": ("integer", 64),
-    "float4": ("float", 32),
-    "float8": ("float", 64),
-    "numeric": ("decimal", None),
-    "money": ("decimal", 2),
-}
 # Cardinality, data, constraints, check options, limits such as the size of an index entry, and PL/pgSQL.
 # Some types, such as tsvector and those of extensions, report bad input as a syntax error or an internal one.
 _CODES_OF_ROWS: Final = ("21", "22", "23", "44", "54", "P0", "42601", "XX000")
 # Their detail has the whole row, also columns that the readers of the key may not see.
 _CODES_WITH_THE_ROW: Final = ("23502", "23514")
-_CODES_OF_ORDER: Final = ("23001", "23503", "23505", "23P01")
+_CODES_OF_LINKS: Final = ("23001", "23503")
+_CODES_OF_ORDER: Final = (*_CODES_OF_LINKS, "23505", "23P01")
 # RAISE in a trigger may have any code, and row-level security has that of a missing privilege.
 _SOURCES_OF_ROWS: Final = ("exec_stmt_raise", "ExecWithCheckOptions")
 
@@ -97,11 +121,16 @@ class Postgresql(Dialect):
         "text": "text", "integer": "bigint", "number": "numeric", "boolean": "boolean", "json": "jsonb",
         "timestamp": "timestamptz", "bytes": "bytea",
     }  # fmt: skip
+    LOCKING = "FOR NO KEY UPDATE"
+    NOW_MS = "SELECT 1000 * extract(epoch FROM clock_timestamp())"
 
     def __init__(self, url: sql.URL, schema: str, table: str) -> None:
         super().__init__(schema, table)
+        # As arguments, because SQLAlchemy reads lists of hosts by rules of its own.
+        hosts = {name: url.query[name] for name in ("host", "port") if "," in url.query.get(name, "")}
+        url = url.difference_update_query(hosts)
         url = url.set(drivername="postgresql+psycopg", query={**_CONNECTING, **url.query})
-        options = {"prepare_threshold": None, "client_encoding": "utf8"}
+        options = {"prepare_threshold": None, "client_encoding": "utf8", **hosts}
         self.engine = sql.create_engine(url, poolclass=sql.NullPool, connect_args=options)
 
     @property
@@ -112,7 +141,7 @@ class Postgresql(Dialect):
     def _name_as_value(self) -> str:
         return self.name.replace("%%", "%")
 
-    def begin(self, connection: sql.Connection) -> None:
+    def begin(self, connection: sql.Connection, *, writes: bool = True) -> None:  # noqa: ARG002
         connection.exec_driver_sql(_BEGIN.format(application=self._application, lock_ms=LOCK_MS))
 
     def find(self, connection: sql.Connection) -> bool:
@@ -126,96 +155,97 @@ class Postgresql(Dialect):
                 return True
         return False
 
-    def version(self, connection: sql.Connection) -> Any:
+    def version(self, connection: sql.Connection) -> tuple[Any, Any]:
         connection.exec_driver_sql(f"LOCK TABLE ONLY {self.name} IN ROW EXCLUSIVE MODE")
-        return connection.exec_driver_sql(_VERSION, (self._name_as_value,)).scalar()
+        found = connection.exec_driver_sql(_VERSION, {"name": self._name_as_value, "table": self._oid}).one()
+        return found[0], found[1]
 
     def columns(self, connection: sql.Connection) -> list[Column]:
-        columns = []
-        for row in connection.exec_driver_sql(_COLUMNS, {"table": self._oid}):
-            name, shown, schema, base, modifier, is_array, is_required, is_primary = row
-            kind, size = _KINDS.get(base, ("other", None))
-            if modifier >= 0 and kind != "other":
-                size = _size_of(kind, modifier)
-            base = "numeric" if base == "money" else base  # in some locales, money reads "1.25" as 125
-            cast = f"{self.quoted(schema)}.{self.quoted(base)}{'[]' * is_array}"
-            columns.append(Column(name, shown, kind, size, cast, is_array, is_required, is_primary))
+        columns = column_types.of_postgresql(connection, self._oid)
+        self._has_bytes = any(each.kind == "bytes" for each in columns)
         return columns
 
-    def prepare(self, connection: sql.Connection, key: Column, others: Sequence[Column]) -> None:
-        columns = [key, *others]
-        self._binary = [at for at, each in enumerate(columns) if each.kind == "bytes" and not each.is_array]
-        names = [self.quoted(column.name) for column in columns]
-        cells = [f"CAST(given.cells ->> {at} AS {column.cast})" for at, column in enumerate(columns)]
-        table, stored = f"{self.name} AS stored", f"stored.{names[0]}"
-        own_row = f"{stored} = {cells[0]} AND {_spelled(key, stored)} = given.cells ->> 0"
-        insert = f"""
-            INSERT INTO {table} ({", ".join(names)}) OVERRIDING SYSTEM VALUE
-            SELECT {", ".join(cells)} FROM {_GIVEN} WHERE {_spelled(key, cells[0])} = given.cells ->> 0
-            ON CONFLICT ({names[0]})"""
-        as_given = ", ".join(f"{name} = {cell}" for name, cell in zip(names[1:], cells[1:], strict=True))
-        self._statements = {
-            "add": f"{insert} DO NOTHING",
-            "write": f"""
-                {insert} DO UPDATE SET {", ".join(f"{name} = excluded.{name}" for name in names[1:])}
-                WHERE {_spelled(key, stored)} = {_spelled(key, f"excluded.{names[0]}")}""",
-            "update": f"UPDATE {table} SET {as_given} FROM {_GIVEN} WHERE {own_row} RETURNING given.place",
-            "remove": f"DELETE FROM {table} USING {_GIVEN} WHERE {own_row}",
-        }
-        self._spellings = f"""
-            SELECT {_spelled(key, cells[0])},
-                (SELECT {_spelled(key, stored)} FROM {table} WHERE {stored} = {cells[0]})
-            FROM {_GIVEN} ORDER BY place"""
-        # As JSON, because not every type has an equality.
-        self._holds = f"""
-            SELECT 1 FROM {table}, {_GIVEN} WHERE {own_row}
-            AND to_jsonb(ROW({", ".join(f"stored.{name}" for name in names)}))
-                = to_jsonb(ROW({", ".join(cells)}))"""
-        found = f"SELECT FROM {table} WHERE {own_row}"
-        self._locked = f"""
-            SELECT place - 1 FROM {_GIVEN}
-            WHERE EXISTS ({found}) AND NOT EXISTS ({found} FOR UPDATE SKIP LOCKED)"""
-        plans = {
-            verb: connection.exec_driver_sql(f"EXPLAIN VERBOSE {statement}", ("[]",)).scalars().all()
-            for verb, statement in self._statements.items()
-        }
-        self._has_sequence = any("nextval(" in line for line in plans["add"])
+    def traits(self, connection: sql.Connection) -> Traits:
+        return Traits(*connection.exec_driver_sql(_TRAITS, {"table": self._oid}).one())
 
-    def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Sequence[Any]]) -> int:
-        updated: set[int] = set()
-        if verb == "write" and self._has_sequence:  # an upsert takes a number even if it only updates
-            updated.update(self._run(connection, self._statements["update"], rows).scalars())
-            rows = [row for place, row in enumerate(rows, 1) if place not in updated]
-        return len(updated) + int(self._run(connection, self._statements[verb], rows).rowcount)
+    def links(self, connection: sql.Connection) -> list[Link]:
+        return [
+            Link((row[0], row[1]), (row[2], row[3]), _lower(row[4]), _lower(row[5]), *row[6:])
+            for row in connection.exec_driver_sql(_LINKS)
+        ]
 
-    def holds(self, connection: sql.Connection, cells: Sequence[Any]) -> bool:
-        return self._run(connection, self._holds, [cells]).first() is not None
+    def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
+        return [(row[0], row[1]) for row in connection.exec_driver_sql(_SCHEMAS, (table,))]
 
-    def locked(self, connection: sql.Connection, keys: Sequence[Any]) -> list[int]:
-        return list(self._run(connection, self._locked, [[key] for key in keys]).scalars())
+    def given(self, at: int) -> str:
+        return f"given.cells ->> {at}"
 
-    def spellings(self, connection: sql.Connection, keys: Sequence[Any]) -> list[tuple[Any, Any]]:
-        found = self._run(connection, self._spellings, [[key] for key in keys])
-        if 0 in self._binary:
-            return [(key, stored and key) for key, (_, stored) in zip(keys, found, strict=True)]
-        return [(spelled, stored) for spelled, stored in found]
+    def cell(self, at: int, column: Column) -> str:
+        return f"CAST({self.given(at)} AS {column.cast})"
 
-    def _run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> Any:
-        if self._binary:
+    def spelled(self, key: Column, value: str) -> str:
+        return column_types.spelled(key, value)
+
+    def same(self, column: Column, stored: str, cell: str) -> str:
+        """As JSON, because not every type has an equality."""
+        return f"to_jsonb({stored}) IS NOT DISTINCT FROM to_jsonb(CAST({cell} AS {column.declared}))"
+
+    def heads(self, table: str, names: str, cells: str, settings: str) -> tuple[str, str, str]:
+        return (
+            f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {cells} FROM {_GIVEN}",
+            f"UPDATE {table} SET {settings} FROM {_GIVEN}",
+            f"DELETE FROM {table} USING {_GIVEN}",
+        )
+
+    def explain(self, connection: sql.Connection, statement: str, _width: int) -> None:
+        self._execute(connection, f"EXPLAIN {statement}", []).all()
+
+    def run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> int:
+        return self._execute(connection, statement, rows).rowcount
+
+    def select(
+        self, connection: sql.Connection, rows: Sequence[Sequence[Any]], condition: str, *values: str
+    ) -> Sequence[Any]:
+        query = f"SELECT {', '.join(('given.place - 1', *values))} FROM {_GIVEN} WHERE {condition}"
+        return self._execute(connection, query, rows).all() if rows else []
+
+    def _execute(
+        self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]
+    ) -> sql.CursorResult[Any]:
+        if self._has_bytes:
             rows = [[rf"\x{cell.hex()}" if type(cell) is bytes else cell for cell in row] for row in rows]
         return connection.exec_driver_sql(statement, (msgspec.json.encode(rows).decode(),))
 
-    def refusal(self, problem: Any) -> Refusal | None:
+    @contextlib.contextmanager
+    def counting(self, connection: sql.Connection, events: Sequence[Event]) -> Iterator[Counter[Event]]:
+        """By the statistics of the session, which are exact, and are not reset during a transaction."""
+        rows, is_on = [(*name, event) for name, event in events], "current_setting('track_counts') = 'on'"
+        if not (before := dict(self.select(connection, rows, is_on, _COUNT))):
+            raise Unusable("PostgreSQL has track_counts = off, so the job cannot see cascades: turn it on")
+        counts: Counter[Event] = Counter()
+        yield counts
+        for at, count in self.select(connection, rows, "true", _COUNT):
+            counts[events[at]] = int(count - before[at])
+
+    def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:
+        connection.exec_driver_sql(f"SET LOCAL lock_timeout = {wait_ms}")
+
+    def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
         code = problem.sqlstate or ""
         if code.startswith(_CODES_OF_ROWS) or problem.diag.source_function in _SOURCES_OF_ROWS:
-            return Refusal(self.cause(problem), code in _CODES_OF_ORDER)
+            needs = needs if code in _CODES_OF_LINKS else frozenset()
+            return Refusal(self.cause(problem), code in _CODES_OF_ORDER, needs)
         return None
 
     def is_late(self, problem: Any) -> bool:
         return bool(problem.sqlstate == "57014")
 
     def is_lock(self, problem: Any) -> bool:
-        return bool(problem.sqlstate == "55P03")
+        return problem.sqlstate in (
+            "55P03",
+            "40P01",
+            "40001",
+        )  # the last: a row has moved to another partition
 
     def cause(self, problem: Any) -> str:
         if self.is_lock(problem):
@@ -237,15 +267,5 @@ class Postgresql(Dialect):
             channel.shutdown(socket.SHUT_RDWR)
 
 
-def _size_of(kind: str, modifier: int) -> int:
-    if kind == "decimal":  # the scale, as 11 bits with a sign
-        return ((modifier - 4 & 0x7FF) ^ 0x400) - 0x400
-    return modifier - 4 if kind in ("text", "padded") else modifier
-
-
-def _spelled(key: Column, value: str) -> str:
-    """SQL for the text of a key, which compares byte by byte."""
-    if key.kind == "bytes":
-        return f"(chr(92) || 'x' || encode({value}, 'hex'))"
-    text = f"concat({value})" if key.kind == "other" else f"CAST({value} AS text)"  # a cast changes inet
-    return f'{text} COLLATE "C"'
+def _lower(names: Sequence[str]) -> frozenset[str]:
+    return frozenset(map(str.lower, names))

@@ -3,22 +3,34 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+import re
 import sqlite3
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
 import sqlalchemy as sql
 
+from holdfast_worker.write_behind import column_types
 from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Unusable, Verb
+from holdfast_worker.write_behind.dialect import Dialect, Refusal, Traits, Unusable
+from holdfast_worker.write_behind.links import Event, Link, Name
 
-# The first part that is in a declared type decides. Up to DOUB these are SQLite's rules of affinity.
-_KINDS: Final = (
-    ("INT", "integer"), ("CHAR", "text"), ("CLOB", "text"), ("TEXT", "text"), ("BLOB", "bytes"),
-    ("REAL", "float"), ("FLOA", "float"), ("DOUB", "float"),
-    ("BOOL", "boolean"), ("JSON", "loose json"), ("NUM", "number"), ("DEC", "number"), ("", "loose"),
-)  # fmt: skip
+_LINKS: Final = """
+    SELECT child.name, parent.name, json_group_array(link."from"), json_group_array(
+        coalesce(link."to", (SELECT name FROM pragma_table_info(parent.name) WHERE pk = link.seq + 1), '')),
+        on_delete = 'CASCADE', on_delete LIKE 'SET %', on_update = 'CASCADE' OR on_update LIKE 'SET %'
+    FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS link, sqlite_master AS parent
+    WHERE child.type = 'table' AND parent.type = 'table' AND parent.name = link."table" COLLATE NOCASE
+    GROUP BY child.name, link.id
+"""
+_SOFT_DELETE: Final = re.compile(r"(?is)\bDELETE\s+ON\b.*\bUPDATE\s.*\bRAISE\s*\(\s*IGNORE")
+_NAME_OR_CELL: Final = re.compile(r'"[^"]*"|\?(\d+)')
+_CELLS_MAX: Final = 999
+"""In a query, unless one row has more."""
 _ERRORS_OF_ROWS: Final = ("malformed JSON", "integer overflow")  # from checks, triggers, generated columns
 
 
@@ -29,14 +41,18 @@ class Sqlite(Dialect):
         "text": "TEXT", "integer": "INT", "number": "NUMERIC", "boolean": "BOOLEAN", "json": "JSON",
         "timestamp": "TEXT", "bytes": "BLOB",
     }  # fmt: skip
+    LOCKING = ""  # a transaction has the whole file
+    NOW_MS = "SELECT (julianday() - 2440587.5) * 86400000"
 
     def __init__(self, url: sql.URL, schema: str, table: str, *, creates: bool) -> None:
         if schema not in ("", "main"):
             raise Unusable(f'SQLite has no schema {schema}; if the table has a dot, write "{schema}.{table}"')
-        if url.database in (None, "", ":memory:"):
+        if url.database in (None, "", ":memory:") or url.query.get("mode") == "memory":
             raise Unusable("the database is in memory, where rows would be lost: use sqlite:///FILE")
         super().__init__("", table)
-        self._path, self._creates = Path(url.database or "").absolute(), creates
+        self._path = Path(url.database or "").absolute()
+        self._creates = creates and url.query.get("mode") != "rw"
+        self._counted: Counter[int] = Counter()
         self.engine = sql.create_engine("sqlite://", poolclass=sql.NullPool, creator=self._connect)
 
     def _connect(self) -> sqlite3.Connection:
@@ -45,83 +61,132 @@ class Sqlite(Dialect):
         connection = sqlite3.connect(self._path, timeout=5, isolation_level=None, check_same_thread=False)
         try:
             connection.execute("PRAGMA foreign_keys = ON")
+            connection.execute("PRAGMA temp_store = MEMORY")
             connection.execute("PRAGMA synchronous = EXTRA")
         except sqlite3.Error:
             connection.close()
             raise
+        connection.create_function("holdfast_count", 1, lambda at: self._counted.update((at,)))
         self._file = self._path.stat().st_ino
         return connection
 
-    def begin(self, connection: sql.Connection) -> None:
-        connection.exec_driver_sql("BEGIN IMMEDIATE")
+    def begin(self, connection: sql.Connection, *, writes: bool = True) -> None:
+        connection.exec_driver_sql("BEGIN IMMEDIATE" if writes else "BEGIN")
 
     def find(self, connection: sql.Connection) -> bool:
-        query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
-        name = connection.exec_driver_sql(query, (self.table,)).scalar()
-        self.table = name or self.table
-        return name is not None
+        query = (
+            "SELECT name, type FROM sqlite_master WHERE name = ? COLLATE NOCASE AND type IN ('table', 'view')"
+        )
+        if found := connection.exec_driver_sql(query, (self.table,)).first():
+            self.table = found.name
+            if found.type == "view":
+                raise Unusable(f"{self.table} is a view: name a table")
+        return found is not None
 
-    def version(self, connection: sql.Connection) -> Any:
+    def version(self, connection: sql.Connection) -> tuple[Any, Any]:
         query = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
-        return connection.exec_driver_sql(query, (self.table,)).scalar()
+        self._definition = connection.exec_driver_sql(query, (self.table,)).scalar() or ""
+        return self._definition, connection.exec_driver_sql("PRAGMA main.schema_version").scalar()
 
     def columns(self, connection: sql.Connection) -> list[Column]:
-        query = 'SELECT name, type, "notnull" AND dflt_value IS NULL, pk FROM pragma_table_info(?)'
+        return column_types.of_sqlite(connection, self.table)
+
+    def traits(self, connection: sql.Connection) -> Traits:
+        query = "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE"
+        triggers = connection.exec_driver_sql(query, (self.table,)).scalars().all()
+        updates = re.compile(rf"(?i)\bUPDATE\W+{re.escape(self.table)}\W+SET\b")
+        return Traits(
+            width=len(self.columns(connection)),
+            interferes=bool(triggers),
+            may_alter=any(updates.search(each) and not _SOFT_DELETE.search(each) for each in triggers),
+            soft_deletes=any(map(_SOFT_DELETE.search, triggers)),
+        )
+
+    def links(self, connection: sql.Connection) -> list[Link]:
         return [
-            Column(
-                name,
-                declared,
-                next(kind for part, kind in _KINDS if part in declared.upper()) if declared else "untyped",
-                is_required=is_required and not (primary and declared.upper() == "INTEGER"),  # the rowid
-                primary_place=primary,
-            )
-            for name, declared, is_required, primary in connection.exec_driver_sql(query, (self.table,))
+            Link(("", row[0]), ("", row[1]), _lower(row[2]), _lower(row[3]), *map(bool, row[4:]))
+            for row in connection.exec_driver_sql(_LINKS)
         ]
 
-    def prepare(self, connection: sql.Connection, key: Column, others: Sequence[Column]) -> None:
-        names = [self.quoted(column.name) for column in (key, *others)]
-        spelling = "BLOB" if key.kind == "bytes" else "TEXT"
-        affinity = {"integer": "INTEGER", "float": "REAL", "number": "NUMERIC"}.get(key.kind, spelling)
-        spelled = f"CAST(CAST(?1 AS {affinity}) AS {spelling})"
-        stored = f"CAST({names[0]} AS {spelling}) COLLATE BINARY"
-        # OR ABORT: a constraint with ON CONFLICT REPLACE would delete the row of another key.
-        insert = f"""
-            INSERT OR ABORT INTO {self.name} ({", ".join(names)})
-            SELECT {", ".join(f"?{at + 1}" for at in range(len(names)))} WHERE {spelled} = ?1
-            ON CONFLICT ({names[0]})"""
-        own_row = f"WHERE {names[0]} = ?1 AND {stored} = ?1"
-        others_as_given = [f"{name} = ?{at}" for at, name in enumerate(names[1:], 2)]
-        self._statements = {
-            "add": f"{insert} DO NOTHING",
-            "write": f"""
-                {insert} DO UPDATE SET {", ".join(f"{name} = excluded.{name}" for name in names[1:])}
-                WHERE {stored} = ?1""",
-            "update": f"UPDATE OR ABORT {self.name} SET {', '.join(others_as_given)} {own_row}",
-            "remove": f"DELETE FROM {self.name} {own_row}",
-        }
-        same = " AND ".join(f"{name} IS ?{at} COLLATE BINARY" for at, name in enumerate(names, 1))
-        self._holds = f"SELECT 1 FROM {self.name} {own_row} AND {same}"
-        self._spellings = f"SELECT {spelled}, (SELECT {stored} FROM {self.name} WHERE {names[0]} = ?1)"
-        connection.exec_driver_sql(f"EXPLAIN {self._statements['write']}", (None,) * len(names)).all()
-        connection.exec_driver_sql(f"EXPLAIN {self._statements['remove']}", (None,)).all()
+    def schemas_with(self, _connection: sql.Connection, _table: str) -> list[tuple[str, bool]]:
+        return [("", True)]
 
-    def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Sequence[Any]]) -> int:
-        return connection.exec_driver_sql(self._statements[verb], list(map(tuple, rows))).rowcount
+    def given(self, at: int) -> str:
+        return f"?{at + 1}"
 
-    def spellings(self, connection: sql.Connection, keys: Sequence[Any]) -> list[tuple[Any, Any]]:
-        driver: Any = connection.connection.driver_connection  # a tenth of the cost of SQLAlchemy's call
-        return [driver.execute(self._spellings, (key,)).fetchone() for key in keys]
+    def cell(self, at: int, _column: Column) -> str:
+        return self.given(at)
 
-    def holds(self, connection: sql.Connection, cells: Sequence[Any]) -> bool:
-        return connection.exec_driver_sql(self._holds, tuple(cells)).first() is not None
+    def spelled(self, key: Column, value: str) -> str:
+        affinity = {"integer": "INTEGER", "float": "REAL", "number": "NUMERIC"}.get(key.kind)
+        value = f"CAST({value} AS {affinity})" if affinity else value
+        return f"CAST({value} AS {'BLOB' if key.kind == 'bytes' else 'TEXT'}) COLLATE BINARY"
 
-    def locked(self, _connection: sql.Connection, _keys: Sequence[Any]) -> list[int]:
-        return []
+    def same(self, _column: Column, stored: str, cell: str) -> str:
+        return f"{stored} IS {cell} COLLATE BINARY"
 
-    def refusal(self, problem: Any) -> Refusal | None:
+    def heads(self, table: str, names: str, cells: str, settings: str) -> tuple[str, str, str]:
+        # A constraint with ON CONFLICT REPLACE would delete the row of another key. But OR ABORT also
+        # overrides the clauses in triggers, so only such tables get it.
+        abort = "OR ABORT" if re.search(r"(?i)\bCONFLICT\b", self._definition) else ""
+        return (
+            f"INSERT {abort} INTO {table} ({names}) SELECT {cells}",
+            f"UPDATE {abort} {table} SET {settings}",
+            f"DELETE FROM {table}",
+        )
+
+    def explain(self, connection: sql.Connection, statement: str, width: int) -> None:
+        connection.exec_driver_sql(f"EXPLAIN {statement}", (None,) * width).all()
+
+    def run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> int:
+        return connection.exec_driver_sql(statement, list(map(tuple, rows))).rowcount
+
+    def select(
+        self, connection: sql.Connection, rows: Sequence[Sequence[Any]], condition: str, *values: str
+    ) -> Sequence[Any]:
+        if not rows:
+            return []
+        width = len(rows[0]) + 1
+        head, tail = (  # the plus leaves a cell without an affinity, as a parameter is
+            _NAME_OR_CELL.sub(lambda found: f"(+given.column{found[1]})" if found[1] else found[0], text)
+            for text in (", ".join((f"?{width}", *values)), condition)
+        )
+        results: list[Any] = []
+        for start in range(0, len(rows), size := max(1, _CELLS_MAX // width)):
+            part = rows[start : start + size]
+            given = ", ".join([f"({', '.join('?' * width)})"] * len(part))
+            cells = tuple(cell for at, row in enumerate(part, start) for cell in (*row, at))
+            query = f"SELECT {head} FROM (VALUES {given}) AS given WHERE {tail}"
+            results += connection.exec_driver_sql(query, cells).all()
+        return results
+
+    @contextlib.contextmanager
+    def counting(self, connection: sql.Connection, events: Sequence[Event]) -> Iterator[Counter[Event]]:
+        """By temporary triggers, which no other connection sees. A rollback drops them too."""
+        tables = set(
+            connection.exec_driver_sql("SELECT name FROM sqlite_master WHERE type = 'table'").scalars()
+        )
+        events = [event for event in events if event[0][1] in tables]
+        for at, ((_, table), event) in enumerate(events):
+            connection.exec_driver_sql(
+                f"CREATE TEMP TRIGGER holdfast_{at} AFTER {event} ON main.{self.quoted(table)}"
+                f" BEGIN SELECT holdfast_count({at}); END"
+            )
+        self._counted.clear()
+        counts: Counter[Event] = Counter()
+        yield counts
+        for at, each in enumerate(events):
+            counts[each] = self._counted[at]
+            connection.exec_driver_sql(f"DROP TRIGGER temp.holdfast_{at}")
+
+    def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:
+        """Rows have no locks."""
+
+    def refusal(self, problem: Any, needs: frozenset[Name]) -> Refusal | None:
         reason = self.cause(problem)
         if isinstance(problem, sqlite3.IntegrityError | sqlite3.DataError) or reason in _ERRORS_OF_ROWS:
-            return Refusal(reason, reason.startswith(("UNIQUE", "FOREIGN KEY")))
+            is_link = reason.startswith("FOREIGN KEY")
+            return Refusal(reason, is_link or reason.startswith("UNIQUE"), needs if is_link else frozenset())
         return None
 
     def is_late(self, _problem: Any) -> bool:
@@ -145,3 +210,7 @@ class Sqlite(Dialect):
 
     def interrupt(self, connection: Any) -> None:
         connection.interrupt()
+
+
+def _lower(names: str) -> frozenset[str]:
+    return frozenset(map(str.lower, json.loads(names)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -14,8 +14,10 @@ from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 
 from holdfast_worker.write_behind.cells import Misfit
-from holdfast_worker.write_behind.dialect import Refusal, Unusable, Verb
-from holdfast_worker.write_behind.table import Rejected, Row, Table
+from holdfast_worker.write_behind.dialect import Refusal, Rejected, Stage, Unusable
+from holdfast_worker.write_behind.marks import marks_of
+from holdfast_worker.write_behind.statements import Row, Verb
+from holdfast_worker.write_behind.table import Table
 
 T = TypeVar("T")
 
@@ -27,6 +29,7 @@ PARTS: Final = 8
 """A transaction that fails because of a row is repeated in so many parts."""
 ROWS_MAX: Final = 10_000
 """In a transaction. Fewer for a while after one has taken too long."""
+_ONLY_UPDATES: Final = Refusal("the job only updates rows, and deletes none")
 _TAGS: Final = b"holdfast/tag/"  # of `Cached`
 
 
@@ -38,21 +41,55 @@ class Storing:
         self._rows_max = ROWS_MAX
         self._running: asyncio.Future[Any] | None = None
 
-    async def store(self, changes: Sequence[Change]) -> dict[bytes, Refusal]:
-        """Returns the changes that are refused. All others are in the database. No key may come twice."""
+    async def store(
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage] | None = None
+    ) -> dict[bytes, Refusal]:
+        """Returns the changes that are refused. All others are in the database. No key may come twice.
+
+        stages: of the keys that are not FRESH. None: no earlier change waits anywhere.
+        """
+        if stages is None:
+            stages = {each.key: Stage.FINAL for each in changes}
+        refusals = await self._remove_old_rows(changes, stages)
+        rest = [each for each in changes if each.key not in refusals] if refusals else changes
+        await self._in_any_order(await self.call(partial(self._rows_of, rest, stages, refusals)), refusals)
+        if fills := [each.key for each in changes if each.key in refusals and self._may_be_fill(each)]:
+            for key in await self._with_rows(fills):
+                del refusals[key]
+        return refusals
+
+    async def _remove_old_rows(
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage]
+    ) -> dict[bytes, Refusal]:
+        """The removals before writes, in transactions of their own.
+
+        So one holds also if its write is refused, and a deferred foreign key cannot hand the children of the
+        old row to the new one. Its mark is noted with the write: until then it can be repeated.
+        """
+        table, rows = self.table, []
         refusals: dict[bytes, Refusal] = {}
-        rows = await self.call(partial(self._rows_of, changes, refusals))
+        for change in [each for each in changes if each.removed_at and _is_data(each)]:
+            if (key := change.key, change.removed_at) in table.marks:
+                continue
+            if not table.mapping.only_updates:
+                with contextlib.suppress(Misfit):
+                    stage = stages.get(key, Stage.FRESH)
+                    rows.append(Row(key, "remove", table.rows.key_cells(key), stage, renews=True))
+            elif table.mapping.accepts is not None:
+                refusals[key] = _ONLY_UPDATES
+        if rows:
+            await self._in_any_order(rows, refusals)
+        words = "the key was removed before; `discard` gives that up"
+        return {key: each._replace(reason=f"{each.reason} ({words})") for key, each in refusals.items()}
+
+    async def _in_any_order(self, rows: Sequence[Row], refusals: dict[bytes, Refusal]) -> None:
         await self._isolate(rows, refusals)
-        if any(row.key not in refusals for row in rows):  # one of them may be what another row needs
+        if refusals and any(row.key not in refusals for row in rows):  # it may be what another row needs
             rows = [row for row in reversed(rows) if row.key in refusals and refusals[row.key].may_be_order]
             for row in rows:
                 del refusals[row.key]
             if rows:
                 await self._isolate(rows, refusals)
-        if fills := [each.key for each in changes if each.key in refusals and self._may_be_fill(each)]:
-            for key in await self._with_rows(fills):
-                del refusals[key]
-        return refusals
 
     def _may_be_fill(self, change: Change) -> bool:
         return change.copied and change.ttl_ms > 0 and self._copy != "overwrite"
@@ -76,38 +113,52 @@ class Storing:
                     self._rows_max = min(size + size // PARTS + 1, ROWS_MAX)
                 return  # noqa: TRY300
             except Rejected as rejected:
-                size = -(-len(rows) // PARTS)
-                if rejected.refusal is None:
-                    self._rows_max = size
-                if len(rows) == 1:
+                if rejected.rows:
+                    refusals |= rejected.rows
+                    size, rows = -(-len(rows) // 2), [row for row in rows if row.key not in rejected.rows]
+                elif len(rows) > 1:
+                    size = -(-len(rows) // PARTS)
                     if rejected.refusal is None:
-                        raise Unusable("the database cancels the statement, even for a single row") from None
+                        self._rows_max = size
+                elif rejected.refusal is None:
+                    raise Unusable("the database cancels the statement, even for a single row") from None
+                else:
                     refusals[rows[0].key] = rejected.refusal
                     return
         for at in range(0, len(rows), size):
             await self._isolate(rows[at : at + size], refusals)
 
-    def _rows_of(self, changes: Sequence[Change], refusals: dict[bytes, Refusal]) -> list[Row]:
+    def _rows_of(
+        self, changes: Sequence[Change], stages: Mapping[bytes, Stage], refusals: dict[bytes, Refusal]
+    ) -> list[Row]:
         """Removals come first: they may free a unique value."""
         removals, rows, made = [], [], self.table.rows
+        fresh = Stage.FRESH
         for change in filter(_is_data, changes):
             key, value = change.key, change.value
             try:
                 if value is None and self.table.mapping.only_updates:
-                    refusals[key] = Refusal("the job only updates rows, and deletes none")
+                    refusals[key] = _ONLY_UPDATES
                 elif value is None:
-                    removals.append(Row(key, "remove", made.key_cells(key)))
+                    removals.append(Row(key, "remove", made.key_cells(key), stages.get(key, fresh)))
                 elif value.startswith(RESERVED):
                     if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
                 elif not change.copied or change.refusal or self._copy != "none":
-                    rows.append(Row(key, self._verb_of(change), made.cells(key, value)))
+                    row = Row(key, self._verb_of(change), made.cells(key, value), stages.get(key, fresh))
+                    rows.append(self._marked(row, change) if change.removed_at or change.counted_at else row)
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
             except Exception as problem:  # noqa: BLE001 - no value may hold up the others
                 refusals[key] = Refusal(f"the value cannot be read: {problem}")
         return removals + rows
+
+    def _marked(self, row: Row, change: Change) -> Row:
+        marks, before = marks_of([change]) - self.table.marks, None
+        if change.counted_from is not None and (change.key, change.counted_at) in marks:
+            before = self.table.rows.cells(change.key, b"%d" % change.counted_from)
+        return row._replace(before=before, marks=tuple(marks))
 
     def _verb_of(self, change: Change) -> Verb:
         if self.table.mapping.only_updates:

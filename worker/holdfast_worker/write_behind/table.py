@@ -4,54 +4,55 @@ Invariants:
 - Rows change only in a transaction that also advances the position row, from the value that this object has
   claimed or written. So a claim fences all earlier ones, also a commit whose answer was lost.
 - Rows are converted for the columns that the table has in that transaction.
+- A row that is refused leaves no trace, also none of a trigger.
 - After Unusable the object is not used again.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
-from typing import Any, Final, NamedTuple, get_args
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, get_args
 
 import sqlalchemy as sql
-from holdfast._shared.retry import NOT_YET
 
-from holdfast_worker.write_behind import layout
-from holdfast_worker.write_behind.dialect import Dialect, Locked, Refusal, Unusable, Verb
+from holdfast_worker.database_urls import url_of
+from holdfast_worker.write_behind import layout, risks
+from holdfast_worker.write_behind.dialect import Dialect, Refusal, Rejected, Unusable
+from holdfast_worker.write_behind.links import Name
 from holdfast_worker.write_behind.mapping import Mapping
+from holdfast_worker.write_behind.marks import Mark
+from holdfast_worker.write_behind.neighbours import Neighbours
 from holdfast_worker.write_behind.position import POSITIONS, Position, PositionRow
 from holdfast_worker.write_behind.postgresql import Postgresql
+from holdfast_worker.write_behind.read_back import ReadBack
 from holdfast_worker.write_behind.rows import Rows
 from holdfast_worker.write_behind.sqlite import Sqlite
+from holdfast_worker.write_behind.statements import Refused, Row, Statements, Verb
 
-_LOCKED: Final = Refusal(f"{NOT_YET}another transaction keeps the row locked")
-_SKIPPED: Final = Refusal("a trigger, rule or policy of the table has skipped the row")
-_MISSING: Final = Refusal("the key has no row, and the job only updates rows", may_be_order=True)
-
-
-class Row(NamedTuple):
-    """A change as the table gets it. cells: the key's first; a removal has no others."""
-
-    key: bytes
-    verb: Verb
-    cells: Sequence[Any]
-
-
-class Rejected(Exception):
-    """The transaction was rolled back because of a row. Without a refusal: because it took too long."""
-
-    def __init__(self, refusal: Refusal | None) -> None:
-        self.refusal = refusal
+ROW_LOCK_MS: Final = 200
+"""How long a row waits for another transaction, before it is put off."""
+SUSPECT_LOCK_MS: Final = 2
+"""The same, for the rows of a transaction that has met a lock."""
+_LOCKED: Final = Refusal("another transaction keeps the row locked, or one that it needs", is_lock=True)
 
 
 class Table:
-    """See the module docstring. The constructor does not connect. All methods raise Unusable."""
+    """See the module docstring. The constructor does not connect. All methods raise Unusable.
+
+    Attributes:
+        marks: those that are applied. Take out the ones that no page will have again.
+        unsafe: the risks of a job that is older than their refusal.
+    """
 
     def __init__(self, url: str, mapping: Mapping, prefix: bytes, *, creates: bool) -> None:
         self.mapping, self._prefix, self._creates = mapping, prefix, creates
         self._dialect = _dialect_of(url, mapping, creates)
         self._connection: sql.Connection | None = None
         self._suspects: set[bytes] = set()  # keys whose rows may be locked
+        self.neighbours = Neighbours(self._dialect, mapping)
+        self.marks: set[Mark] = set()
+        self.unsafe: list[str] = []
 
     def open(self) -> Position | None:
         """Connects, and checks the table. Returns its position row."""
@@ -75,89 +76,117 @@ class Table:
             if not dialect.find(connection):
                 raise Unusable(f"the database has changed the name {mapping.label}: choose a shorter one")
         self._version = dialect.version(connection)
-        (key,), targets = layout.match(mapping, dialect.columns(connection))
-        self.rows = Rows(mapping, self._prefix, [key], targets)
-        self._key_column = f"column {key.name} ({key.type})"
+        self._keys, targets = layout.match(mapping, dialect.columns(connection))
+        self._others = [column for _, column in targets]
+        self.rows = Rows(mapping, self._prefix, self._keys, targets)
+        self._read_back = ReadBack(dialect, self._keys, self._others, mapping)
+        self._prepare(connection)
+
+    def _prepare(self, connection: sql.Connection) -> None:
+        dialect, label = self._dialect, self.mapping.label
+        self._traits = dialect.traits(connection)
+        self.statements = Statements(dialect, self.mapping, self._keys, self._others, self._traits)
         try:
-            dialect.prepare(connection, key, [column for _, column in targets])
+            self.statements.check(connection)
         except sql.exc.DBAPIError as problem:
-            if "ON CONFLICT" not in dialect.cause(problem.orig):
+            if "ON CONFLICT" not in (cause := dialect.cause(problem.orig)):
                 raise
+            if "UPDATE" in cause:
+                raise Unusable(
+                    f"table {label} has a rule for INSERT or UPDATE: use a trigger instead"
+                ) from None
+            names = ", ".join(key.name for key in self._keys)
+            what = f"column {names}" if len(self._keys) == 1 else f"the key ({names})"
             flaw = "has no unique index of its own that is neither partial nor deferrable"
-            raise Unusable(f"column {key.name} of table {mapping.label} {flaw}: add one") from None
+            raise Unusable(f"{what} of table {label} {flaw}: add one") from None
+        self.neighbours.read(connection, self.statements, self._others, self._traits)
+        self._check_risks({})
+
+    def _check_risks(self, jobs: Iterable[Name]) -> None:
+        endangered = self.neighbours.endangered(jobs)
+        self.unsafe = self.rows.unsafe + risks.check(self.mapping, self._traits, endangered)
 
     def claim(self, seen: Position | None, job: str, term: str) -> None:
         """Becomes the only writer. Take changes only after it. seen: what `open` has returned."""
         with self._naming_the_cause(), self._transaction() as connection:
             self._dialect.displace_others(connection)
             self.position_row.claim(connection, seen, job, term)
+        self.marks = set(self.position_row.marks if seen and seen.job == job else ())
 
     @property
     def position(self) -> int:
         return self.position_row.position
 
-    def store(self, rows: Sequence[Row]) -> dict[bytes, Refusal]:
+    def look_around(self) -> tuple[int, dict[Name, Position]]:
+        """The time of the database in ms, and the positions of the other jobs. It locks nothing."""
+        with self._naming_the_cause(), self._transaction(writes=False) as connection:
+            now_ms = int(connection.exec_driver_sql(self._dialect.NOW_MS).scalar_one())
+            jobs = self.neighbours.jobs(connection)
+        self._check_risks(jobs)
+        return now_ms, {name: each for name, each in jobs.items() if each and name != self.neighbours.own}
+
+    def store(self, rows: Sequence[Row]) -> Refused:
         """One transaction. Returns the rows that it has left out. Raises Rejected.
 
         Without rows it proves that this is still the writer, and that the table is as it was.
         """
-        try:
-            skipped = self._store(rows)
-        except Locked:
-            self._suspects.update(row.key for row in rows)
-            skipped = self._store(rows)
-        if self._suspects:
-            self._suspects.difference_update(row.key for row in rows if skipped.get(row.key) is not _LOCKED)
-        return skipped
-
-    def _store(self, rows: Sequence[Row]) -> dict[bytes, Refusal]:
-        dialect = self._dialect
-        skipped: dict[bytes, Refusal] = {}
-        with self._naming_the_cause(blames_rows=bool(rows)), self._transaction() as connection:
+        with self._naming_the_cause(), contextlib.ExitStack() as blame, self._transaction() as connection:
+            self.position_row.marks = tuple(self.marks)
             self.position_row.advance(connection, has_rows=bool(rows))
-            if dialect.version(connection) != self._version:
-                raise Unusable(f"table {self.mapping.label} has changed")
-            if self._suspects and (suspects := [row for row in rows if row.key in self._suspects]):
-                locked = dialect.locked(connection, [row.cells[0] for row in suspects])
-                skipped = {suspects[at].key: _LOCKED for at in locked}
-                rows = [row for row in rows if row.key not in skipped]
-            for verb in get_args(Verb):
-                if group := [row for row in rows if row.verb == verb]:
-                    skipped |= self._apply(connection, verb, group)
-        dialect.check_commit()
+            self._check_version(connection)
+            refusals = {}
+            if rows:
+                blame.enter_context(self._blaming(rows))  # from here to the end of the commit
+                refusals = self._apply(connection, rows)
+            if marks := [mark for row in rows if row.marks and row.key not in refusals for mark in row.marks]:
+                self.position_row.set_marks(connection, (*self.position_row.marks, *marks))
+        self._dialect.check_commit()
         self.position_row.committed()
-        return skipped
-
-    def _apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> dict[bytes, Refusal]:
-        """Returns the rows that the statement has skipped, though it should not have."""
-        dialect = self._dialect
-        changed = 0 if verb == "find" else dialect.apply(connection, verb, [row.cells for row in rows])
-        if changed == len(rows):
-            return {}
-        spellings = dialect.spellings(connection, [row.cells[0] for row in rows])
-        refusals = {
-            row.key: refusal
-            for row, (spelled, stored) in zip(rows, spellings, strict=True)
-            if (refusal := self._explain(row, spelled, stored))
-        }
-        if verb in ("write", "update") and changed + len(refusals) < len(rows):
-            # A trigger has skipped updates. A row may also differ because a trigger has changed its values.
-            for key, _, cells in rows:
-                differs = key not in refusals and not dialect.holds(connection, cells)
-                if differs and not dialect.apply(connection, verb, [cells]):
-                    refusals[key] = _SKIPPED
+        self.marks.update(marks)
+        if self._suspects:
+            self._suspects.difference_update(row.key for row in rows if refusals.get(row.key) is not _LOCKED)
         return refusals
 
-    def _explain(self, row: Row, spelled: Any, stored: Any) -> Refusal | None:
-        """spelled, stored: see `Dialect.spellings`."""
-        key = row.cells[0]
-        if stored is not None and stored != key:
-            return Refusal(f"{self._key_column} takes the key for {stored!r}, which has a row of its own")
-        if (stored is None) == (row.verb == "remove"):
-            return None
-        if spelled != key:
-            return Refusal(f"{self._key_column} would store the key as {spelled!r}")
-        return _MISSING if row.verb in ("update", "find") else _SKIPPED
+    def _check_version(self, connection: sql.Connection) -> None:
+        version = self._dialect.version(connection)
+        if version[0] != self._version[0]:
+            raise Unusable(f"table {self.mapping.label} has changed")
+        if version != self._version:
+            self._version = version
+            self._prepare(connection)
+
+    def _apply(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
+        """Removals come first: they may free a unique value."""
+        refusals = self.neighbours.early(connection, rows)
+        suspects = [row for row in rows if row.key in self._suspects] if self._suspects else []
+        self._dialect.limit_lock_waits(connection, SUSPECT_LOCK_MS if suspects else ROW_LOCK_MS)
+        refusals = {row.key: _LOCKED for row in self.statements.locked(connection, suspects)} | refusals
+        verbs = {row.verb for row in rows}
+        for verb in (each for each in get_args(Verb) if each in verbs):
+            group = [row for row in rows if row.verb == verb and row.key not in refusals]
+            has_values = group and verb not in ("remove", "find")
+            if has_values and (unfit := self._read_back.refusals(connection, [row.cells for row in group])):
+                refusals |= {group[at].key: Refusal(reason) for at, reason in unfit.items()}
+                group = [row for row in group if row.key not in refusals]
+            if group and (failed := self.neighbours.apply(connection, verb, group)):
+                if self._traits.interferes:
+                    raise Rejected(None, failed)
+                refusals |= failed
+        return refusals
+
+    @contextlib.contextmanager
+    def _blaming(self, rows: Sequence[Row]) -> Iterator[None]:
+        dialect = self._dialect
+        try:
+            yield
+        except sql.exc.DBAPIError as problem:
+            if dialect.is_lock(problem.orig):
+                self._suspects.update(row.key for row in rows)
+                raise Rejected(_LOCKED) from None
+            refusal = dialect.refusal(problem.orig, self.neighbours.needs(rows[0].verb))
+            if refusal or dialect.is_late(problem.orig):
+                raise Rejected(refusal) from None
+            raise
 
     def interrupt(self) -> None:
         """Ends the call that another thread is in, if it can."""
@@ -170,35 +199,31 @@ class Table:
             self._connection.close()
 
     @contextlib.contextmanager
-    def _transaction(self) -> Iterator[sql.Connection]:
+    def _transaction(self, *, writes: bool = True) -> Iterator[sql.Connection]:
         assert self._connection is not None, "`open` comes first"
         try:
             with self._connection.begin():
-                self._dialect.begin(self._connection)
+                self._dialect.begin(self._connection, writes=writes)
                 yield self._connection
         except sql.exc.IntegrityError:
             self._driver.rollback()  # SQLite keeps the transaction open if a deferred constraint fails
             raise
 
     @contextlib.contextmanager
-    def _naming_the_cause(self, what: str = "", *, blames_rows: bool = False) -> Iterator[None]:
+    def _naming_the_cause(self, what: str = "") -> Iterator[None]:
         try:
             yield
         except sql.exc.DBAPIError as problem:
-            dialect = self._dialect
-            if blames_rows and ((refusal := dialect.refusal(problem.orig)) or dialect.is_late(problem.orig)):
-                raise Rejected(refusal) from None
             what = what or f"cannot write table {self.mapping.label}"
-            kind = Locked if dialect.is_lock(problem.orig) else Unusable
-            raise kind(f"{what}: {dialect.cause(problem.orig)}") from None
+            raise Unusable(f"{what}: {self._dialect.cause(problem.orig)}") from None
 
 
 def _dialect_of(text: str, mapping: Mapping, creates: bool) -> Dialect:
     forms = "postgresql://USER@HOST/NAME or sqlite:///FILE"
     try:
-        url = sql.make_url(text)
-    except (sql.exc.ArgumentError, ValueError):  # its message may show the password
-        raise Unusable(f"the destination is no URL such as {forms}") from None
+        url = url_of(text)
+    except ValueError as flaw:
+        raise Unusable(f"the destination cannot be used: {flaw}") from None
     if "@" in (url.host or ""):  # the driver would show the rest of the password as an unknown host
         raise Unusable("the destination's URL has an @ in its password: write it as %40")
     if (backend := url.get_backend_name()) == "sqlite":

@@ -1,0 +1,56 @@
+"""Follows foreign keys, to find the tables that a statement needs or may change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Literal, NamedTuple
+
+Name = tuple[str, str]
+"""The schema and the name of a table."""
+Event = tuple[Name, Literal["DELETE", "UPDATE"]]
+
+
+class Link(NamedTuple):
+    """A foreign key. Names of columns are in lower case.
+
+    Attributes:
+        targets: the columns of the parent.
+        deletes: ON DELETE CASCADE.
+        clears: ON DELETE SET NULL or SET DEFAULT.
+        follows: any of the three ON UPDATE.
+    """
+
+    child: Name
+    parent: Name
+    columns: frozenset[str]
+    targets: frozenset[str]
+    deletes: bool
+    clears: bool
+    follows: bool
+
+
+class Reach(NamedTuple):
+    """tables: their rows may refer to what a statement changes. events: what the database may do to them."""
+
+    tables: frozenset[Name]
+    events: frozenset[Event]
+
+
+def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> Reach:
+    """Of an update of these columns. None: of a deletion."""
+    tables: set[Name] = set()
+    events: set[Event] = set()
+    steps = [(table, None if columns is None else frozenset(map(str.lower, columns)))]
+    for parent, changed in steps:  # it grows meanwhile
+        for link in links:
+            if link.parent != parent or (changed is not None and not changed & link.targets):
+                continue
+            tables.add(link.child)
+            deletes = changed is None and link.deletes
+            if deletes or (link.clears if changed is None else link.follows):
+                events.add((link.child, "DELETE"))  # an update may move a row to another partition
+                if not deletes:
+                    events.add((link.child, "UPDATE"))
+                if (step := (link.child, None if deletes else link.columns)) not in steps:
+                    steps.append(step)
+    return Reach(frozenset(tables), frozenset(events))

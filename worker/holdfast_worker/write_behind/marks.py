@@ -1,0 +1,48 @@
+"""Remembers which marks of changes are applied, for as long as a page may still have them.
+
+Applied twice, a removal would delete the new row, and a counter would be refused for its own first value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from holdfast.changes import Change
+
+Mark = tuple[bytes, int]
+"""A key, and `removed_at` or `counted_at`."""
+
+
+def marks_of(changes: Iterable[Change]) -> set[Mark]:
+    marked = [each for each in changes if each.removed_at or each.counted_at]
+    return {(each.key, at) for each in marked for at in (each.removed_at, each.counted_at) if at}
+
+
+class Sweep:
+    """Finds the marks that no page will have again.
+
+    A change moves between the queue and the refused ones. So a mark is gone only if it is missing in a scan
+    of the refused changes, then in a round, and then in another scan.
+    """
+
+    def __init__(self) -> None:
+        self._unseen: set[Mark] = set()
+        self._scanned_ms = self._tried_ms = 0
+
+    def saw(self, changes: Iterable[Change]) -> None:
+        if self._unseen:
+            self._unseen -= marks_of(changes)
+
+    def begin_scan(self, applied: Iterable[Mark], tried_ms: int) -> None:
+        """tried_ms: up to which time the rounds have come."""
+        if not self._unseen:
+            self._unseen, self._scanned_ms = set(applied), 0
+        self._tried_ms = tried_ms
+
+    def end_scan(self, complete_ms: int) -> set[Mark]:
+        """Returns those that are gone. complete_ms: of the last page."""
+        self._scanned_ms = self._scanned_ms or complete_ms
+        if self._tried_ms <= self._scanned_ms:
+            return set()
+        gone, self._unseen = self._unseen, set()
+        return gone

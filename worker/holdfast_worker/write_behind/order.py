@@ -1,0 +1,187 @@
+"""Decides how long a row is put off, when it may only have come before another one. It does no I/O.
+
+Invariants:
+- A row is refused for its order only when no earlier change can be stored any more, in any job that it needs.
+- No job waits for the verdict of another, only for its tries. So jobs that need each other come to an end.
+
+See docs/design/write-behind.md.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+from holdfast._shared.retry import NOT_YET
+from holdfast.changes import Change, ChangePage
+
+from holdfast_worker.write_behind.dialect import Refusal, Stage
+from holdfast_worker.write_behind.links import Name
+
+LOST_MS: Final = 60_000
+"""A row that no page has had for so long was taken out of the queue by somebody else."""
+PASSES_MAX: Final = 4096
+"""The age of the oldest pass that a job tells of."""
+
+
+class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a job tells the others after each pass through its put-off rows.
+
+    Attributes:
+        tried_ms: each change before this time of the cluster has had a try.
+        passes: the start of a pass by the database's clock, and a time of the cluster. Since that start, no
+            change from before that time was stored, was locked, or waited for a first try of others.
+        needs: the tables that its put-off rows wait for.
+        cascading_ms: no change before this time waits for its turn to cascade. None: none at all.
+    """
+
+    tried_ms: int = 0
+    passes: tuple[tuple[int, int], ...] = ()
+    needs: frozenset[Name] = frozenset()
+    cascading_ms: int | None = None
+
+
+@dataclass(slots=True)
+class _Wait:
+    """A row that is put off. Its change was made between the two times. stage: that of its last try."""
+
+    revision: int
+    refusal: Refusal
+    after_ms: int
+    before_ms: float = math.inf
+    seen_ms: int = 0
+    stage: Stage = Stage.FRESH
+    needs: frozenset[Name] = frozenset()
+    is_tried: bool = True
+
+
+class Order:
+    """That of one job. tried_ms: as in `Tries`; the job sets it."""
+
+    def __init__(self) -> None:
+        self.tried_ms = 0
+        self._waits: dict[bytes, _Wait] = {}
+        self._own = Tries()
+        self._others: Mapping[Name, Tries] = {}
+        self._times: dict[frozenset[Name], tuple[int, ...]] = {}
+        self._passes: dict[int, tuple[int, int]] = {}
+        self._quiet_ms = 0
+
+    @property
+    def is_waiting(self) -> bool:
+        return bool(self._waits)
+
+    def needed(self, others: Mapping[Name, Tries]) -> set[Name]:
+        """Those that put-off rows wait for, also through each other."""
+        return _closure({name for wait in self._waits.values() for name in wait.needs}, others)
+
+    def begin_pass(self, others: Mapping[Name, Tries]) -> None:
+        """others: the other jobs of the database."""
+        self._others, self._times = others, {}
+        for wait in self._waits.values():
+            wait.is_tried = False
+
+    def end_pass(self, began_ms: int) -> Tries:
+        """Every row that is set aside as put off has had a try since `began_ms` of the database's clock."""
+        for key, wait in list(self._waits.items()):
+            if not wait.is_tried:  # its confirmation is on the way
+                self._stir(wait)
+                if wait.seen_ms + LOST_MS < self.tried_ms:
+                    del self._waits[key]
+        latest = max(self._passes, default=0) + 1
+        self._passes[latest] = began_ms, self._quiet_ms
+        self._passes = {  # the older, the fewer: a slow job must still find one from before its own
+            number: (at_ms, min(quiet_ms, self._quiet_ms))
+            for number, (at_ms, quiet_ms) in self._passes.items()
+            if latest - number < min(4 * (number & -number), PASSES_MAX)
+        }
+        self._quiet_ms, waits = self.tried_ms, self._waits.values()
+        self._own = Tries(
+            self.tried_ms,
+            tuple(self._passes.values()),
+            frozenset(name for wait in waits for name in wait.needs),
+            min((wait.after_ms for wait in waits if wait.refusal.may_cascade), default=None),
+        )
+        return self._own
+
+    def stages(self, changes: Iterable[Change]) -> dict[bytes, Stage]:
+        """Of those that have had a try. Ask just before the next one."""
+        return {each.key: self._stage(each) for each in changes if each.refusal or each.key in self._waits}
+
+    def _stage(self, change: Change) -> Stage:
+        if _is_refused(change):
+            return Stage.FINAL
+        wait = self._waits.get(change.key)
+        if wait is None or wait.revision != _revision(change):
+            return Stage.FRESH
+        if wait.needs not in self._times:
+            self._times[wait.needs] = self._times_of(wait.needs)
+        return Stage(sum(wait.before_ms < time_ms for time_ms in self._times[wait.needs]))
+
+    def _times_of(self, needs: frozenset[Name]) -> tuple[int, ...]:
+        """For each stage after the first: the changes before this time have reached it."""
+        others = self._others
+        tried_ms = min([self.tried_ms, *(others[name].tried_ms for name in needs if name in others)])
+        jobs = [self._own, *(others[name] for name in _closure(needs | self._own.needs, others))]
+        since_ms = min(job.passes[-1][0] if job.passes else 0 for job in jobs)
+        settled_ms = min(
+            max((ms for at_ms, ms in job.passes if at_ms <= since_ms), default=0) for job in jobs
+        )
+        cascading = [job.cascading_ms for job in jobs if job.cascading_ms is not None]
+        return tried_ms, settled_ms, min([settled_ms, *cascading])
+
+    def reasons(
+        self,
+        page: ChangePage,
+        tried: Iterable[Change],
+        stages: Mapping[bytes, Stage],
+        refusals: Mapping[bytes, Refusal],
+    ) -> dict[bytes, str]:
+        """Notes the outcome of a try. Returns the reasons for the confirmation of the page."""
+        reasons = {}
+        for change in tried if refusals or self._waits else ():
+            key = change.key
+            wait, refusal = self._waits.pop(key, None), refusals.get(key)
+            if wait and (refusal is None or wait.revision != _revision(change)):
+                self._stir(wait)
+                wait = None
+            if refusal is None:
+                continue
+            stage = stages.get(key, Stage.FRESH)
+            is_final = stage is Stage.FINAL and (wait is None or refusal.needs <= wait.needs)
+            if not refusal.is_lock and (is_final or not refusal.may_be_order):
+                reasons[key] = refusal.reason
+                continue
+            if wait is None:
+                wait = _Wait(_revision(change), refusal, 0 if change.refusal else self.tried_ms)
+            else:  # the time of its first page may be a little before the change
+                wait.before_ms = min(wait.before_ms, page.complete_ms)
+            if refusal.is_lock or Stage.FRESH in (stage, wait.stage) or refusal[1:] != wait.refusal[1:]:
+                self._stir(wait)
+            wait.refusal, wait.stage, wait.needs = refusal, stage, wait.needs | refusal.needs
+            wait.is_tried, wait.seen_ms = True, page.complete_ms
+            self._waits[key], reasons[key] = wait, NOT_YET + refusal.reason
+        return reasons
+
+    def _stir(self, wait: _Wait) -> None:
+        self._quiet_ms = min(self._quiet_ms, wait.after_ms)
+
+
+def _is_refused(change: Change) -> bool:
+    return bool(change.refusal) and not change.refusal.startswith(NOT_YET)
+
+
+def _revision(change: Change) -> int:
+    """A removal keeps its place when the key is written again. Or a busy key would wait for ever."""
+    return change.removed_at or change.revision
+
+
+def _closure(needs: Iterable[Name], others: Mapping[Name, Tries]) -> set[Name]:
+    found: set[Name] = set()
+    while new := {name for name in needs if name in others} - found:
+        found |= new
+        needs = [name for each in new for name in others[each].needs]
+    return found

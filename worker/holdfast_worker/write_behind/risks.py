@@ -1,0 +1,33 @@
+"""Says what the schema of a table shows to be unsafe, and refuses it unless the job accepts it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from holdfast_worker.write_behind.dialect import Traits, Unusable
+from holdfast_worker.write_behind.mapping import RISKS, Mapping
+
+
+def check(mapping: Mapping, traits: Traits, endangered: Sequence[str]) -> list[str]:
+    """Raises Unusable. A job that is older than these refusals gets a sentence for each risk instead.
+
+    endangered: the tables of jobs that its statements may change through foreign keys.
+    """
+    removes, is_old = not mapping.only_updates, mapping.accepts is None
+    causes = {
+        "soft-deletes": removes and traits.soft_deletes and "turns a DELETE into an UPDATE",
+        "hidden-rows": removes and traits.hides_rows and "has policies that may hide rows from the worker",
+        "inheritance": traits.has_heirs and "has tables that inherit from it",
+        # Other jobs refuse these at the write.
+        "cascades": is_old and removes and endangered and f"cascades into {', '.join(endangered)}",
+        "changing-triggers": is_old and traits.may_alter and "has a trigger that can change its rows",
+    }
+    found = {
+        risk: f"table {mapping.label} {cause}, so {RISKS[risk]}" for risk, cause in causes.items() if cause
+    }
+    if refused := [risk for risk in found if not mapping.allows(risk)]:
+        options = " ".join(f"--accept {risk}" for risk in refused)
+        raise Unusable(
+            f"{'; '.join(found[risk] for risk in refused)}. Change that, or give the job {options}"
+        )
+    return list(found.values()) if is_old else []
