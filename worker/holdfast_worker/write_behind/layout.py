@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from holdfast_worker.write_behind.cells import Column
 from holdfast_worker.write_behind.dialect import Dialect, Unusable
-from holdfast_worker.write_behind.mapping import Mapping, Source
+from holdfast_worker.write_behind.mapping import RISKS, Mapping, Source
 
 
 def definition(mapping: Mapping, dialect: Dialect) -> str:
@@ -28,7 +28,8 @@ def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], li
     keys = [_named(mapping, columns, key.column) for key in mapping.keys] or primary
     if not keys:
         raise Unusable(f"table {mapping.label} has no primary key: give --key the columns of a unique index")
-    sources = _sources(mapping, columns, may_be_none=len(keys) > 1 and not mapping.only_updates)
+    may_be_set = len(keys) > 1 or len(columns) == 1
+    sources = _sources(mapping, columns, may_be_none=may_be_set and not mapping.only_updates)
     targets = [(source, _named(mapping, columns, source.column)) for source in sources]
     filled = [*keys, *(column for _, column in targets)]
     for column in columns:
@@ -42,6 +43,11 @@ def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], li
                 " give it a default in the database, or give the job --column for it, or --update-only"
             )
     for key in keys:
+        if key.kind == "untyped" and not mapping.allows("untyped-key"):
+            raise Unusable(
+                f"column {key.name} of table {mapping.label} has no type, and {RISKS['untyped-key']}:"
+                " declare it as TEXT or INTEGER, or give the job --accept untyped-key"
+            )
         if key.is_array or key.kind in ("json", "boolean", "float"):
             flaw = f"is {key.type}, which cannot hold keys"
             raise Unusable(f"column {key.name} of table {mapping.label} {flaw}: name others as --key")

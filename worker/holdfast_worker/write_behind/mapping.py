@@ -14,6 +14,7 @@ TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "by
 """For the columns of a table that the job creates."""
 RISKS: Final = {
     "missing-as-null": "a field that a value lacks or misspells empties its column",
+    "untyped-key": "a key is stored as text, so it misses a row that has it as a number",
     "base64": "a string for a binary column is decoded as base64, and a text column gets bytes as base64",
     "text-as-bytes": "a string for a binary column is stored as text, also if it is base64",
     "json-strings": "a string is stored in JSON's quotes, again each time that it is loaded and saved so",

@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
 from holdfast._shared.documents import document, patches
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.write_behind.cells import Column, Misfit, converter_of
@@ -51,11 +51,17 @@ class Rows:
         keys: Sequence[Column],
         targets: Sequence[tuple[Source, Column]],
     ) -> None:
-        self.unsafe = _risks(mapping, targets) if mapping.accepts is None else []
+        self.unsafe = _risks(mapping, keys, targets) if mapping.accepts is None else []
         self._keys, self._skipped = keys, b"" if mapping.keeps_prefix else prefix
         self._mapping, self._devices = mapping, mapping.devices
         self._targets = [(source.path, column, converter_of(column)) for source, column in targets]
         self._fields = {source.path[: at + 1] for source, _ in targets for at in range(len(source.path))}
+        # SQLite compares times as text, and it and its drivers write a blank for the T.
+        self._times = [
+            at
+            for at, (_, column) in enumerate(targets, len(keys))
+            if column.kind == "loose" and mapping.accepts is not None
+        ]
 
     def key_cells(self, key: bytes) -> list[Any]:
         """Raises Misfit if no row can have this key. The database checks that it keeps the spelling."""
@@ -96,6 +102,10 @@ class Rows:
                 cells.append(None if field is None else convert(field, column, self._mapping))
             except Misfit as why:
                 raise _misfit(column, f"{shown(field)} {why}") from None
+        for at in self._times:
+            if type(cells[at]) is str and b'"%b"%b' % (cells[at].encode(), AS_TIME) in value:
+                with contextlib.suppress(ValueError):
+                    cells[at] = str(datetime.fromisoformat(cells[at]))
         # A document has no nulls: to write one deletes the field.
         if missing and not self._devices and (may_be_loaded or not self._mapping.allows("missing-as-null")):
             return Incomplete(cells, missing)
@@ -224,9 +234,10 @@ def _marked(value: bytes) -> Marked | None:
     return None
 
 
-def _risks(mapping: Mapping, targets: Sequence[tuple[Source, Column]]) -> list[str]:
+def _risks(mapping: Mapping, keys: Sequence[Column], targets: Sequence[tuple[Source, Column]]) -> list[str]:
     fields = [column for source, column in targets if source.path and not mapping.devices]
     columns = {
+        "untyped-key": [key for key in keys if key.kind == "untyped"],
         "missing-as-null": [each for each in fields if not each.is_required],
         "text-as-bytes": [each for each in fields if each.kind == "bytes"],
         "json-strings": [each for each in fields if each.kind.endswith("json")],

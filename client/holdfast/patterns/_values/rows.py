@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import base64
 import dataclasses
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 import msgspec
 
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME
 from holdfast.patterns._values.classes import attributes
 
 _BINARY: Final = (bytes, bytearray, memoryview)
@@ -24,7 +24,7 @@ class _Written:
 
 def write(value: Any) -> bytes:
     """May raise any exception."""
-    plain = msgspec.to_builtins(value, builtin_types=(*_BINARY, _Written), enc_hook=_of_model)
+    plain = msgspec.to_builtins(value, builtin_types=(*_BINARY, datetime, _Written), enc_hook=_of_model)
     return msgspec.json.encode(_marked(plain))
 
 
@@ -53,6 +53,8 @@ def _marked(value: Any) -> Any:
         return list(map(_marked, value))
     if isinstance(value, _BINARY):
         return msgspec.Raw(AS_BASE64 + msgspec.json.encode(value))
+    if isinstance(value, datetime):
+        return msgspec.Raw(msgspec.json.encode(value) + AS_TIME)
     return msgspec.Raw(value.data) if isinstance(value, _Written) else value
 
 
@@ -80,6 +82,8 @@ def _corrected(written: Any, value: Any, given: Any) -> Any:
         return [_corrected(*each) for each in zip(written, value, given, strict=True)]
     if isinstance(written, str) and isinstance(value, timedelta) and "Y" in written:
         return value  # 365 days are not a year to a database
+    if isinstance(written, str) and isinstance(value, datetime):
+        return _Written(msgspec.json.encode(written) + AS_TIME)
     if isinstance(written, str) and isinstance(value, _BINARY):
         marks = {base64.b64encode(value): AS_BASE64, base64.urlsafe_b64encode(value): AS_BASE64}
         if not (mark := AS_TEXT if written.encode() == value else marks.get(written.encode())):
