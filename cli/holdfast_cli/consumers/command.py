@@ -214,6 +214,8 @@ def _print_page(options: Options, page: ChangePage) -> None:
                 "ttl_ms": change.ttl_ms or None,
                 "refusal": change.refusal or None,
             }
+            if change.removed_at or change.counted_at:
+                rest |= {name: getattr(change, name) for name in ("removed_at", "counted_from", "counted_at")}
             print_json_line(fields | rest)
             continue
         cells = [change.kind.name.ljust(8), str(change.revision), bytes_text(change.key)]
