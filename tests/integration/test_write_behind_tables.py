@@ -8,12 +8,17 @@ import os
 import signal
 import sys
 from contextlib import closing
+from dataclasses import make_dataclass
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from http import HTTPStatus
 
+import pydantic
 import pytest
 import sqlalchemy as sql
 from holdfast import EventKind
 from holdfast.changes import Change
+from holdfast.patterns._values.codec import Codec
 from holdfast.v1.device_record_pb2 import DeviceRecord
 from holdfast_worker.write_behind import storing
 from holdfast_worker.write_behind.dialect import Unusable
@@ -153,7 +158,7 @@ def check_cells(database, cases):
     """cases: type -> {JSON: the text that is stored, or None if it is refused}."""
     names = {kind: f"c{at}" for at, kind in enumerate(cases)}
     database(f"CREATE TABLE t (key text PRIMARY KEY, {', '.join(f'{names[k]} {k}' for k in cases)})")
-    worker = database.worker(columns=names.values())
+    worker = database.worker(columns=names.values(), accepts=())
     values = {f"{kind} {given}": f'{{"{names[kind]}": {given}}}' for kind in cases for given in cases[kind]}
     reasons = database.store(worker, values)
     for kind, expected in cases.items():
@@ -189,6 +194,112 @@ def test_postgresql_stores_a_value_unchanged_or_not_at_all(database):
         "mood": {'"ok"': "ok", '"bad"': None},
         "bytea": {'"\\\\x41"': "\\x5c783431"},
     })  # fmt: skip
+
+
+@postgresql
+def test_modifiers_and_parts_of_types_change_no_value(database):
+    """PostgreSQL also cuts and guesses inside ranges and composites, and by the settings of the session."""
+    database(
+        "CREATE TYPE item AS (n numeric(4, 1), s varchar(3), day date)",
+        "CREATE DOMAIN pair AS numeric(3, 1)[]",
+        "CREATE EXTENSION hstore",
+    )
+    options = {"options": "-c array_nulls=off -c extra_float_digits=-9"}
+    database.url = sql.make_url(database.url).update_query_dict(options).render_as_string(hide_password=False)
+    check_cells(database, {
+        "name": {f'"{"ä" * 32}"': None, '"ä"': "ä"},
+        '"char"': {'"ä"': None, '"a"': "a"},
+        "char(3)": {'"a  "': "a"},
+        "bit(3)": {'"010"': "010", '"0101"': None, '"01"': None},
+        "varbit(2)[]": {'["01"]': "{01}", '["011"]': None},
+        "float8": {"-0.0": "-0"},
+        "timestamp": {'"2030-01-31+02:00"': None, '"2030-01-31T12:30.5"': None, '"now"': None},
+        "interval": {'"-P1DT0.5S"': "-1 days -00:00:00.5", '"PT0.0000001S"': None, '"1.1 years"': None},
+        "interval day": {'"P2D"': "2 days", '"PT36H"': None, "5": None},
+        "interval(0)[]": {'["PT1S"]': "{00:00:01}", '["PT1.5S"]': None},
+        "int4range": {'"[1,5]"': "[1,6)", '"empty"': "empty", "[1, 5]": None},
+        "daterange": {'"[2030-01-31,)"': "[2030-01-31,)", '"[today,)"': None, '"(,2030-01-31 12:00)"': None},
+        "tstzmultirange": {'"{[2030-01-31 12:00,)}"': None, '"{}"': "{}"},
+        "item": {'"(1,\\"a,b\\",)"': '(1.0,"a,b",)', '"(1.25,,)"': None, '"(,abc ,)"': None, '"(,,now)"': None},
+        "item[]": {'["(1,,)"]': '{"(1.0,,)"}', '["(1.25,,)"]': None},
+        "pair": {"[1.5]": "{1.5}", "[1.25]": None},
+        "pair[]": {'"{\\"{1.5}\\"}"': '{"{1.5}"}', '"{\\"{1.25}\\"}"': None},
+        "money[]": {"[1.25]": "{$1.25}"},
+        "box[]": {'["(1,1),(0,0)", null]': "{(1,1),(0,0);NULL}"},
+        "point": {'"(0.123456789, 2.0)"': "(0.123456789,2)", '"(9007199254740993,0)"': None},
+        "oid": {"1": "1", "-1": None},
+        "hstore": {'"b=>1,a=>2"': '"a"=>"2", "b"=>"1"', '"a=>1,a=>2"': None},
+        "inet": {'"10.0.0.1/8"': "10.0.0.1/8"},
+        "text[]": {"[null]": "{NULL}"},
+        "json": {'"{\\"a\\": 1}"': None, '"[draft]"': '"[draft]"'},
+        "bytea": {'"AAEC"': None},
+    })  # fmt: skip
+
+
+@both
+def test_a_column_is_emptied_only_if_a_write_says_so(database):
+    """A field may be missing because it is misspelt, or because the value is older than the job's column."""
+    values = {
+        "camel": {"a": {"zipCode": "1"}}, "typo": {"a": {"zpi": "1"}}, "older": {},
+        "null": {"a": {"zip_code": None}}, "parent": {"a": None},
+    }  # fmt: skip
+    database(KEY_AND_VALUE, *(f"INSERT INTO t VALUES ('{key}', '0')" for key in values))
+    worker = database.worker(columns=["value=a.zip_code"], accepts=())
+    for _ in range(2):
+        assert sorted(database.store(worker, values | {"new": {}})) == ["camel", "older", "typo"]
+    assert database("SELECT key FROM t WHERE value IS NULL ORDER BY key") == [
+        ("new",),
+        ("null",),
+        ("parent",),
+    ]
+    for accepts in (None, ("missing-as-null",)):
+        database("UPDATE t SET value = '0'")
+        worker = database.worker(columns=["value=a.zip_code"], accepts=accepts, copy="overwrite")
+        assert list(database.store(worker, {"older": {}}, copied=True, ttl_ms=5)) == ["older"]
+        assert list(database.store(worker, values)) == ["camel"]
+        assert bool(worker.table.rows.unsafe) == (accepts is None)
+
+
+@both
+@pytest.mark.parametrize("style", ["dataclass", "utf8", "base64", "whole"])
+def test_a_value_of_the_sdk_gives_the_cell_that_the_driver_would(database, style):
+    """As a field of a dataclass, of a model with either form of bytes, and as the whole value."""
+    data = b"abcd" if style == "utf8" else b"\xfb\xff\0"
+    cases = [("text", str, 'a "b"'), ("int", HTTPStatus, HTTPStatus.OK)]
+    binary = (bytearray, bytearray(data)) if style == "whole" else (bytes, data)
+    if database.is_sqlite:
+        cases += [("BLOB", *binary), ("ANY", *binary), ("ANY", str, "007"), ("INT", bool, True)]
+        cases += [("DATETIME", datetime, datetime(2030, 1, 31, tzinfo=UTC))]
+    else:
+        cases += [
+            ("bytea", *binary), ("bytea[]", list[bytes], [data]), ("numeric", Decimal, Decimal("1.10")),
+            ("interval", timedelta, timedelta(400, 1, 1)), ("interval", timedelta, timedelta(-1, 1)),
+            ("timestamptz", datetime, datetime(2030, 1, 31, tzinfo=UTC)), ("date", date, date.max),
+        ]  # fmt: skip
+    for at, (column, kind, value) in enumerate(cases):
+        database(f"CREATE TABLE t{at} (key text PRIMARY KEY, value {column}){' STRICT' * (column == 'ANY')}")
+        row = make_dataclass("Row", [("value", kind)])
+        if style in ("utf8", "base64"):
+            config = {"ser_json_bytes": style, "val_json_bytes": style}
+            row = pydantic.create_model("Row", value=(kind, ...), __config__=config)
+        row, given, fields = (kind, value, []) if style == "whole" else (row, row(value=value), ["value"])
+        written = Codec(row, None).encode_bare(given, b"k")
+        assert database.store(database.worker(f"t{at}", fields, accepts=()), {"k": written}) == {}
+        with database.engine.connect() as connection:
+            bound = {"v": int(value) if kind is HTTPStatus else value}
+            bound = {"v": str(value)} if column == "DATETIME" else bound  # its adapter is deprecated
+            assert connection.scalar(sql.text(f"SELECT value = :v FROM t{at}"), bound), written
+
+
+@sqlite
+@pytest.mark.parametrize(
+    ("accepts", "stored"), [(None, b"AAEC"), (("text-as-bytes",), b"AAEC"), (("base64",), b"\0\1\2")]
+)
+def test_a_job_says_what_the_strings_of_other_writers_mean_as_bytes(database, accepts, stored):
+    """Jobs from before that option go on as they did."""
+    worker = database.worker(columns=["b:bytes"], creates=True, accepts=accepts)
+    database.store(worker, {"k": {"b": "AAEC"}})
+    assert database("SELECT b FROM t") == [(stored,)]
 
 
 @sqlite
@@ -250,6 +361,7 @@ UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
     [
         ("postgresql", "integer", "7", "007"),
         ("postgresql", "numeric", "1.0", "1.00"),
+        ("postgresql", "numeric(5, 2)", "1.50", "1.5"),
         ("postgresql", "char(4)", "a", "a "),
         ("postgresql", "varchar(2)", "ab", "ab  "),
         ("postgresql", "citext", "Ann", "ann"),
@@ -274,6 +386,44 @@ def test_keys_that_a_column_folds_together_leave_each_others_rows_alone(database
     assert database("SELECT CAST(key AS text), value FROM t") == [(key, "own")]
     assert database.store(worker, {key: None}) == database.store(worker, {twin: None}) == {}
     assert database("SELECT * FROM t") == []
+
+
+@both
+def test_the_parts_of_a_key_go_to_the_primary_key_in_its_order(database):
+    """A part has one spelling, and a value that no column gets is not called stored."""
+    database("CREATE TABLE t (path text, id int, PRIMARY KEY (id, path))")
+    worker = database.worker(accepts=())
+    good = {"1/a%2Fb%25": "", "1/": {}, "2/x": {"id": 2}}
+    bad = dict.fromkeys(("1/a/b", "1", "01/x", "1/%41", "1/a%2fb"), "") | {"3/x": {"role": "admin"}}
+    for _ in range(2):
+        assert database.store(worker, good | bad).keys() == bad.keys()
+    assert database.store(worker, {"1/": None}) == {}
+    assert database("SELECT id, path FROM t ORDER BY id") == [(1, "a/b%"), (2, "x")]
+    assert worker.table.rows.key_of(["1", "a/b%"]) == b"p/1/a%2Fb%25"
+
+
+@sqlite
+def test_a_key_needs_a_column_with_a_type(database):
+    """Without one, the key 7 would get a second row beside that of the number 7."""
+    database("CREATE TABLE t (id PRIMARY KEY)")
+    with pytest.raises(Unusable, match="--accept untyped-key"):
+        database.worker(accepts=())
+    assert database.store(database.worker(accepts=("untyped-key",)), {"a": ""}) == {}
+
+
+@postgresql
+def test_a_time_in_a_key_has_one_spelling_in_every_zone(database, monkeypatch):
+    """As in a table that is partitioned by time."""
+    monkeypatch.setenv("PGTZ", "Asia/Tokyo")
+    database(
+        "CREATE TABLE t (id int, at timestamptz, value text, PRIMARY KEY (id, at)) PARTITION BY RANGE (at)",
+        "CREATE TABLE rest PARTITION OF t DEFAULT",
+    )
+    worker, noon = database.worker(accepts=()), "1/2030-01-31T12:00:00"
+    twins = {noon + ending: "twin" for ending in ("", "+00:00", ".000000Z", ".5Z")}
+    assert database.store(worker, {f"{noon}Z": "a", f"{noon}.500000Z": "b"} | twins).keys() == twins.keys()
+    assert database.store(worker, {f"{noon}.500000Z": None}) == {}
+    assert database("SELECT * FROM t") == [(1, datetime(2030, 1, 31, 12, tzinfo=UTC), "a")]
 
 
 @both

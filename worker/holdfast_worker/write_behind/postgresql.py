@@ -34,6 +34,8 @@ _BEGIN: Final = """
     SET LOCAL idle_in_transaction_session_timeout = '15s';
     SET LOCAL jit = off;
     SET LOCAL DateStyle = ISO;
+    SET LOCAL array_nulls = on;
+    SET LOCAL extra_float_digits = 1;
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'
 """
 _FIND: Final = """

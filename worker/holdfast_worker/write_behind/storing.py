@@ -145,7 +145,8 @@ class Storing:
                     if not (change.copied or value in (LOADING, ABSENT)):
                         refusals[key] = Refusal("the value is in a form of `Cached`: use write_behind=True")
                 elif not change.copied or change.refusal or self._copy != "none":
-                    row = Row(key, self._verb_of(change), made.cells(key, value), stages.get(key, fresh))
+                    cells = made.cells(key, value, may_be_loaded=change.copied and change.ttl_ms > 0)
+                    row = Row(key, self._verb_of(change), cells, stages.get(key, fresh))
                     rows.append(self._marked(row, change) if change.removed_at or change.counted_at else row)
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal

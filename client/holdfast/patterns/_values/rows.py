@@ -80,11 +80,15 @@ def _corrected(written: Any, value: Any, given: Any) -> Any:
             return sorted(value)
     elif isinstance(written, list) and isinstance(value, list | tuple) and len(written) == len(value):
         return [_corrected(*each) for each in zip(written, value, given, strict=True)]
-    if isinstance(written, str) and isinstance(value, timedelta) and "Y" in written:
+    return _string(written, value) if isinstance(written, str) else written
+
+
+def _string(written: str, value: Any) -> Any:
+    if isinstance(value, timedelta) and "Y" in written:
         return value  # 365 days are not a year to a database
-    if isinstance(written, str) and isinstance(value, datetime):
+    if isinstance(value, datetime):
         return _Written(msgspec.json.encode(written) + AS_TIME)
-    if isinstance(written, str) and isinstance(value, _BINARY):
+    if isinstance(value, _BINARY):
         marks = {base64.b64encode(value): AS_BASE64, base64.urlsafe_b64encode(value): AS_BASE64}
         if not (mark := AS_TEXT if written.encode() == value else marks.get(written.encode())):
             raise ValueError("its model writes bytes neither as text nor as base64")
