@@ -136,7 +136,8 @@ class Sqlite(Dialect):
         )
 
     def explain(self, connection: sql.Connection, statement: str, width: int) -> None:
-        connection.exec_driver_sql(f"EXPLAIN {statement}", (None,) * width).all()
+        """NULL is the key of no row. A cached EXPLAIN crashes after a change of schema."""
+        connection.exec_driver_sql(statement, (None,) * width)
 
     def run(self, connection: sql.Connection, statement: str, rows: Sequence[Sequence[Any]]) -> int:
         return connection.exec_driver_sql(statement, list(map(tuple, rows))).rowcount
