@@ -255,7 +255,7 @@ def test_unconfirmed_changes_are_dropped_only_on_request(cluster, consume):
     assert refusal(lambda: consumer.page(incarnation=page.incarnation + 1))[0] is Reason.BAD_TOKEN
     consumer.set(drop_consumer="c", discard_changes=True, set_consumer={"name": "c", "stores": True})
     assert refusal(consumer.wait("k", revision).result)[0] is Reason.UNKNOWN_CONSUMER
-    consumer.wait("k").result()
+    assert "queue was dropped" in refusal(consumer.wait("k").result)[1]
     assert refusal(lambda: consumer.page(consumer_id=page.consumer_id))[0] is Reason.UNKNOWN_CONSUMER
     assert refusal(lambda: consumer.confirm([page]))[0] is Reason.UNKNOWN_CONSUMER
     assert not consumer.set(drop_consumer="c").namespace.consumers

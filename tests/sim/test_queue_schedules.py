@@ -33,7 +33,7 @@ def test_every_fault_and_every_kind_of_page_happens(total: Result) -> None:
 def test_marks_and_leases_hold_through_faults_and_reshapes() -> None:
     """See readers.py."""
     result = Result()
-    for seed in range(4):
+    for seed in range(SEEDS):
         run_seed(seed, "readers", None, result)
     assert not result.failures, result.failures
     assert [name for name in READERS_SEEN if not result.counts[name]] == []
