@@ -217,6 +217,23 @@ class TestRelease030(TestRelease020):
         refused = command(cluster, f"write-behind refused {ORDERS}/{when}")
         assert [each["key"] for each in refused] == [f"{when}-row/refused"]
 
+    def test_stored_write_behind_keeps_its_position_table_and_reports_its_risks(
+        self, cluster: ProcessCluster, worker: ExitStack
+    ) -> None:
+        """A worker may have no right to alter that table. A missing field still empties its column."""
+        file, name = cluster.home / stored_features.DATABASE, TIMES[0]
+
+        def risks() -> str:
+            progress = command(cluster, f"job show {ORDERS}/{name}")["progress"] or {}
+            return " ".join(progress.get("details", {}).get("unsafe", ()))
+
+        eventually(lambda: "below feature level 5" in risks(), "the job says what is unsafe")
+        assert "empties its column" in risks()
+        shown = command(cluster, f"job show {ORDERS}/{name}")
+        assert (shown["phase"], shown["format"]) == ("running", 1)
+        [(_, job, term, _, _)] = sql(file, f"SELECT * FROM holdfast_positions WHERE table_name = '{name}'")
+        assert (job, term) == (f"{ORDERS}/{name}", shown["settings"]["term"])
+
     @pytest.mark.parametrize("when", TIMES)
     def test_a_stored_mirror_goes_on(
         self, cluster: ProcessCluster, source: ProcessCluster, worker: ExitStack, when: str

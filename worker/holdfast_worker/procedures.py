@@ -10,10 +10,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
 from holdfast._admin.clients import client_of
-from holdfast._admin.jobs import Jobs
+from holdfast._admin.jobs import POLL_S, Jobs
 from holdfast._shared.jobs.entries import Entry
-from holdfast._shared.jobs.matching import explain
+from holdfast._shared.jobs.matching import explain, why_unheld
 from holdfast._shared.jobs.records import Job, now_ms
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
@@ -81,6 +82,21 @@ class Tracker:
             advice = "choose another name" + ", or change it with --replace" * (existing.job.kind == job.kind)
             raise ObstacleError(f"job {job.path} already exists: {advice}")
         return existing.job if existing else None
+
+    async def check_can_run(self, job: Job) -> None:
+        """Raises ObstacleError if workers run and none could take the job, whose queue would only fill."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + (START_S / 3 if self._starts_worker() else NOTICE_S)
+        while workers := await self.jobs.workers():
+            # Rights to a namespace can be granted only when it exists, which that of a mirror may not yet.
+            if not (
+                why := why_unheld(job, [msgspec.structs.replace(each, namespaces=None) for each in workers])
+            ):
+                return
+            if clock() >= deadline:
+                advice = "If its worker starts later, add --no-wait"
+                raise ObstacleError(f"job {job.path}: {why}. {advice}; nothing was changed")
+            await asyncio.sleep(POLL_S)
 
     async def settled(self, job: Job) -> Entry:
         """Waits up to START_S until a worker has tried the job, or it is clear that none can."""

@@ -124,10 +124,16 @@ class Region(Cluster):
         """How to reach it, in the words of a context and of a worker's destination."""
         return {"endpoints": self.endpoints, **{f"tls_{name}": file for name, file in self.tls.items()}}
 
-    def add_worker(self, other: Region) -> None:
-        """Gives it a worker that may read from the other region."""
+    def add_worker(self, other: Region, database: Path) -> None:
+        """Gives it a worker that may read from the other region, and write to an SQLite file."""
         own = {f"HOLDFAST_{name.upper()}": value for name, value in self.access.items()}
-        worker = WorkerProcess(1, self.home, {other.name: other.access}, own, host=self._ip)
+        worker = WorkerProcess(
+            1,
+            self.home,
+            {other.name: other.access, "db": {"url": f"sqlite:///{database}"}},
+            own,
+            host=self._ip,
+        )
         worker.namespace = self.namespace
         self._workers.append(worker)
 

@@ -24,6 +24,7 @@ from holdfast import HoldfastError
 
 from holdfast_chaos.cluster.holdfast_cli import CommandFailedError, checked_cli
 from holdfast_chaos.cluster.node_process import NodeEndedError, eventually
+from holdfast_chaos.regions import books
 from holdfast_chaos.regions.judge import Observed, percentile
 from holdfast_chaos.regions.region import HOSTS, Distance, Region, distance
 from holdfast_chaos.regions.users import DEVICES, Users
@@ -79,6 +80,10 @@ class _Operator:
         self._options, self._folder, self._between, self._eu, self._us = options, folder, between, eu, us
         self._stack, self._seen, self._say = stack, seen, say
         self._users = Users(seen, random.Random(1), options.rate)
+        self._named, self._database = {"eu": eu, "us": us}, folder / "books.db"
+        self._books = books.Books(
+            self._database, self._command_in, lambda name: self._named[name].connect(books.NAMESPACE), seen
+        )
 
     async def perform(self) -> None:
         self._stack.push_async_callback(self._users.abandon)
@@ -88,6 +93,10 @@ class _Operator:
         await self._promote(in_us)
         await self._bring_back_eu()
         await self._change_back(in_us)
+        self._say(f"== {books.NAMESPACE} goes back too. The handover is refused while a job is behind.")
+        if not self._options.wipe:
+            await self._books.delete_old_jobs()
+        await self._books.go_back()
 
     async def _client(self, region: Region) -> holdfast.Client:
         return await self._stack.enter_async_context(await region.connect(NAMESPACE))
@@ -105,11 +114,22 @@ class _Operator:
             self._say(textwrap.indent(output, "    "))
         return ended.stdout
 
+    async def _command_in(self, region: str, text: str, fails: bool) -> None:
+        try:
+            await self._command(self._named[region], text)
+        except CommandFailedError as problem:
+            if not fails:
+                raise
+            self._say(textwrap.indent(str(problem), "    "))
+        else:
+            if fails:
+                self._seen.failures.append(f"`holdfast {text}` was not refused")
+
     async def _set_up(self) -> None:
         eu, us = self._eu, self._us
         self._say(f"== Two regions, eu and us. Each has {len(eu.nodes)} nodes, a worker and a CA of its own.")
-        eu.add_worker(us)
-        us.add_worker(eu)
+        eu.add_worker(us, self._database)
+        us.add_worker(eu, self._database)
         await asyncio.gather(eu.start(init=True), us.start(init=True))
         round_trip_ms = await asyncio.to_thread(self._between.round_trip_ms)
         self._seen.counts["round_trip_ms"] = round(round_trip_ms)
@@ -121,6 +141,11 @@ class _Operator:
         self._say(f"\n== us gets a mirror of the namespace {NAMESPACE}.")
         await self._command(eu, f"namespace create {NAMESPACE} --noevict --cut order/50")
         await self._command(us, f"mirror create {NAMESPACE} --from eu")
+        self._say(
+            f"\n== {books.NAMESPACE} is stored in two tables. One gets ahead of the mirror, one behind it."
+        )
+        await self._books.set_up()
+        await self._books.drift_apart()
 
     async def _load_and_lose_eu(self, in_us: holdfast.Client) -> None:
         options, seen, users = self._options, self._seen, self._users
@@ -173,6 +198,8 @@ class _Operator:
             f"Keys that lack a write from before that time: {len(seen.lost(until_ms))};"
             f" from after it: {len(seen.lost())}."
         )
+        self._say("\n== The write-behind jobs begin in us. Each finds out which side is newer.")
+        await self._books.promote()
         self._say("\n== Writers and devices change over to us. Each device brings its point from eu.")
         self._users.start(in_us, seen.later_writes)
 

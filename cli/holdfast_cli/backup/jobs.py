@@ -10,16 +10,20 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import TypeAlias
 
+import msgspec
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, PARTS, STATUSES, WORKERS
 from holdfast._shared.jobs.deletion import check_deletion
-from holdfast._shared.jobs.entries import decoded, entries_in, entry_of
+from holdfast._shared.jobs.entries import DEFINITION_BYTES_MAX, decoded, entries_in, entry_of
 from holdfast._shared.jobs.records import Job
 from holdfast.client import Client
 from holdfast.errors import Reason, error
 from holdfast.types import Item
 from holdfast.v1 import backup_pb2 as pb
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
+from holdfast_worker.write_behind.settings import KIND as WRITE_BEHIND
+
+from holdfast_cli.backup.manifest import Image, pieces
 
 Connect: TypeAlias = Callable[[str], AbstractAsyncContextManager[Client]]
 """Opens a client of a namespace."""
@@ -75,11 +79,11 @@ def of_other_namespaces(
 
 
 def restored(
-    pages: Iterable[tuple[pb.Records, int]], left_out: Collection[str]
+    pages: Iterable[tuple[pb.Records, int]], left_out: Collection[str], images: Collection[Image] = ()
 ) -> list[tuple[pb.Records, int]]:
     """The pages of the namespace of jobs without leases and workers, and with unfinished jobs paused.
 
-    left_out: the paths of jobs.
+    left_out: the paths of jobs. images: of the namespaces that are restored with them.
     """
     pages, dropped = list(pages), {part + path for part in PARTS for path in left_out}
     values = {
@@ -94,14 +98,20 @@ def restored(
             key = place.decode(errors="replace")
             if not key.startswith((LEASES, WORKERS)) and key not in dropped:
                 kept.places.append(place)
-                kept.records.append(record[:HEADER_BYTES] + _paused(key, values))
+                kept.records.append(record[:HEADER_BYTES] + _paused(key, values, images))
         changed.append((kept, stamp_ms))
     return changed
 
 
-def _paused(key: str, values: Mapping[str, bytes]) -> bytes:
+def _paused(key: str, values: Mapping[str, bytes], images: Collection[Image]) -> bytes:
     value, path = values[key], key.removeprefix(DEFINITIONS)
     document = decoded(value, dict) if key.startswith(DEFINITIONS) else None
     if document is None or entry_of(path, 0, value, values.get(STATUSES + path), None).phase == "done":
         return value
+    if document.get("kind") == WRITE_BEHIND and isinstance(document.get("settings"), dict):
+        # By these the job finds out whether a key or its row is newer.
+        found = pieces(images, path.partition("/")[0])
+        if revisions := msgspec.to_builtins([(keys.start, image.revision) for keys, image in found if image]):
+            fits = len(value) + len(json.dumps(revisions)) < DEFINITION_BYTES_MAX // 2
+            document["settings"]["restored"] = revisions if fits else [["", None]]
     return json.dumps(document | {"paused": True}, ensure_ascii=False, separators=(",", ":")).encode()

@@ -56,7 +56,8 @@ class _Work(NamedTuple):
     def records(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:
         """The keys of a namespace in order, with the stamps of their images. Raises DamagedBackupError."""
         if self.names[namespace] == JOBS_NAMESPACE:
-            return iter(jobs.restored(self._saved(namespace), self.jobs_left_out))
+            images = [each for each in self.manifest.images if self.names[each.namespace] == each.namespace]
+            return iter(jobs.restored(self._saved(namespace), self.jobs_left_out, images))
         return self._saved(namespace)
 
     def _saved(self, namespace: str) -> Iterator[tuple[pb.Records, int]]:

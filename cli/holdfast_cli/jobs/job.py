@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.commands import Function, Options, cluster_options, noun, run, verb
+from holdfast_cli.commands import Options, noun, run, verb
 from holdfast_cli.jobs import managing
+from holdfast_cli.jobs.options import job_options, job_path
 from holdfast_cli.parameters import SECONDS
 
 EXAMPLES = """
@@ -46,55 +47,44 @@ def register(root: click.Group) -> None:
     verb(group, "delete", DELETE_EXAMPLES)(delete)
 
 
-def _job_options(function: Function) -> Function:
-    option = click.option("-n", "--namespace", help="Only the jobs of this namespace. Default: of all.")
-    return cluster_options(option(function))
-
-
-def _path(namespace: str | None, name: str) -> str:
-    if namespace and "/" in name and not name.startswith(f"{namespace}/"):
-        raise click.UsageError(f"{name!r} is not in namespace {namespace}: leave out -n")
-    return f"{namespace}/{name}" if namespace and "/" not in name else name
-
-
-@_job_options
+@job_options
 def list_jobs(options: Options, namespace: str | None) -> None:
     """Lists the jobs and the workers."""
     run(managing.list_jobs(options, namespace))
 
 
 @click.argument("name")
-@_job_options
+@job_options
 def show(options: Options, name: str, namespace: str | None) -> None:
     """Shows a job's settings, its progress, and why it does not work."""
-    run(managing.show(options, _path(namespace, name)))
+    run(managing.show(options, job_path(namespace, name)))
 
 
 @click.argument("name")
 @click.option(
     "--wait", "wait_s", type=SECONDS, default="60s", help="How long to wait for that. Default: 60s."
 )
-@_job_options
+@job_options
 def pause(options: Options, name: str, wait_s: float, namespace: str | None) -> None:
     """Pauses a job, and returns when no worker runs it any more.
 
     Its changes are kept meanwhile, up to the size of its queue.
     """
-    run(managing.pause(options, _path(namespace, name), wait_s), writes=True)
+    run(managing.pause(options, job_path(namespace, name), wait_s), writes=True)
 
 
 @click.argument("name")
-@_job_options
+@job_options
 def resume(options: Options, name: str, namespace: str | None) -> None:
     """Starts a job again that is paused or has stopped."""
-    run(managing.resume(options, _path(namespace, name)), writes=True)
+    run(managing.resume(options, job_path(namespace, name)), writes=True)
 
 
 @click.argument("name")
 @click.option(
     "--confirm", metavar="NAME", help="Repeat the name to discard undelivered changes, or a running rollout."
 )
-@_job_options
+@job_options
 def delete(options: Options, name: str, confirm: str | None, namespace: str | None) -> None:
     """Deletes a job and its queue of changes. Keys and rows stay."""
-    run(managing.delete(options, _path(namespace, name), confirm), writes=True)
+    run(managing.delete(options, job_path(namespace, name), confirm), writes=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from holdfast_cli.commands import Function
+from holdfast_cli.commands import Function, cluster_options
 
 
 def destination_option(function: Function) -> Function:
@@ -13,3 +13,14 @@ def destination_option(function: Function) -> Function:
         "--to", "destination", metavar="DESTINATION", default="default", show_default=True,
         help="A destination in the workers' configuration. With `holdfast dev`, also its URL or address.",
     )(function)  # fmt: skip
+
+
+def job_options(function: Function) -> Function:
+    option = click.option("-n", "--namespace", help="Only the jobs of this namespace. Default: of all.")
+    return cluster_options(option(function))
+
+
+def job_path(namespace: str | None, name: str) -> str:
+    if namespace and "/" in name and not name.startswith(f"{namespace}/"):
+        raise click.UsageError(f"{name!r} is not in namespace {namespace}: leave out -n")
+    return f"{namespace}/{name}" if namespace and "/" not in name else name

@@ -211,7 +211,8 @@ def promote_mirrors(
     """Lets mirrors accept writes, and names the time up to which they are complete.
 
     Without an option it is refused while the source answers. It needs no worker, and is safe to repeat. The
-    old primary refuses writes as soon as this command or a worker reaches it.
+    old primary refuses writes as soon as this command or a worker reaches it. --planned also waits until
+    the write-behind jobs of the source have stored their queues.
     """
     if planned and force:
         raise click.UsageError("--planned loses no write, and --force may: give one of them")
@@ -221,7 +222,7 @@ def promote_mirrors(
 
 
 @_namespaces()
-@click.option("--force", is_flag=True, help="Also if the source does not answer. It then keeps its queue.")
+@click.option("--force", is_flag=True, help="Also without the other cluster, which then keeps its part.")
 @_source_option(required=False)
 @cluster_options
 def delete_mirrors(options: Options, names: tuple[str, ...], force: bool, source: str | None) -> None:
@@ -229,6 +230,8 @@ def delete_mirrors(options: Options, names: tuple[str, ...], force: bool, source
 
     The keys stay, and writes are still refused. Then delete the namespace, or use it apart from the source
     with `holdfast mirror promote --force`.
+
+    If the cluster of the copy is lost, run it against the source, with --force.
     """
     options.note_cluster()
     run(managing.delete(options, names, source, force=force), writes=True)

@@ -14,7 +14,7 @@ import click
 from holdfast._shared.jobs.records import DEFAULT_DESTINATION, Job, Progress
 from holdfast.client import Client
 from holdfast.keys import DEFAULT_NAMESPACE
-from holdfast_worker.mirror import promotion, setup
+from holdfast_worker.mirror import deletion, promotion, setup
 from holdfast_worker.mirror.clusters import Clusters
 from holdfast_worker.mirror.side import KIND, Side
 from holdfast_worker.procedures import RequestError, Tracker
@@ -81,7 +81,9 @@ async def create(
 
     async with connected(options) as clusters:
         name = _destination(options, destination, source)
-        asked = setup.Asked(source, name, bool(destination), queue_bytes, fence_after_ms, overwrite, reverses)
+        asked = setup.Asked(
+            source, name, bool(destination), queue_bytes, fence_after_ms, overwrite, reverses, not no_wait
+        )
         jobs = await setup.create(clusters, names, asked, save)
         for job in jobs:
             if no_wait:
@@ -131,7 +133,7 @@ async def _wait_for_copy(tracker: Tracker, job: Job) -> None:
 async def delete(options: Options, names: tuple[str, ...], source: str | None, *, force: bool) -> None:
     """Raises click.ClickException, HoldfastError."""
     async with connected(options) as clusters:
-        deleted = await setup.delete(clusters, names, source, force=force)
+        deleted = await deletion.delete(clusters, names, source, force=force)
     print_result(options, [each._asdict() for each in deleted])
 
 

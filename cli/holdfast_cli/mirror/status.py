@@ -8,6 +8,7 @@ from holdfast.errors import HoldfastError
 from holdfast.v1.cluster_pb2 import Finding, GetStatusRequest
 from holdfast.v1.placement_pb2 import ListNamespacesRequest, Namespace
 from holdfast_worker.mirror.clusters import Clusters, for_all
+from holdfast_worker.mirror.deletion import detached_advice
 from holdfast_worker.mirror.side import Role, lag_s
 
 from holdfast_cli.commands import CommandError, Options
@@ -63,7 +64,7 @@ async def _row(clusters: Clusters, namespace: Namespace, max_lag_s: float) -> di
         if state == "running" and entry and entry.status:
             state = "following" if entry.status.progress.doing == "following" else "copying"
         if entry is None:
-            problem = "it has no job, and falls behind: repeat `holdfast mirror create`"
+            problem = f"it has no job, and falls behind. {detached_advice(name)}"
         elif lag is not None and lag > max_lag_s:
             problem = problem or f"it is more than {max_lag_s:g} s behind"
     elif mirror.role == Role.ROLE_PROMOTING:

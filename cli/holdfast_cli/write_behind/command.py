@@ -16,7 +16,7 @@ from holdfast_cli.commands import (
     run,
     verb,
 )
-from holdfast_cli.jobs.options import destination_option
+from holdfast_cli.jobs.options import destination_option, job_options, job_path
 from holdfast_cli.output import (
     Columns,
     Fields,
@@ -52,19 +52,32 @@ $ holdfast write-behind create notes --prefix note/ --table notes --create-table
 # Fields of JSON values in the columns of a table; the key user/7 has the row with the primary key 7
 $ holdfast write-behind create users --prefix user/ --table shop.users --column name,city=address.city
 
-# Counters in a column of rows that the application creates
-$ holdfast write-behind create views --prefix views/ --table articles --value views --update-only
+# A column of rows that the application creates
+$ holdfast write-behind create seen --prefix seen/ --table users --value last_seen --update-only
+
+# A key of two columns: member/7/3 has the row of team 7 and user 3
+$ holdfast write-behind create members --prefix member/ --table members --key team_id,user_id --column role
 
 # Device documents
 $ holdfast write-behind create fleet -n fleet --devices --table devices --column desired,fw=reported.firmware
 """
 RESOLVE_EXAMPLES = """
-# The cluster was restored from a backup, and the database has the later writes
-$ holdfast write-behind resolve users --trust database --confirm users
+# The cluster or the database was restored: for each key, the newer side wins
+$ holdfast write-behind resolve users
 
-# The database was restored, and the keys have the later writes
+# It has listed keys as unclear, and their rows are right
+$ holdfast write-behind resolve users --unclear database
+
+# Store every key over its row
 $ holdfast write-behind resolve users --trust cache
 """
+
+
+_take_over_option = click.option(
+    "--take-over",
+    is_flag=True,
+    help="Also if the table belongs to a job of another cluster, which then stops.",
+)
 
 
 def register(root: click.Group) -> None:
@@ -82,7 +95,10 @@ def register(root: click.Group) -> None:
 @click.option("--table", metavar="[SCHEMA.]TABLE", required=True, help="A table has at most one job.")
 @click.option("--prefix", default="", help="Store the keys that begin with this. Default: all.")
 @click.option(
-    "--key", metavar="COLUMN", help="Column for the key, without the prefix. Default: the primary key."
+    "--key",
+    metavar="COLUMN,...",
+    help="Column for the key without the prefix, or one for each part between slashes."
+    " Default: the primary key.",
 )
 @click.option("--keep-prefix", is_flag=True, help="The key's column gets the prefix too.")
 @click.option(
@@ -90,7 +106,7 @@ def register(root: click.Group) -> None:
 )
 @click.option(
     "--column", "columns", metavar="COLUMN[=FIELD],...", multiple=True,
-    help="Columns for fields of a JSON value; NULL if the field is missing. May be repeated.",
+    help="Columns for fields of a JSON value. May be repeated.",
 )  # fmt: skip
 @click.option("--devices", is_flag=True, help="Store documents. Default columns: desired, reported, labels.")
 @click.option("--round", "rounds", is_flag=True, help="Round numbers and times that have too many digits.")
@@ -101,6 +117,11 @@ def register(root: click.Group) -> None:
     help="Create the table if it is missing. Columns are text, or COLUMN:TYPE.",
 )
 @click.option("--copy", is_flag=True, help="Also store the keys that exist.")
+@click.option(
+    "--accept", "accepts", metavar="RISK", multiple=True,
+    help="Accept the risk that a refusal has named. May be repeated.",
+)  # fmt: skip
+@_take_over_option
 @click.option("--replace", is_flag=True, help="If the job exists, give it these options. Its queue stays.")
 @click.option(
     "--queue-size",
@@ -118,6 +139,8 @@ def create(options: Options, **asked: Any) -> None:
 
     Put a name with . , : or = in double quotes. TYPE is text, integer, number, boolean, json, timestamp or
     bytes. With --copy, a key that has a time to live replaces no row, as it may be a cached copy of it.
+
+    After a promotion, the job first compares keys and rows, as with `holdfast write-behind resolve`.
     """
     request = managing.Asked(**asked)
     continues = f"if job {request.name} exists, it goes on: see `holdfast job show {request.name}`"
@@ -128,13 +151,13 @@ def create(options: Options, **asked: Any) -> None:
 @click.option(
     "--limit", type=click.IntRange(1), default=1000, show_default=True, help="Maximum number of rows."
 )
-@cluster_options
-def refused(options: Options, name: str, limit: int) -> None:
+@job_options
+def refused(options: Options, namespace: str | None, name: str, limit: int) -> None:
     """Lists the writes that the database has refused, with the reasons.
 
     They are kept until they are stored, replaced by a later write, or discarded. -o json has their values.
     """
-    found = run(managing.refused(options, name, limit + 1))
+    found = run(managing.refused(options, job_path(namespace, name), limit + 1))
     print_rows(options, found[:limit], _REFUSED_COLUMNS, _refusal_fields, empty="no write is refused")
     if len(found) > limit:
         note(f"there are more than {limit}: raise --limit")
@@ -145,13 +168,15 @@ def _refusal_fields(change: Change) -> Fields:
 
 
 @click.argument("name")
-@cluster_options
-def retry(options: Options, name: str) -> None:
+@job_options
+def retry(options: Options, namespace: str | None, name: str) -> None:
     """Tries the refused writes again now. The job also does that by itself, about once a minute.
 
     Exit code 1: some are refused again.
     """
-    counts = run(managing.retry(options, name), continues="the job tries them all the same")
+    counts = run(
+        managing.retry(options, job_path(namespace, name)), continues="the job tries them all the same"
+    )
     print_line(options, counts, f"{counts['stored']} stored, {counts['refused']} still refused")
     if counts["refused"]:
         click.get_current_context().exit(EXIT_ERROR)
@@ -160,8 +185,10 @@ def retry(options: Options, name: str) -> None:
 @click.argument("name")
 @click.argument("keys", nargs=-1)
 @click.option("--all", "everything", is_flag=True, help="All refused writes.")
-@cluster_options
-def discard(options: Options, name: str, keys: tuple[str, ...], everything: bool) -> None:
+@job_options
+def discard(
+    options: Options, namespace: str | None, name: str, keys: tuple[str, ...], everything: bool
+) -> None:
     """Gives up refused writes: they never reach the table.
 
     The keys keep their values, so they differ from their rows until they are written or deleted. Exit code 1:
@@ -170,7 +197,9 @@ def discard(options: Options, name: str, keys: tuple[str, ...], everything: bool
     if bool(keys) == everything:
         raise click.UsageError("give keys, or --all")
     wanted = set(map(parse_bytes, keys))
-    count = run(managing.discard(options, name, None if everything else wanted), writes=True)
+    count = run(
+        managing.discard(options, job_path(namespace, name), None if everything else wanted), writes=True
+    )
     print_line(options, {"discarded": count}, f"discarded {count_text(count, 'write')}")
     if wanted:
         note(f"no write is refused for: {', '.join(map(bytes_text, sorted(wanted)))}")
@@ -180,19 +209,32 @@ def discard(options: Options, name: str, keys: tuple[str, ...], everything: bool
 @click.argument("name")
 @click.option(
     "--trust",
-    type=click.Choice(["cache", "database", "both"]),
-    required=True,
+    type=click.Choice(["newer", "cache", "database", "both"]),
+    default="newer",
+    show_default=True,
     help="Which side is right, as described above.",
 )
+@click.option(
+    "--unclear",
+    type=click.Choice(["cache", "database"]),
+    help="The side that wins where `newer` cannot tell. A row without a key always stays.",
+)
+@_take_over_option
 @click.option("--confirm", metavar="NAME", help="With --trust database: the job's name.")
 @click.option("--no-wait", is_flag=True, help="Do not wait for the check and the copy.")
-@cluster_options
-def resolve(options: Options, name: str, trust: str, confirm: str | None, no_wait: bool) -> None:
+@job_options
+def resolve(options: Options, namespace: str | None, name: str, **asked: Any) -> None:
     """Says which side is right after a restore or a recovery, and lets the job go on.
 
     \b
+    newer     Keys that are newer than their rows are stored, and older ones deleted.
+              If that is unclear for a key, it is listed and nothing is changed.
     cache     Every key is stored again, over its row. Rows without a key stay.
     database  The keys of the prefix and their queued writes are deleted.
     both      Nothing is copied or deleted. Queued writes are stored.
     """  # noqa: D301 - click's mark for lines that stay as they are
-    run(managing.resolve(options, name, trust, confirm, waits=not no_wait), continues="run the command again")
+    if asked["unclear"] and asked["trust"] != "newer":
+        raise click.UsageError(
+            f"--trust {asked['trust']} leaves no key unclear: give only one of the options"
+        )
+    run(managing.resolve(options, job_path(namespace, name), **asked), continues="run the command again")

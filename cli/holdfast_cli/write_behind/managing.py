@@ -9,13 +9,14 @@ from dataclasses import dataclass
 from typing import Final
 
 import click
+import msgspec
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job
 from holdfast.changes import Change
 from holdfast_worker.procedures import Tracker
 from holdfast_worker.write_behind import mapping, refusals, setup
-from holdfast_worker.write_behind.settings import KIND
+from holdfast_worker.write_behind.settings import KIND, State, Winner
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.confirmation import is_interactive
@@ -45,6 +46,8 @@ class Asked:
     update_only: bool
     create_table: bool
     copy: bool
+    accepts: tuple[str, ...]
+    take_over: bool
     replace: bool
     queue_size: int | None
     no_wait: bool
@@ -55,6 +58,7 @@ async def create(options: Options, asked: Asked) -> None:
     request = setup.Request(
         mapping=_mapping_of(asked), prefix=parse_bytes(asked.prefix), copy=asked.copy,
         creates_table=asked.create_table, queue_bytes=asked.queue_size, waits=not asked.no_wait,
+        takes_over=asked.take_over,
     )  # fmt: skip
     destination = tracking.destination_name(options, asked.destination, "database")
     job = Job(namespace=asked.namespace, name=asked.name, kind=KIND, destination=destination)
@@ -71,7 +75,7 @@ async def create(options: Options, asked: Asked) -> None:
 def _mapping_of(asked: Asked) -> mapping.Mapping:
     try:
         schema, table = mapping.table_of(asked.table)
-        key = None if asked.key is None else mapping.column_of(asked.key)
+        key = None if asked.key is None else mapping.key_of(asked.key)
         whole = () if asked.value is None else (mapping.column_of(asked.value),)
         fields = mapping.fields_of(asked.columns)
     except ValueError as problem:
@@ -81,11 +85,13 @@ def _mapping_of(asked: Asked) -> mapping.Mapping:
             known = ", ".join(mapping.DEVICE_FIELDS)
             example = f"{field.column}=reported.{field.path[0]}"
             raise click.UsageError(f"a device has only the fields {known}; try --column {example}")
+    for risk in set(asked.accepts) - mapping.RISKS.keys():
+        raise click.UsageError(f"--accept {risk!r} is none of {', '.join(mapping.RISKS)}")
     if asked.update_only and asked.create_table:
         raise click.UsageError("a new table has no rows to update: give --update-only or --create-table")
     return mapping.Mapping(
         table, schema, key, whole + fields, keeps_prefix=asked.keep_prefix, devices=asked.devices,
-        rounds=asked.rounds, only_updates=asked.update_only,
+        rounds=asked.rounds, only_updates=asked.update_only, accepts=tuple(sorted(set(asked.accepts))),
     )  # fmt: skip
 
 
@@ -110,10 +116,24 @@ async def discard(options: Options, name: str, keys: set[bytes] | None) -> int:
         return await refusals.discard(tracker, job, keys)
 
 
-async def resolve(options: Options, name: str, trust: str, confirm: str | None, *, waits: bool) -> None:
+async def resolve(
+    options: Options, name: str, *, trust: str, unclear: Winner | None, take_over: bool, confirm: str | None,
+    no_wait: bool,
+) -> None:  # fmt: skip
     async with _found(options, name) as (tracker, job):
-        entry = await setup.resolve(tracker, job, trust, lambda loss: _confirm(job, loss, confirm))
-        await _report(options, tracker, await tracker.restarted(job) if waits else entry, waits=waits)
+        entry = await setup.resolve(
+            tracker,
+            job,
+            trust,
+            lambda loss: _confirm(job, loss, confirm),
+            unclear=unclear,
+            takes_over=take_over,
+        )
+        if not no_wait:
+            entry = await tracker.settled(job)
+        if not no_wait and entry.phase == "retrying":
+            entry = await tracker.restarted(job)
+        await _report(options, tracker, entry, waits=not no_wait)
 
 
 def _confirm(job: Job, loss: str, given: str | None) -> None:
@@ -125,7 +145,9 @@ def _confirm(job: Job, loss: str, given: str | None) -> None:
 
 async def _report(options: Options, tracker: Tracker, entry: Entry, *, waits: bool) -> None:
     job, settings = entry.job, setup.settings_of(entry.job)
-    if waits and settings.copy != "none" and entry.phase != "waiting":
+    state = await _state(tracker, job)
+    has_copy = settings.copy != "none" or state.compares or state.is_clear
+    if waits and entry.phase != "waiting" and (has_copy or entry.phase == "stopped"):
         entry = await _copied(tracker, job)
         if (await tracker.client_for(job).changes.take(job.consumer, refused=True, limit=1)).changes:
             note(f"warning: some rows were refused: see `holdfast write-behind refused {job.path}`")
@@ -147,14 +169,27 @@ async def _copied(tracker: Tracker, job: Job) -> Entry:
                 display.show(done, total, f"it waits: {problem}")
             elif total:
                 display.show(done, total, f"{done} of about {total} keys")
+    state = await _state(tracker, job)
     if entry is None or entry.phase != "running":
+        for key, reason in state.unclear.items():
+            note(f"{key}: {reason}")
         why = f"is {entry.phase}: {await tracker.problem_of(entry)}" if entry else "was deleted"
-        raise CommandError(f"the copy has not ended, as job {job.path} {why}".removesuffix(": "))
-    note(f"the copy has ended after {count_text((await tracker.jobs.state(job)).get('copied', 0), 'key')}")
+        raise CommandError(f"job {job.path} {why}".removesuffix(": "))
+    if state.is_clear:
+        newer, older = count_text(state.newer, "newer key"), count_text(state.older, "older key")
+        note(f"compared with the table: {newer} copied to it, {older} deleted from the cache")
+    else:
+        note(f"the copy has ended after {count_text(state.copied, 'key')}")
     return entry
+
+
+async def _state(tracker: Tracker, job: Job) -> State:
+    """That of the job's present term."""
+    state = msgspec.convert(await tracker.jobs.state(job), State)
+    return state if state.term == job.settings["term"] else State()
 
 
 def _has_ended(entry: Entry) -> bool:
     if entry.phase == "running" and entry.status:
-        return not entry.status.progress.doing.startswith("copying")
+        return not entry.status.progress.doing.startswith(("comparing", "copying"))
     return entry.phase in {"stopped", "paused"}

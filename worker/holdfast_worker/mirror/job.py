@@ -120,6 +120,16 @@ class _Job:
         theirs, ours = await source.describe(), await self._mirror.describe()
         if not self._follows(ours.mirror if ours else types_pb2.Mirror()):
             return None
+        is_leased = theirs and (theirs.mirror.role, theirs.mirror.peer) == (
+            Role.ROLE_LEASED,
+            self._settings.successor,
+        )
+        if (
+            theirs
+            and is_leased
+            and not any(each.name == self._settings.consumer for each in theirs.consumers)
+        ):
+            await source.set_successor("")  # it has ended the mirror, so nothing would renew its lease
         consumer = self._checked_consumer(source, theirs)
         assert ours is not None, "it follows"
         assert theirs is not None, "it has the consumer"

@@ -27,6 +27,7 @@ from holdfast_worker.mirror.clusters import Clusters, Stored, for_all, refusal
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.pages import Pages
 from holdfast_worker.mirror.side import Role, Side, consumer_in, lag_s
+from holdfast_worker.mirror.unstored import unstored
 from holdfast_worker.procedures import ProcedureError, RequestError, UnfinishedError
 
 SILENT_S: Final = 3.0
@@ -45,6 +46,7 @@ class Mirror:
         is_drained: it has all writes of the source.
         is_fenced: the source refuses writes.
         ranges: how complete each was at the promotion. Empty for a source that takes writes again.
+        storing: in a handover, the consumers of the source that write to a database.
     """
 
     here: Side
@@ -54,6 +56,7 @@ class Mirror:
     is_drained: bool = False
     is_fenced: bool = False
     ranges: Sequence[MirrorRange] = ()
+    storing: Sequence[str] = ()
 
     @property
     def name(self) -> str:
@@ -72,6 +75,11 @@ async def promote(
     if planned:
         await _hand_over([each for each in mirrors if each.is_following])
     await for_all(_promote(clusters, each, force=force) for each in mirrors)
+    for each in (each for each in mirrors if each.storing):
+        clusters.note(
+            f"warning: jobs and consumers are not mirrored, so no database gets the writes to {each.name}."
+            f" Before you move the clients, create these here: {', '.join(each.storing)}"
+        )
     return mirrors
 
 
@@ -170,12 +178,16 @@ async def _check_handover(mirror: Mirror, failure: Exception | None) -> None:
         )
     if theirs.mirror.role == Role.ROLE_SUPERSEDED and theirs.mirror.peer != settings.successor:
         raise refusal(f"the source of {mirror.name} already has the successor {theirs.mirror.peer}")
+    mirror.storing = [each.name for each in theirs.consumers if each.stores]
     is_writable = theirs.mirror.role != Role.ROLE_SUPERSEDED
     if is_writable and (job := await Jobs(mirror.source.client).live_rollout(mirror.name)):
         raise refusal(
             f"rollout {job.name} has not ended at the source, and no job would stop or undo it here. First"
             f" run `holdfast rollout abort {job.name} -n {mirror.name}` or `undo` there"
         )
+    if why := await unstored(mirror.source):
+        state = "" if is_writable else ". The source refuses writes until you repeat this command"
+        raise refusal(f"{why}{state}")
 
 
 # ---- steps ----
@@ -187,8 +199,11 @@ async def _hand_over(mirrors: list[Mirror]) -> None:
     try:
         await for_all(map(_fence, mirrors))
         await for_all(map(_drain, mirrors))
-    except HoldfastError as problem:
-        if problem.field == "role":  # so to give up would open both sides
+        await for_all(map(_wait_until_stored, mirrors))
+    except (HoldfastError, UnfinishedError) as problem:
+        if (
+            isinstance(problem, HoldfastError) and problem.field == "role"
+        ):  # so to give up would open both sides
             raise ProcedureError(f"another command is at work: {problem}. Run this one again") from None
         names = " ".join(each.name for each in mirrors)
         raise UnfinishedError(
@@ -203,6 +218,12 @@ async def _drain(mirror: Mirror) -> None:
     assert mirror.source is not None, "it was checked"
     assert mirror.stored is not None, "it was checked"
     await Pages(mirror.source, mirror.here, mirror.stored.settings.pinned).drain()
+
+
+async def _wait_until_stored(mirror: Mirror) -> None:
+    assert mirror.source is not None, "it was checked"
+    if why := await unstored(mirror.source, is_fenced=True):
+        raise UnfinishedError(why)
 
 
 async def _fence(mirror: Mirror) -> None:

@@ -1,4 +1,4 @@
-"""Sets a mirror up, in either direction, and takes it down. See procedures.py.
+"""Sets a mirror up, in either direction. See procedures.py.
 
 All namespaces are checked before one is changed. Each step is safe to repeat, so the same command continues
 after an interruption.
@@ -21,7 +21,7 @@ from holdfast.v1.types_pb2 import Consumer
 
 from holdfast_worker.mirror.clusters import Clusters, Stored, check_level, for_all, refusal
 from holdfast_worker.mirror.side import KIND, Role, Settings, Side, consumer_in, lag_s
-from holdfast_worker.procedures import ProcedureError, RequestError
+from holdfast_worker.procedures import ProcedureError
 
 STEP_S: Final = 30.0
 """For a call that waits for all shards."""
@@ -43,6 +43,7 @@ class Asked(NamedTuple):
         queue_bytes: None: as before, or the default. The same holds for `fence_after_ms`.
         overwrite: the namespace here may have keys.
         reverses: the namespace here must be the old primary of the source.
+        needs_worker: if workers run, one of them must be able to take the job.
     """
 
     source: str
@@ -52,14 +53,7 @@ class Asked(NamedTuple):
     fence_after_ms: int | None
     overwrite: bool
     reverses: bool
-
-
-class Deleted(NamedTuple):
-    """A mirror that has ended."""
-
-    namespace: str
-    source: str
-    queue_dropped: bool
+    needs_worker: bool = False
 
 
 class _Pair(NamedTuple):
@@ -148,6 +142,9 @@ async def _checked(clusters: Clusters, name: str, asked: Asked) -> _Pair:
         raise refusal(f"another job has the mirror's name: run `holdfast job delete {name}/{KIND}`")
     if obstacle := _source_problem(pair, asked) or _own_problem(pair, asked):
         raise refusal(obstacle)
+    if asked.needs_worker:
+        job = Job(namespace=name, name=KIND, kind=KIND, destination=_destination(pair.stored, asked))
+        await clusters.tracker.check_can_run(job)
     consumer = Consumer(name=pair.consumer, copies=True, starts_over=True)
     await source.admin.set_namespace(SetNamespaceRequest(name=name, set_consumer=consumer, dry_run=True))
     if pair.ours is not None and not asked.overwrite and not pair.is_following:
@@ -273,13 +270,16 @@ async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save
         await here.client.changes.drop(old.name, discard=True, timeout_s=STEP_S)
 
 
+def _destination(stored: Stored | None, asked: Asked) -> str:
+    if stored and stored.settings.source == asked.source and not asked.is_destination_chosen:
+        return stored.entry.job.destination
+    return asked.destination
+
+
 async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked) -> Job:
     mirror = (await pair.here.status()).mirror
     stored = await clusters.job(pair.here.namespace)  # a namespace that was created has lost the earlier one
     kept_ms = stored.settings.fence_after_ms if stored and pair.is_following else 0
-    destination = asked.destination
-    if stored and stored.settings.source == asked.source and not asked.is_destination_chosen:
-        destination = stored.entry.job.destination
     settings = Settings(
         source=asked.source,
         cluster_id=pair.source.cluster_id,
@@ -290,49 +290,9 @@ async def _store_job(clusters: Clusters, pair: _Pair, asked: Asked) -> Job:
         fence_after_ms=asked.fence_after_ms or kept_ms or pair.lease_ms,  # a lease must be renewed
         source_home=pair.theirs.home,
     )
-    fields: dict[str, Any] = {"settings": asdict(settings), "destination": destination}
+    fields: dict[str, Any] = {"settings": asdict(settings), "destination": _destination(stored, asked)}
     if stored is not None:
         return (await clusters.jobs.change(stored.entry.job, paused=False, **fields)).job
     return (
         await clusters.jobs.create(Job(namespace=pair.here.namespace, name=KIND, kind=KIND, **fields))
     ).job
-
-
-# ---- the end of a mirror ----
-
-
-async def delete(
-    clusters: Clusters, names: tuple[str, ...], source: str | None, *, force: bool
-) -> list[Deleted]:
-    """source: its name, if not as at the creation. force: also if it does not answer."""
-    found = [await clusters.job(name) for name in names]
-    if missing := [name for name, stored in zip(names, found, strict=True) if stored is None]:
-        raise refusal(f"there is no job of a mirror for {', '.join(missing)}")
-    return [await _delete(clusters, stored, source, force=force) for stored in found if stored]
-
-
-async def _delete(clusters: Clusters, stored: Stored, given: str | None, *, force: bool) -> Deleted:
-    job, settings = stored.entry.job, stored.settings
-    is_dropped = False
-    try:
-        source = await clusters.source(given or settings.source, job.namespace)
-        found = await source.describe()
-        await clusters.jobs.change(job, paused=True)  # or it would renew the fence
-        await clusters.jobs.wait(job, lambda entry: entry.phase == "paused", STEP_S)
-        role = found.mirror.role if found and found.mirror.peer == settings.successor else None
-        if role == Role.ROLE_LEASED:
-            await source.set_successor("", timeout_s=STEP_S)
-        # An old primary keeps its queue, from which `reverse` learns what was not mirrored.
-        if role != Role.ROLE_SUPERSEDED and consumer_in(found, settings):
-            await source.client.changes.drop(settings.consumer, discard=True, timeout_s=STEP_S)
-            is_dropped = True
-    except (HoldfastError, RequestError) as problem:
-        if not force:
-            advice = "Name the source with --from, or add --force"
-            raise ProcedureError(
-                f"the mirror of {job.namespace} is not deleted: {problem}. {advice}"
-            ) from None
-        clusters.note(f"warning: the source keeps consumer {settings.consumer} of {job.namespace}: {problem}")
-    await clusters.jobs.delete(job)
-    clusters.note(f"{job.namespace} no longer follows {settings.source}; its keys stay")
-    return Deleted(job.namespace, settings.source, is_dropped)

@@ -15,18 +15,17 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-import msgspec
 from holdfast._admin.clients import cluster_of
-from holdfast._admin.jobs import Jobs
 from holdfast.changes import Change, ChangePage, Consumer, Refusals, Round
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_worker.destinations import Database
-from holdfast_worker.run import RetryError, Run, StoppedError
+from holdfast_worker.run import RetryError, Run
+from holdfast_worker.write_behind.claim import Claim, undecided
 from holdfast_worker.write_behind.delivery import Delivery, outages_pass
 from holdfast_worker.write_behind.dialect import Refusal, Stage, Unusable
-from holdfast_worker.write_behind.position import Position
-from holdfast_worker.write_behind.settings import Settings, State
+from holdfast_worker.write_behind.mapping import RISKS
+from holdfast_worker.write_behind.settings import MARKS_LEVEL, Settings
 from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
 
@@ -51,12 +50,7 @@ async def work(run: Run) -> None:
     except HoldfastError as problem:
         if problem.reason not in _GAPS:
             raise
-        raise _undecided(run, _GAPS[problem.reason]) from None
-
-
-def _undecided(run: Run, why: str) -> StoppedError:
-    command = f"holdfast write-behind resolve {run.job.path} --trust cache|database|both"
-    return StoppedError(f"{why}. Say which side is right: {command}")
+        raise undecided(run, _GAPS[problem.reason]) from None
 
 
 class WriteBehind:
@@ -66,13 +60,13 @@ class WriteBehind:
         assert isinstance(run.destination, Database), "kinds.py says so"
         self._run, self._changes = run, run.client.changes
         self._settings = settings = run.settings(Settings)
-        self._state = msgspec.convert(run.state, State)
         prefix = settings.prefix_bytes
         self._consumer = Consumer(run.job.consumer, settings.consumer_id, settings.incarnation, prefix)
         # A table that is dropped later is not created again: its rows would be missing without a word.
-        creates = settings.creates_table and self._state.term != settings.term
+        creates = settings.creates_table and run.state.get("term") != settings.term
         self._table = Table(run.destination.url, settings.mapping, prefix, creates=creates)
         self._storing = Storing(self._table, settings.copy)
+        self._claim = Claim(run, settings, self._consumer, self._storing)
         self._delivery = Delivery(run.client, self._consumer, self._storing, self._store)
         self._figures: dict[str, object] = {}
         self._works_at = math.inf
@@ -81,13 +75,15 @@ class WriteBehind:
         await self._storing.close()
 
     async def run(self) -> None:
-        await self._changes.take(self._consumer, limit=1)  # only to see that the queue has no gap
-        await self._claim()
+        await self._claim.make()
+        self._state, handle = self._claim.state, partial(self._claim.handle, self._hand_in)
         self._works_at = time.monotonic() + DOUBT_S
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(
-                    self._changes.follow(self._consumer, self._hand_in, on_round=self._on_round, lease_s=None)
+                    self._changes.follow(
+                        self._consumer, handle, on_round=self._on_round, empty=True, lease_s=None
+                    )
                 )
                 tasks.create_task(self._delivery.store_pages())
                 tasks.create_task(self._delivery.retry_refused())
@@ -95,52 +91,6 @@ class WriteBehind:
                 tasks.create_task(self._report_figures())
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
-
-    # ---- the claim ----
-
-    async def _claim(self) -> None:
-        settings = self._settings
-        seen = await self._storing.call(self._table.open)
-        if self._state.term == settings.term:
-            self._check_continuity(seen)
-        elif seen is not None and seen.term != settings.term:
-            await self._check_is_free(seen)
-        await self._storing.call(partial(self._table.claim, seen, self._run.job.path, settings.term))
-        if self._state.term != settings.term:
-            if settings.copy == "overwrite":  # only now: a worker of the term before would skip the copy
-                await self._changes.create(
-                    self._consumer.name, prefix=self._consumer.prefix, stores=True,
-                    copy_number=settings.copy_number,
-                )  # fmt: skip
-            self._state = State(term=settings.term, is_copying=settings.copy != "none")
-            await self._save()
-
-    def _check_continuity(self, seen: Position | None) -> None:
-        table, reached = self._settings.mapping.label, self._state.position
-        if seen is None:
-            why = f"the database has no position row for table {table}: it is another one, or was restored"
-        elif seen.term != self._settings.term:
-            why = f"table {table} was taken over by job {seen.job} of another cluster, or was restored"
-        elif seen.position < reached:
-            why = (
-                f"the database has lost transactions: it is at position {seen.position}, and was at {reached}"
-            )
-        else:
-            return
-        raise _undecided(self._run, why)
-
-    async def _check_is_free(self, seen: Position) -> None:
-        """Keys of two jobs could name the same row."""
-        namespace, _, name = seen.job.partition("/")
-        other = await Jobs(self._run.client).get(namespace, name)
-        if other is not None and other.job.settings.get("term") == seen.term:
-            table = self._settings.mapping.label
-            raise StoppedError(f"job {seen.job} writes table {table}, and a table can have only one job")
-
-    async def _save(self) -> None:
-        self._state.position = self._table.position
-        if (state := msgspec.to_builtins(self._state)) != self._run.state:
-            await self._run.save(state)
 
     # ---- pages ----
 
@@ -150,7 +100,8 @@ class WriteBehind:
 
     async def _store(self, changes: Sequence[Change], stages: Mapping[bytes, Stage]) -> dict[bytes, Refusal]:
         refusals = await self._storing.store(changes, stages)
-        await self._save()
+        self._claim.note_stored(each.key for each in changes if each.key not in refusals)
+        await self._claim.save()
         self._run.count(len(changes) - len(refusals))
         return refusals
 
@@ -158,17 +109,9 @@ class WriteBehind:
         if not ended.all_complete_ms:
             return
         self._delivery.order.tried_ms = ended.all_complete_ms
-        here = cluster_of(self._run.client)
-        self._table.position_row.notes = msgspec.structs.replace(
-            self._table.position_row.notes,
-            cluster=here.id,
-            incarnation=here.incarnation,
-            complete_ms=ended.all_complete_ms,
-        )
-        if self._state.is_copying:
+        if self._claim.note_round(ended.all_complete_ms):
             async with self._delivery.turn:
-                self._state.is_copying = False
-                await self._save()
+                await self._store((), {})  # writes the new notes, and saves the state
         self._works_at = 0
         self._report(done=None, total=None)
 
@@ -187,7 +130,16 @@ class WriteBehind:
 
     def _report(self, **figures: object) -> None:
         doing = "copying to" if self._state.is_copying else "storing in"
-        details = {"retried": self._delivery.retried, "unsafe": self._table.unsafe}
-        self._figures |= figures | {"details": {name: each for name, each in details.items() if each}}
+        unsafe = self._table.unsafe
+        if (
+            self._settings.mapping.accepts is None
+            and cluster_of(self._run.client).feature_level < MARKS_LEVEL
+        ):
+            unsafe = [*unsafe, f"{RISKS['old-level']}: run `holdfast cluster upgrade`"]
+        found = {"retried": self._delivery.retried, "unsafe": unsafe}
+        details: dict[str, object] = {name: each for name, each in found.items() if each}
+        self._figures |= figures | {
+            "details": details | {"complete_ms": self._table.position_row.complete_ms}
+        }
         if time.monotonic() >= self._works_at or (self._state.is_copying and self._run.items):
             self._run.report(doing=f"{doing} {self._settings.mapping.label}", **self._figures)

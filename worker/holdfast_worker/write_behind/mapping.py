@@ -13,6 +13,7 @@ DEVICE_FIELDS: Final = (*SECTIONS, "name", "delta", "created", "heard")
 TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "bytes")
 """For the columns of a table that the job creates."""
 RISKS: Final = {
+    "old-level": "below feature level 5, a write hides a queued removal, and an increment can reset its row",
     "missing-as-null": "a field that a value lacks or misspells empties its column",
     "untyped-key": "a key is stored as text, so it misses a row that has it as a number",
     "base64": "a string for a binary column is decoded as base64, and a text column gets bytes as base64",

@@ -11,16 +11,19 @@ See docs/design/positions.md.
 from __future__ import annotations
 
 import secrets
+from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 import msgspec
 import sqlalchemy as sql
 from holdfast._admin.clients import cluster_of
 from holdfast._admin.jobs import Jobs
+from holdfast._shared.jobs.records import Job
 from holdfast.client import Client
 
 from holdfast_worker.write_behind.dialect import Unusable
 from holdfast_worker.write_behind.order import Tries
+from holdfast_worker.write_behind.reach import Reach
 
 POSITIONS: Final = "holdfast_positions"
 _MOVED: Final = "the position row has changed: by another worker, or by a restore"
@@ -35,11 +38,16 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         cluster: the name of the job's cluster.
         incarnation: of that cluster.
         complete_ms: each change before this time of that cluster is stored, replaced or set aside.
+        job: see `identity`.
+        is_fenced: its namespace refuses writes, because a mirror may have taken over.
     """
 
     cluster: str = ""
     incarnation: int = 0
     complete_ms: int = 0
+    job: str = ""
+    is_fenced: bool = False
+    reach: Reach = Reach()
     tries: Tries = Tries()
 
 
@@ -58,6 +66,17 @@ class Position(NamedTuple):
     notes: Notes = Notes()
     marks: Marks = ()
 
+    @property
+    def owner(self) -> str:
+        """For people."""
+        notes = self.notes
+        if not notes.cluster:
+            return f"job {self.job} of an unknown cluster"
+        until = datetime.fromtimestamp(notes.complete_ms // 1000, UTC).isoformat().replace("+00:00", "Z")
+        return f"job {self.job} of cluster {notes.cluster}" + f" (complete until {until})" * bool(
+            notes.complete_ms
+        )
+
     async def lives(self, client: Client) -> bool | None:
         """Whether its job still exists. None: it is, or may be, a job of another cluster."""
         namespace, _, name = self.job.partition("/")
@@ -65,9 +84,17 @@ class Position(NamedTuple):
         if self.notes.incarnation and not is_here:
             return None
         found = await Jobs(client).get(namespace, name)
-        if found is not None and found.job.settings.get("term") == self.term:
+        if found is not None and (
+            found.job.settings.get("term") == self.term or identity(found.job) == self.notes.job
+        ):
             return True
         return False if is_here else None
+
+
+def identity(job: Job) -> str:
+    """Stays through a restore and a new term, but not if the job gets another table."""
+    mapping = job.settings.get("mapping", {})
+    return f"{job.id} {job.destination} {mapping.get('schema')}.{mapping.get('table')}"
 
 
 def positions_in(connection: sql.Connection, schema: str) -> dict[str, Position]:
@@ -84,6 +111,7 @@ class PositionRow:
         notes: what the next transaction writes. Any thread may replace them.
         position: as last committed.
         marks: as last committed.
+        complete_ms: that of the notes, as last committed.
     """
 
     def __init__(self, schema: str, table: str) -> None:
@@ -92,7 +120,7 @@ class PositionRow:
         self._is_ours = columns.table_name == table
         is_unchanged = columns.writer.startswith(self._writer), columns.position == sql.bindparam("before")
         self._update = sql.update(self._table).where(self._is_ours, *is_unchanged)
-        self.notes, self.position = Notes(), 0
+        self.notes, self.position, self.complete_ms = Notes(), 0, 0
         self.marks: Marks = ()
 
     def read(self, connection: sql.Connection) -> Position | None:
@@ -102,7 +130,7 @@ class PositionRow:
         return None if found is None else _position_of(found)
 
     def claim(self, connection: sql.Connection, seen: Position | None, job: str, term: str) -> None:
-        """Becomes the only writer, and keeps the notes and marks. seen: what `read` has returned."""
+        """Becomes the only writer, with its `notes`. The reach and the marks stay. seen: from `read`."""
         table, owner = self._table, {"job": job, "term": term}
         update = sql.update(table).where(self._is_ours)
         if seen is None:
@@ -112,7 +140,9 @@ class PositionRow:
             if not connection.execute(update.where(*continues), owner).rowcount:
                 raise Unusable(_MOVED)
         found = _position_of(connection.execute(sql.select(table).where(self._is_ours)).one())
-        self.position, self.notes, self.marks = found.position, found.notes, found.marks
+        self.position, self.marks = found.position, found.marks
+        is_same = seen is not None and seen.term == term and found.notes.job == self.notes.job
+        self.notes = found.notes if is_same else msgspec.structs.replace(self.notes, reach=found.notes.reach)
         connection.execute(update, {"writer": self._text(self.marks)})
 
     def advance(self, connection: sql.Connection, *, has_rows: bool) -> None:
@@ -124,13 +154,14 @@ class PositionRow:
         self._write(connection, self._written[0], self._written[0], marks)
 
     def committed(self) -> None:
-        self.position, self.marks = self._written
+        self.position, self.marks, self.complete_ms = self._written
 
     def _write(self, connection: sql.Connection, before: int, position: int, marks: Marks) -> None:
+        complete_ms = self.notes.complete_ms  # the text may have later notes
         step = {"before": before, "position": position, "writer": self._text(marks)}
         if not connection.execute(self._update, step).rowcount:
             raise Unusable(_MOVED)
-        self._written: tuple[int, Marks] = position, marks
+        self._written: tuple[int, Marks, int] = position, marks, complete_ms
 
     def _text(self, marks: Marks) -> str:
         return f"{self._writer} {msgspec.json.encode((self.notes, marks)).decode()}"

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
+from holdfast._admin.clients import cluster_of
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.text import bytes_text, count_text
@@ -14,9 +15,19 @@ from holdfast.changes import Consumer
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
 
-from holdfast_worker.procedures import FAILING, ProcedureError, RequestError, Tracker
-from holdfast_worker.write_behind.mapping import Mapping
-from holdfast_worker.write_behind.settings import KIND, Settings, new_term, prefix_text
+from holdfast_worker.procedures import FAILING, ObstacleError, ProcedureError, RequestError, Tracker
+from holdfast_worker.write_behind.mapping import RISKS, Mapping
+from holdfast_worker.write_behind.settings import (
+    FORMAT,
+    KIND,
+    MARKS_LEVEL,
+    Past,
+    Settings,
+    State,
+    Winner,
+    new_term,
+    prefix_text,
+)
 
 CONSUMER_NAME_MAX: Final = 64
 
@@ -29,6 +40,7 @@ class Request:
         copy: also the keys that exist.
         queue_bytes: None: as before, or the default.
         waits: until a worker has tried the job.
+        takes_over: see `Settings`.
     """
 
     mapping: Mapping
@@ -37,11 +49,13 @@ class Request:
     creates_table: bool
     queue_bytes: int | None
     waits: bool
+    takes_over: bool = False
 
 
 async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     """Creates the job's consumer, then the job. One that fails before it has written is deleted again."""
     client, jobs = tracker.client_for(job), tracker.jobs
+    await _check(tracker, job, request)
     name = f"{KIND}.{job.name if len(KIND + job.name) < CONSUMER_NAME_MAX else job.id}"
     old = await _consumer(client, name)  # of a job that was lost: it may have writes
     copies = request.copy or bool(old and old.copies)
@@ -51,10 +65,13 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     settings = Settings(
         mapping=request.mapping, prefix=prefix_text(request.prefix), consumer_id=consumer.id,
         incarnation=consumer.incarnation, queue_bytes=request.queue_bytes,
-        copy="careful" if request.copy else "none", creates_table=request.creates_table,
+        copy="careful" if request.copy else "none", creates_table=request.creates_table, is_new=True,
+        takes_over=request.takes_over, past=Past(consumer_id=old.id) if old else None,
     )  # fmt: skip
     try:
-        entry = await jobs.create(msgspec.structs.replace(job, consumer=name, settings=_plain(settings)))
+        found = [each async for each in client.scan(prefix=request.prefix, limit=1, keys_only=True)]
+        settings = msgspec.structs.replace(settings, begins_empty=not found)
+        entry = await jobs.create(job, consumer=name, settings=_plain(settings), format=FORMAT)
     except HoldfastError as problem:
         advice = f"Run the command again, or `holdfast consumer drop {name} -n {job.namespace}`"
         raise ProcedureError(f"{problem}. Its queue exists. {advice}", problem) from None
@@ -68,11 +85,23 @@ async def create(tracker: Tracker, job: Job, request: Request) -> Entry:
     return entry
 
 
+async def _check(tracker: Tracker, job: Job, request: Request) -> None:
+    if cluster_of(tracker.client).feature_level == MARKS_LEVEL - 1 and not request.mapping.allows(
+        "old-level"
+    ):
+        raise ObstacleError(
+            f"{RISKS['old-level']}: run `holdfast cluster upgrade`, or add --accept old-level"
+        )
+    if request.waits:
+        await tracker.check_can_run(msgspec.structs.replace(job, format=FORMAT))
+
+
 async def replace(tracker: Tracker, job: Job, destination: str, request: Request) -> Entry:
     """The term stays, so the job stops if the table or the database is not the one that it has written."""
     client, settings = tracker.client_for(job), settings_of(job)
     if request.prefix != (prefix := settings.prefix_bytes):
         raise RequestError(f"job {job.path} has the prefix {bytes_text(prefix)!r}, which cannot change")
+    await _check(tracker, msgspec.structs.replace(job, destination=destination), request)
     if request.copy:
         tracker.note(
             f"nothing is copied; for that, run `holdfast write-behind resolve {job.path} --trust cache`"
@@ -83,19 +112,23 @@ async def replace(tracker: Tracker, job: Job, destination: str, request: Request
         )
     settings = msgspec.structs.replace(
         settings, mapping=request.mapping, creates_table=request.creates_table,
-        queue_bytes=request.queue_bytes or settings.queue_bytes,
+        queue_bytes=request.queue_bytes or settings.queue_bytes, takes_over=request.takes_over,
     )  # fmt: skip
-    entry = await tracker.jobs.change(job, settings=_plain(settings), destination=destination)
+    entry = await tracker.jobs.change(job, settings=_plain(settings), destination=destination, format=FORMAT)
     return await tracker.restarted(job) if request.waits else entry
 
 
-async def resolve(tracker: Tracker, job: Job, trust: str, confirm: Callable[[str], None]) -> Entry:
-    """Begins a new term. trust: the side that is right: cache, database or both.
+async def resolve(
+    tracker: Tracker, job: Job, trust: str, confirm: Callable[[str], None], *, unclear: Winner | None = None,
+    takes_over: bool = False,
+) -> Entry:  # fmt: skip
+    """Begins a new term. trust: the side that is right: cache, database, both, or for each key the newer.
 
     confirm: is told what will be deleted, and raises an exception unless that is wanted.
     """
     client, settings = tracker.client_for(job), settings_of(job)
     prefix, old = settings.prefix_bytes, await _consumer(client, job.consumer)
+    state = msgspec.convert(await tracker.jobs.state(job), State)
     if trust == "database":
         if settings.mapping.devices:
             raise RequestError("documents cannot be loaded from their rows: use --trust cache or both")
@@ -115,13 +148,28 @@ async def resolve(tracker: Tracker, job: Job, trust: str, confirm: Callable[[str
         tracker.note(f"deleted {count_text(await client.delete_range(prefix=prefix), 'key')}")
     elif trust == "both" and old is None:
         tracker.note("warning: the job had no queue, so keys that were written meanwhile are not stored")
-    elif trust == "both" and (await tracker.jobs.state(job)).get("is_copying"):
+    elif trust == "both" and state.is_copying:
         tracker.note("warning: the job's copy had not ended, and its remaining keys are not stored")
+    past = _past(settings, state, has_queue=old is not None) if trust == "newer" else None
+    copy = settings.copy if past and (state.is_copying or state.term != settings.term) else "none"
     settings = msgspec.structs.replace(
         settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
-        copy="overwrite" if trust == "cache" else "none", copy_number=consumer.copy_number + 1,
+        copy="overwrite" if "cache" in (trust, unclear) else copy, copy_number=consumer.copy_number + 1,
+        is_new=False, begins_empty=trust == "database", takes_over=takes_over, past=past, unclear=unclear,
+        restored=(),
     )  # fmt: skip
-    return await tracker.jobs.change(job, settings=_plain(settings), paused=False)
+    needed = FORMAT if past else job.format
+    return await tracker.jobs.change(job, settings=_plain(settings), paused=False, format=needed)
+
+
+def _past(settings: Settings, state: State, *, has_queue: bool) -> Past:
+    if not has_queue:  # so later writes cannot be told from the others
+        return Past()
+    if state.compares or (state.term != settings.term and (settings.past or settings.is_new)):
+        return settings.past if settings.past and not settings.restored else Past()
+    if state.term != settings.term:  # the queue may have had a gap before this term
+        return Past(consumer_id=settings.consumer_id)
+    return Past(settings.incarnation, settings.consumer_id, state.position, settings.restored)
 
 
 def settings_of(job: Job) -> Settings:

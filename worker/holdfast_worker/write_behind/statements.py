@@ -125,6 +125,22 @@ class Statements:
     def present(self, connection: sql.Connection, rows: Sequence[Row]) -> list[Row]:
         return self._where(connection, rows, self._exists(self._own))
 
+    def keys_after(
+        self, connection: sql.Connection, last: Sequence[Any], limit: int
+    ) -> list[tuple[Sequence[Any], Sequence[Any]]]:
+        """The keys of the next rows, each as the driver's values, which `last` takes, and as cells."""
+        stored = self._stored[: len(self._keys)]
+        pairs = zip(self._keys, stored, strict=True)
+        cells = [name if key.kind == "bytes" else self._dialect.spelled(key, name) for key, name in pairs]
+        names, mark = ", ".join(stored), "?" if connection.dialect.paramstyle == "qmark" else "%s"
+        conditions = [f"{name} IS NOT NULL" for name in stored]
+        conditions += [f"({names}) > ({', '.join([mark] * len(last))})"] if last else []
+        query = f"""
+            SELECT {names}, {", ".join(cells)} FROM {self._table} WHERE {" AND ".join(conditions)}
+            ORDER BY {names} LIMIT {mark}"""
+        found = connection.exec_driver_sql(query, (*last, limit))
+        return [(row[: len(stored)], row[len(stored) :]) for row in found]
+
     def locked(self, connection: sql.Connection, rows: Sequence[Row]) -> list[Row]:
         """Those that another transaction has locked. It locks the others."""
         if not rows or self._traits.has_policies:  # a row that may not be updated would look locked

@@ -68,7 +68,7 @@ class Storing:
         """
         table, rows = self.table, []
         refusals: dict[bytes, Refusal] = {}
-        for change in [each for each in changes if each.removed_at and _is_data(each)]:
+        for change in [each for each in changes if each.removed_at and is_data(each)]:
             if (key := change.key, change.removed_at) in table.marks:
                 continue
             if not table.mapping.only_updates:
@@ -134,7 +134,7 @@ class Storing:
         """Removals come first: they may free a unique value."""
         removals, rows, made = [], [], self.table.rows
         fresh = Stage.FRESH
-        for change in filter(_is_data, changes):
+        for change in filter(is_data, changes):
             key, value = change.key, change.value
             try:
                 if value is None and self.table.mapping.only_updates:
@@ -189,6 +189,6 @@ class Storing:
             self.table.close()
 
 
-def _is_data(change: Change) -> bool:
+def is_data(change: Change) -> bool:
     is_of_devices = change.key == SCHEMA_KEY or change.key.startswith(DELETED_PREFIX)
     return not is_of_devices and not (change.copied and change.key.startswith(_TAGS))

@@ -125,6 +125,18 @@ class Table:
         self._check_risks(jobs)
         return now_ms, {name: each for name, each in jobs.items() if each and name != self.neighbours.own}
 
+    @contextlib.contextmanager
+    def reading(self) -> Iterator[sql.Connection]:
+        """A transaction for queries. Raises Rejected if the database cannot read a cell that it was given."""
+        what = f"cannot read table {self.mapping.label}"
+        with self._naming_the_cause(what), self._transaction(writes=False) as connection:
+            try:
+                yield connection
+            except sql.exc.DBAPIError as problem:
+                if refusal := self._dialect.refusal(problem.orig, frozenset()):
+                    raise Rejected(refusal) from None
+                raise
+
     def store(self, rows: Sequence[Row]) -> Refused:
         """One transaction. Returns the rows that it has left out. Raises Rejected.
 

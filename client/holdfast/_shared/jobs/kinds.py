@@ -22,7 +22,7 @@ class Kind(NamedTuple):
 
 
 KINDS: Final = {
-    "write-behind": Kind("holdfast_worker.write_behind.job", "database"),
+    "write-behind": Kind("holdfast_worker.write_behind.job", "database", format=2),
     "rollout": Kind("holdfast_worker.rollout.job"),
     "mirror": Kind("holdfast_worker.mirror.job", "cluster", deleted_by="holdfast mirror delete"),
     "mqtt": Kind("holdfast_worker.mqtt.job", "broker"),

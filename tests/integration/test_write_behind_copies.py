@@ -1,0 +1,287 @@
+"""Two clusters with a worker each, and one SQLite file: whose a table is, and which side is newer."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import shutil
+import sys
+from contextlib import ExitStack, closing
+
+import holdfast
+import pytest
+from click.testing import CliRunner
+from holdfast._shared.job_keys import WORKERS
+from holdfast_chaos.regions import books
+from holdfast_chaos.regions.judge import Observed
+from holdfast_cli.app import root
+from holdfast_worker import procedures
+
+from tests import warm
+from tests.integration.process_cluster import ProcessCluster, eventually
+from tests.integration.test_write_behind import EAGER_WORKER
+from tests.release.working import other_cluster, sql
+
+
+class Region:
+    def __init__(self, name, cluster, home):
+        self.name, self.cluster, self.home, self.worker = name, cluster, home, None
+
+    def __call__(self, line, fails=False):
+        """Returns all that the command prints."""
+        environment = {"HOLDFAST_CONFIG": str(self.home / "contexts.toml"), "HOLDFAST_TIMEOUT": "30s"}
+        words = [*shlex.split(line), "--endpoints", self.cluster.endpoints]
+        done = CliRunner().invoke(root, words, env=environment, catch_exceptions=False)
+        assert bool(done.exit_code) == fails, f"{line}: {done.output}"
+        return done.output
+
+    def start_worker(self, other):
+        words = ["worker", "--endpoints", self.cluster.endpoints, "--http", "127.0.0.1:0"]
+        words += [
+            "--database",
+            f"db=sqlite:///{self.home}/rows.db",
+            "--cluster",
+            f"{other.name}={other.cluster.endpoints}",
+        ]
+        self.worker = warm.Popen([sys.executable, "-c", EAGER_WORKER, *words], imports=warm.WORKER)
+        eventually(self._has_worker, "the worker has started")
+
+    def _has_worker(self):
+        try:
+            with self.client("holdfast.jobs") as jobs:
+                return bool(list(jobs.scan(prefix=WORKERS)))
+        except holdfast.HoldfastError:
+            return False
+
+    def stop_worker(self):
+        with self.worker:
+            self.worker.terminate()
+
+    def client(self, namespace):
+        return holdfast.connect_blocking(self.cluster.endpoints, namespace=namespace, timeout_s=60)
+
+    def create(self, name, options="", fails=False):
+        return self(
+            f"write-behind create {name} -n {name} --to db --table {name} --create-table {options}", fails
+        )
+
+    def write(self, name, waits=True, **values):
+        with self.client(name) as client:
+            for key, value in values.items():
+                client.remove(key) if value is None else client.put(key, value)
+                if waits:
+                    client.changes.wait(key)
+
+    def keys(self, name):
+        with self.client(name) as client:
+            return {item.key.decode(): item.value.decode() for item in client.scan()}
+
+    def rows(self, name):
+        return dict(sql(self.home / "rows.db", f"SELECT * FROM {name}"))
+
+
+@pytest.fixture(scope="module")
+def regions(tmp_path_factory):
+    home = tmp_path_factory.mktemp("copies")
+    sql(home / "rows.db", "PRAGMA journal_mode = WAL")
+    with ExitStack() as stack:
+        eu = Region("eu", stack.enter_context(closing(ProcessCluster(home / "eu", nodes=1))), home)
+        us = Region("us", stack.enter_context(closing(other_cluster(home / "us"))), home)
+        for here, other in ((eu, us), (us, eu)):
+            here.cluster.start(init=True)
+            here(f"context add {here.name}")
+            here.start_worker(other)
+            stack.callback(here.stop_worker)
+        yield eu, us
+
+
+def test_the_table_of_a_job_in_another_cluster_is_taken_only_on_request(regions):
+    """Also while that job is paused. Nothing says which side is newer then, so a copy asks."""
+    eu, us = regions
+    for each in regions:
+        each("namespace create owned")
+    eu.create("owned")
+    eu.write("owned", a="real")
+    us.write("owned", waits=False, a="test")
+    eu("job pause owned --wait 30s")
+    assert "job owned/owned of cluster test" in us.create("owned", "--copy", fails=True)
+    assert "write-behind" not in us("consumer list -n owned")
+    eu("job resume owned")
+    eu.write("owned", b="real")
+
+    assert "a: it differs" in us.create("owned", "--copy --take-over", fails=True)
+    us("write-behind resolve owned -n owned --unclear database")
+    assert (us.rows("owned"), us.keys("owned")) == ({"a": "real", "b": "real"}, {})
+    assert "--take-over" in eu("write-behind resolve owned --trust cache", fails=True)
+
+
+def test_a_destination_that_no_worker_has_leaves_no_queue(regions, monkeypatch):
+    """It would fill up, and stop the writes."""
+    eu, us = regions
+    monkeypatch.setattr(procedures, "NOTICE_S", 0)
+    eu("namespace create typo")
+    assert "no destination 'bd'" in eu.create("typo", "--to bd", fails=True)
+    assert "no destination 'ue'" in us("mirror create typo --from eu --destination ue", fails=True)
+    with eu.client("typo") as client:
+        assert client.changes.list() == []
+
+
+@pytest.mark.slow
+def test_no_row_goes_back_and_no_mirrored_write_is_missing_on_the_way_there_and_back(regions):
+    """The steps of `make example-regions`."""
+    (eu, us), seen = regions, Observed()
+    named = {"eu": eu, "us": us}
+
+    async def perform():
+        async def command(region, line, fails):
+            await asyncio.to_thread(named[region], line.replace("--timeout 2s", ""), fails)
+
+        async def connect(region):
+            return await holdfast.connect(
+                named[region].cluster.endpoints, namespace=books.NAMESPACE, timeout_s=60
+            )
+
+        steps = books.Books(eu.home / "rows.db", command, connect, seen)
+        await steps.set_up()
+        await steps.drift_apart()
+        await asyncio.to_thread(eu.stop_worker)
+        await steps.promote()
+        await asyncio.to_thread(eu.start_worker, us)
+        await steps.delete_old_jobs()
+        await steps.go_back()
+
+    asyncio.run(perform())
+    assert list(seen.differences.values()) == [[]] * 4
+
+
+@pytest.mark.slow
+def test_a_copy_beside_its_living_source_does_not_take_the_table_and_knows_of_a_removal(regions):
+    """The removal came after the promotion, and before the job."""
+    eu, us = regions
+    eu("namespace create apart")
+    eu.create("apart")
+    eu.write("apart", a="1", b="1")
+    us("mirror create apart --from eu")
+    us("mirror delete apart")
+    us("mirror promote apart --force")
+    us.write("apart", waits=False, a=None)
+    assert "which is running" in us.create("apart", fails=True)
+    assert "a: it has a row" in us.create("apart", "--take-over", fails=True)
+
+
+@pytest.mark.slow
+def test_a_restored_database_gets_the_later_writes(regions):
+    """A row that another program has changed stays, because its key has no later write."""
+    eu, _ = regions
+    file = eu.home / "rows.db"
+    eu("namespace create older")
+    eu.create("older")
+    eu.write("older", edited="1", changed="1", removed="1")
+    [(writer, position)] = sql(
+        file, "SELECT writer, position FROM holdfast_positions WHERE table_name = 'older'"
+    )
+    eu.write("older", changed="2", removed=None)
+    eu("job pause older --wait 30s")
+    sql(file, "REPLACE INTO older VALUES ('edited', 'by hand'), ('changed', '1'), ('removed', '1')")
+    sql(
+        file,
+        f"UPDATE holdfast_positions SET writer = '{writer}', position = {position}"
+        " WHERE table_name = 'older'",
+    )
+
+    assert "removed: it has a row" in eu("write-behind resolve older", fails=True)
+    eu.write("older", waits=False, removed=None)
+    eu("write-behind resolve older")
+    assert eu.rows("older") == {"edited": "by hand", "changed": "2"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line", ["mirror delete {name} --force", "consumer drop {queue} -n {name} --discard"]
+)
+def test_a_source_that_ends_its_mirror_accepts_writes_and_the_advice_to_the_copy_works(regions, line):
+    """Its lease would run out."""
+    eu, us = regions
+    name = line.split()[0]
+    eu(f"namespace create {name}")
+    us(f"mirror create {name} --from eu --fence-after 1m")
+    eventually(lambda: "mirrored to" in eu(f"namespace show {name}"), "the source has the lease")
+    with eu.client(name) as client:
+        eu(line.format(name=name, queue=client.changes.list()[0].name))
+    eventually(lambda: "mirrored to" not in eu(f"namespace show {name}"), "the lease is lifted")
+    us(f"mirror delete {name}")
+    advice = us(f"mirror status {name}", fails=True).split("`holdfast ")[-1].split("`")[0]
+    us(f"{advice.replace('SOURCE', 'eu')} --save {us.home}")
+    us(f"mirror delete {name}")
+
+
+@pytest.mark.slow
+def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path):
+    """One table is ahead of the backup, and one behind it. Later writes are newer than both."""
+    with ExitStack() as stack:
+        old, new = (
+            Region(name, stack.enter_context(closing(ProcessCluster(tmp_path / name, nodes=1))), tmp_path)
+            for name in ("old", "new")
+        )
+        old.cluster.start(init=True)
+        new.cluster.start(init=True)
+        old.start_worker(new)
+        stack.callback(old.stop_worker)
+        for name in books.TABLES:
+            old(f"namespace create {name} --hashed --shards 2")
+            old.create(name)
+            old.write(name, changed="1", other="1", later="1")
+        old("job pause behind --wait 30s")
+        old.write("behind", waits=False, changed="2", added="2")
+        old(f"backup create {tmp_path}/backups")
+        old.write("ahead", changed="2", other=None)
+        old.stop_worker()
+
+        new(f"backup restore {tmp_path}/backups --other-cluster")
+        new.start_worker(old)
+        stack.callback(new.stop_worker)
+        for name in books.TABLES:
+            new.write(name, waits=False, later="3")
+            new(f"write-behind resolve {name}")
+        assert (new.rows("ahead"), new.keys("ahead")) == ({"changed": "2", "later": "3"}, {"later": "3"})
+        assert new.rows("behind") == {"changed": "2", "other": "1", "added": "2", "later": "3"}
+
+
+@pytest.mark.slow
+def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path):
+    """The survivor has the disk of a moment at which a write was queued. The table has a later one."""
+    with closing(ProcessCluster(tmp_path / "nodes", nodes=2)) as cluster, ExitStack() as stack:
+        here, node, data = Region("here", cluster, tmp_path), cluster.nodes[1], cluster.home / "node-1/data"
+        cluster.start(init=True)
+        here.start_worker(here)
+        stack.callback(here.stop_worker)
+        here("namespace create t")
+        here.create("t")
+        here.write("t", removed="1", kept="1", later="1")
+        here("job pause t --wait 30s")
+        here.write("t", waits=False, queued="1")
+        node.kill()
+        shutil.copytree(data, tmp_path / "disk")
+        node.start()
+        cluster.wait_ready()
+        here("job resume t")
+        here.write("t", queued="2", removed=None)
+        here.stop_worker()
+        for each in cluster.nodes.values():
+            each.kill()
+        shutil.rmtree(data)
+        (tmp_path / "disk").rename(data)
+        node.start()
+
+        def plan():
+            done = CliRunner().invoke(root, ["recover", "plan", "-o", "json", "--endpoints", node.address])
+            return json.loads(done.stdout or "{}").get("plan")
+
+        eventually(plan, "the survivor misses its majority")
+        here(f"recover apply {plan()} --confirm-off 2")
+        here.start_worker(here)
+        here.write("t", waits=False, later="3")
+        here("write-behind resolve t")
+        assert here.rows("t") == {"queued": "2", "kept": "1", "later": "3"}
+        assert here.keys("t") == {"kept": "1", "later": "3"}

@@ -1,0 +1,80 @@
+"""Waits until the databases behind a source have its writes. Their queues do not move with a handover."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Final
+
+from holdfast._admin.jobs import POLL_S, Jobs
+from holdfast._shared.jobs.entries import Entry
+from holdfast._shared.retry import NOT_YET
+from holdfast._shared.text import bytes_text
+from holdfast.changes import ChangePage, Consumer
+from holdfast.errors import DeadlineError, RefusedError
+
+from holdfast_worker.mirror.side import Side
+
+STORE_S: Final = 30.0
+"""For each consumer."""
+
+
+async def unstored(source: Side, *, is_fenced: bool = False) -> str:
+    """Why a database lacks writes; empty: none does. Before the fence, a consumer need only keep up."""
+    for consumer in await source.client.changes.list():
+        if consumer.stores and (why := await _unstored(source, consumer, is_fenced=is_fenced)):
+            return f"at the source of {source.namespace}, {why}"
+    return ""
+
+
+async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str:
+    deadline, first = time.monotonic() + STORE_S, None
+    while True:
+        queued = await _first_page(source, consumer, refused=False)
+        refused = (await _first_page(source, consumer, refused=True)).changes
+        first = first or queued
+        entries = await Jobs(source.client).entries(source.namespace)
+        entry = next((each for each in entries if each.job.consumer == consumer.name), None)
+        who = f"job {entry.job.path} ({entry.phase})" if entry else f"consumer {consumer.name}"
+        if refused and not refused[0].refusal.startswith(NOT_YET):
+            advice = "Write it again, or see `holdfast write-behind refused` there"
+            return f"{who} has refused the write of {bytes_text(refused[0].key[:80])}. {advice}"
+        is_empty = not (queued.changes or refused)
+        is_late = time.monotonic() >= deadline
+        # The next job learns from the table's position that nothing is missing, so that must be written too.
+        complete_ms = _complete_ms(entry)
+        is_noted = complete_ms is not None and complete_ms > first.complete_ms
+        if is_empty and (is_noted or complete_ms is None or is_late):
+            return ""
+        if not is_fenced and (
+            is_empty or is_noted or (complete_ms is None and await _keeps_up(source, first))
+        ):
+            return ""
+        if is_late or (entry and entry.phase in ("paused", "stopped")):
+            return f"{who} has writes in its queue that the database lacks. Let it store them, or delete it"
+        await asyncio.sleep(POLL_S)
+
+
+async def _keeps_up(source: Side, first: ChangePage) -> bool:
+    """For a consumer that reports no time: whether a change that was queued at first is stored now."""
+    try:
+        for change in first.changes:
+            await source.client.changes.wait(change.key, change.revision, timeout_s=1)
+    except (DeadlineError, RefusedError):
+        return False
+    return bool(first.changes)
+
+
+def _complete_ms(entry: Entry | None) -> int | None:
+    """None: no job reports it."""
+    progress = entry.progress if entry and entry.phase == "running" else None
+    return progress.details.get("complete_ms") if progress else None
+
+
+async def _first_page(source: Side, consumer: Consumer, *, refused: bool) -> ChangePage:
+    """The first that has a change, or else the last."""
+    start = b""
+    while True:
+        page = await source.client.changes.take(consumer, start=start, limit=1, refused=refused, peek=True)
+        if page.changes or not (start := page.next):
+            return page

@@ -1,0 +1,285 @@
+"""Makes a job the writer of its table, and keeps the position's notes true. See docs/design/positions.md.
+
+Invariants:
+- A table that another job may still write is taken only with `Settings.takes_over`.
+- The notes say that the table may have a page before it is stored, and that it has the page only afterwards.
+- The `Reach` of the former writer stays until the comparison and its copy have ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Final
+
+import msgspec
+from holdfast._admin.clients import cluster_of
+from holdfast._shared.text import bytes_text, count_text
+from holdfast.changes import ChangePage, Consumer, Refusals
+from holdfast.keys import KeyRange
+from holdfast.v1.types_pb2 import Mirror
+from msgspec.structs import replace
+
+from holdfast_worker.mirror.side import Side
+from holdfast_worker.run import Run, StoppedError
+from holdfast_worker.write_behind.ages import Ages, are_related
+from holdfast_worker.write_behind.comparing import UNCLEAR_MAX, Comparison, pages_of
+from holdfast_worker.write_behind.position import Notes, Position, identity
+from holdfast_worker.write_behind.reach import Reach
+from holdfast_worker.write_behind.reading import position_of
+from holdfast_worker.write_behind.settings import Settings, State
+from holdfast_worker.write_behind.storing import Storing
+
+STILL_S: Final = 3.0
+"""A job that runs changes its notes sooner."""
+LACKS_MAX: Final = 100
+SHOWN_CHARACTERS_MAX: Final = 1024
+
+
+def undecided(run: Run, why: str) -> StoppedError:
+    command = f"holdfast write-behind resolve {run.job.path} --trust newer"
+    return StoppedError(f"{why}. To compare keys and rows, and go on: {command}")
+
+
+class Claim:
+    """That of one call of `work`. Call `make` first."""
+
+    def __init__(self, run: Run, settings: Settings, consumer: Consumer, storing: Storing) -> None:
+        self._run, self._settings, self._consumer, self._storing = run, settings, consumer, storing
+        self._table, self._label = storing.table, settings.mapping.label
+        self.state = msgspec.convert(run.state, State)
+        self._comparison: Comparison | None = None
+        self._copied_ms = 0  # of the latest page of a copy
+        self._lacks: set[bytes] = set()
+        self._lacked: tuple[bytes, ...] | None = ()  # by the claim before, until a round has ended
+        self._reach = Reach(
+            term=settings.term, incarnation=settings.incarnation, consumer_id=settings.consumer_id,
+            namespace=run.job.namespace, prefix=settings.prefix,
+        )  # fmt: skip
+
+    async def make(self) -> None:
+        """Raises StoppedError, Unusable."""
+        settings, job, client = self._settings, self._run.job, self._run.client
+        self._first = await client.changes.take(self._consumer, limit=1)  # fails if the queue has a gap
+        found = await Side(client).describe()
+        self._promoted_from = 0
+        if found and found.mirror.role == Mirror.ROLE_PROMOTED:
+            self._promoted_from = found.mirror.incarnation
+        seen = await self._storing.call(self._table.open)
+        if self.state.term == settings.term:
+            self._check_continuity(seen)
+        elif seen is not None and seen.term != settings.term:
+            await self._check_is_free(seen)
+        self._table.position_row.notes = Notes(
+            cluster=cluster_of(client).id, incarnation=settings.incarnation, job=identity(job)
+        )
+        await self._storing.call(partial(self._table.claim, seen, job.path, settings.term))
+        before = self._table.position_row.notes.reach
+        if self.state.term != settings.term:
+            await self._begin_term(seen, before)
+        elif before.term == settings.term:
+            self._reach, self._lacked = before, before.lacks
+        if self.state.compares:
+            await self._compare(before)
+        async for page in pages_of(client, self._consumer, refused=True):
+            self._lacks.update(each.key for each in page.changes)
+        if self.state.whole != settings.layout:
+            self.state.whole = 0
+        self._publish()
+
+    async def save(self) -> None:
+        self.state.position = self._table.position
+        if (state := msgspec.to_builtins(self.state)) != self._run.state:
+            await self._run.save(state)
+
+    # ---- whose table it is ----
+
+    def _check_continuity(self, seen: Position | None) -> None:
+        table, reached = self._label, self.state.position
+        if seen is None:
+            why = f"the database has no position row for table {table}: it is another one, or was restored"
+        elif seen.term != self._settings.term:
+            why = f"table {table} was taken over by {seen.owner}, or was restored"
+        elif seen.position < reached:
+            why = (
+                f"the database has lost transactions: it is at position {seen.position}, and was at {reached}"
+            )
+        else:
+            return
+        raise undecided(self._run, why)
+
+    async def _check_is_free(self, seen: Position) -> None:
+        """Keys of two jobs could name the same row."""
+        job, client, notes = self._run.job, self._run.client, seen.notes
+        is_this_job = (notes.cluster, notes.job.partition(" ")[0]) == (cluster_of(client).id, job.id)
+        if is_this_job and notes.incarnation == self._settings.incarnation:
+            return
+        if lives := await seen.lives(client):
+            raise StoppedError(
+                f"job {seen.job} writes table {self._label}, and a table can have only one job"
+            )
+        if lives is False or self._settings.takes_over:
+            return
+        if not notes.incarnation and seen.term == self.state.term:
+            return
+        is_source = 0 < notes.incarnation == self._promoted_from and seen.job.startswith(f"{job.namespace}/")
+        why = "may still exist"
+        if is_source or is_this_job:
+            if is_source and notes.is_fenced:
+                return
+            await asyncio.sleep(STILL_S)
+            now = await self._storing.call(partial(position_of, self._table))
+            if now == seen or (is_source and now and now.notes.is_fenced):
+                return
+            why = "is running"
+        raise StoppedError(
+            f"table {self._label} belongs to {seen.owner}, which {why}. Check the destination. To stop that"
+            " job and take its table, repeat the command with --take-over"
+        )
+
+    # ---- which side is newer ----
+
+    async def _begin_term(self, seen: Position | None, before: Reach) -> None:
+        settings = self._settings
+        compares = settings.past is not None
+        if settings.is_new:
+            has_past = compares or settings.copy != "none" or bool(self._promoted_from)
+            compares = has_past and seen is not None and not self._is_own(before)
+            compares &= self._table.position > 0 or bool(before.term)
+        if settings.copy == "overwrite" and not compares:
+            await self._copy_again()  # only now: a worker of the term before would skip the copy
+        self.state = State(
+            term=settings.term, is_copying=compares or settings.copy != "none", compares=compares,
+            whole=settings.layout * settings.begins_empty,
+        )  # fmt: skip
+        await self.save()
+
+    async def _copy_again(self) -> None:
+        changes, name = self._run.client.changes, self._consumer.name
+        for each in await changes.list():
+            if each.id == self._consumer.id:
+                await changes.create(name, prefix=each.prefix, stores=True, copy_number=each.copy_number + 1)
+
+    def _is_of(self, reach: Reach, incarnation: int) -> bool:
+        wanted = incarnation, self._reach.namespace, self._reach.prefix
+        return (reach.incarnation, reach.namespace, reach.prefix) == wanted
+
+    def _is_own(self, reach: Reach) -> bool:
+        """Whether the keys have kept their revisions since."""
+        assert self._first.message is not None, "a node has sent it"
+        revision = self._first.message.revision
+        is_related = any(are_related(revision, part.high) for part in reach.parts)
+        return is_related and self._is_of(reach, self._settings.incarnation)
+
+    async def _ages(self, reach: Reach) -> Ages:
+        settings, past, client = self._settings, self._settings.past, self._run.client
+        is_same_queue = past is not None and past.consumer_id == settings.consumer_id and not past.restored
+        is_whole, copies = reach.whole == settings.layout, settings.copy != "none"
+        ages = partial(Ages, is_queue_newer=not is_same_queue, is_whole=is_whole, copies=copies)
+        if self._is_own(reach):
+            return ages(reach=reach, ranges=await self._revisions(), is_own=True, is_queue_newer=True)
+        if past is not None and self._is_of(reach, past.incarnation):
+            if past.restored:
+                return ages(reach=reach, ranges=past.restored)
+            if is_same_queue and reach.consumer_id == past.consumer_id:
+                return ages(reach=reach, is_confirmed=self._table.position >= past.position)
+        shards = (await Side(client).status()).ranges if self._promoted_from else ()
+        if not shards or not all(each.promoted_revision for each in shards):
+            return ages()
+        if not self._is_of(reach, self._promoted_from):
+            return ages() if reach.term else ages(promoted=max(each.promoted_revision for each in shards))
+        ranges: list[tuple[bytes, int | None]] = []
+        for shard in shards:
+            ranges += [(each.places.start, each.revision) for each in shard.parts] or [
+                (shard.places.start, None)
+            ]
+        return ages(
+            reach=reach, ranges=ranges, promoted=max(each.promoted_revision for each in shards),
+            has_removals=any(each.has_unstored_removals for each in shards),
+        )  # fmt: skip
+
+    async def _revisions(self) -> list[tuple[bytes, int | None]]:
+        """Of all shards, now."""
+        found: list[tuple[bytes, int | None]] = []
+        async for page in pages_of(self._run.client, self._consumer, refused=True):
+            found += [(span.start, revision) for span, revision in _spans(page)]
+        return found
+
+    async def _compare(self, before: Reach) -> None:
+        run, state = self._run, self.state
+        await self._copy_again()
+        found = Comparison(
+            run.client, self._consumer, self._storing, self._settings, await self._ages(before)
+        )
+        await found.compare_keys(lambda done: run.report(doing=f"comparing with {self._label}", done=done))
+        if not state.is_clear:  # or it would find the keys that it has deleted
+            await found.find_removals()
+        listed = sorted(found.unclear.items())[:UNCLEAR_MAX]
+        state.unclear = {bytes_text(key)[:SHOWN_CHARACTERS_MAX]: why for key, why in listed}
+        state.is_clear |= not listed
+        await self.save()
+        if listed:
+            count = "more than " * (len(found.unclear) > len(listed)) + count_text(len(listed), "key")
+            some = ", ".join(key[:40] for key in list(state.unclear)[:3]) + ", ..." * (len(listed) > 3)
+            raise StoppedError(
+                f"it cannot tell which side is right for {count} ({some}), and stores nothing. `holdfast"
+                f" write-behind resolve {run.job.path}` compares again and lists them. Before that, write or"
+                " remove each, or add --unclear cache|database"
+            )
+        state.newer = len(found.newer)
+        state.older += await found.delete_older()
+        self._comparison = found
+
+    # ---- the notes ----
+
+    async def handle(self, store: Callable[[ChangePage], Awaitable[Refusals]], page: ChangePage) -> Refusals:
+        """Stores a page, which may be empty."""
+        assert page.message is not None, "a node has sent it"
+        refusals: Refusals = {}
+        if page.changes or page.is_copy:
+            newest = max((each.revision for each in page.changes), default=0)
+            self._reach = self._reach.offered(page.places, page.message.revision, newest)
+            self._publish()
+            if self._comparison is not None:
+                page = dataclasses.replace(page, changes=self._comparison.to_store(page.changes))
+            if page.is_copy:
+                self._copied_ms = max(self._copied_ms, page.complete_ms)
+            refusals = await store(page)
+            self._lacks.update(refusals)
+        for span, revision in _spans(page):
+            self._reach = self._reach.stored(span, revision)
+        self._publish(is_fenced=page.message.is_fenced)
+        return refusals
+
+    def note_stored(self, keys: Iterable[bytes]) -> None:
+        """These keys are no longer set aside."""
+        if self._lacks:
+            self._lacks.difference_update(keys)
+
+    def note_round(self, complete_ms: int) -> bool:
+        """All ranges have ended a round. Returns whether the state must be saved."""
+        state, self._lacked = self.state, ()
+        # Only the next round proves that the last pages of a copy are confirmed, and will not come again.
+        if has_ended := state.is_copying and complete_ms > self._copied_ms:
+            state.is_copying, state.compares, state.whole = False, False, self._settings.layout
+            self._comparison = None
+        self._publish(complete_ms=complete_ms)
+        return has_ended
+
+    def _publish(self, **notes: object) -> None:
+        row = self._table.position_row
+        if not self.state.compares:
+            lacks = None
+            if self._lacked is not None and len(self._lacks) + len(self._lacked) <= LACKS_MAX:
+                lacks = tuple(self._lacks.union(self._lacked))
+            notes["reach"] = replace(self._reach, lacks=lacks, whole=self.state.whole)
+        row.notes = replace(row.notes, **notes)
+
+
+def _spans(page: ChangePage) -> list[tuple[KeyRange, int]]:
+    """The ranges that a page speaks for, each with the revision of its shard."""
+    assert page.message is not None, "a node has sent it"
+    skipped = [(KeyRange(each.places.start, each.places.end), each.revision) for each in page.message.skipped]
+    return [*skipped, (page.places, page.message.revision)]

@@ -1,0 +1,186 @@
+"""Compares the keys of a job with the rows of a table that has a past. See docs/design/positions.md.
+
+Invariant: nothing is stored meanwhile, and nothing is deleted while a key is unclear.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
+from typing import Any, Final, Literal
+
+from holdfast._admin.clients import map_of
+from holdfast._shared.cached_values import RESERVED
+from holdfast._shared.jobs.entries import decoded
+from holdfast._shared.protocol.arguments import Compare, Step
+from holdfast.changes import Change, ChangePage, Consumer
+from holdfast.client import Client
+from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
+
+from holdfast_worker.write_behind.ages import Ages, Current
+from holdfast_worker.write_behind.reading import Likeness, keys_after, likenesses
+from holdfast_worker.write_behind.settings import Settings
+from holdfast_worker.write_behind.storing import Storing, is_data
+
+UNCLEAR_MAX: Final = 200
+"""So many keys are listed."""
+STEP_KEYS: Final = 500
+_REMOVED: Final = "it has a row, and may have been removed"
+_CACHED: Final = "it may be a newer write, or only a cached copy of its row"
+_ONLY_HERE: Final = "the table is newer, but the key cannot be loaded from it"
+_DIFFERS: Final = "it differs from the table, and either may be newer"
+Verdict = Literal["store", "delete", "leave"]
+
+
+async def pages_of(client: Client, consumer: Consumer, *, refused: bool) -> AsyncIterator[ChangePage]:
+    """One round, which confirms nothing."""
+    start = b""
+    while True:
+        yield (page := await client.changes.take(consumer, start=start, refused=refused, limit=STEP_KEYS))
+        if not (start := page.next):
+            return
+
+
+class Comparison:
+    """The consumer must be at the start of a copy.
+
+    Attributes:
+        newer: the keys that the copy is to store, with their revisions.
+        older: the same for keys and queued changes that must not reach the table.
+        unclear: keys, with the reasons. The search ends beyond UNCLEAR_MAX.
+    """
+
+    def __init__(
+        self, client: Client, consumer: Consumer, storing: Storing, settings: Settings, ages: Ages
+    ) -> None:
+        self._client, self._consumer, self._storing, self._ages = client, consumer, storing, ages
+        self._mapping, self._winner = settings.mapping, settings.unclear
+        self._units = map_of(client).units_of(client.namespace)
+        self.newer: dict[bytes, int] = {}
+        self.older: dict[bytes, int] = {}
+        self.unclear: dict[bytes, str] = {}
+        self._queued: set[bytes] = set()
+        self._deletions: dict[bytes, int] = {}
+
+    async def compare_keys(self, on_page: Callable[[int], None]) -> None:
+        """on_page: is told how many keys are done."""
+        done = 0
+        for refused in (False, True):
+            async for page in pages_of(self._client, self._consumer, refused=refused):
+                await self._compare(list(filter(is_data, page.changes)))
+                on_page(done := done + len(page.changes))
+                if len(self.unclear) > UNCLEAR_MAX:
+                    return
+
+    async def _compare(self, changes: Sequence[Change]) -> None:
+        asked = []
+        for change in changes:
+            place = self._units.placed(change.key)
+            if _is_queued(change):
+                self._queued.add(change.key)
+                if (current := self._ages.of_queued(place, change)) is not Current.KEY:
+                    asked.append((change, current))
+            elif (current := self._ages.of_key(place, change)) is not Current.BOTH:
+                asked.append((change, current))
+        if not asked:
+            return
+        found = await self._storing.call(
+            partial(likenesses, self._storing.table, [each for each, _ in asked])
+        )
+        for (change, current), likeness in zip(asked, found, strict=True):
+            verdict = self._verdict(change, current, likeness)
+            if verdict == "store":
+                self.newer[change.key] = change.revision
+            elif verdict == "delete" or (_is_queued(change) and current is Current.ROW):
+                self.older[change.key] = change.revision
+            if verdict == "delete":
+                await self._note_deletion(change)
+
+    def _verdict(self, change: Change, current: Current, likeness: Likeness) -> Verdict:
+        if likeness == "same":
+            return "leave"
+        if (change.value or b"").startswith(RESERVED):  # of `Cached`, which loads it again
+            return "leave" if current is Current.KEY else "delete"
+        may_be_cached = change.ttl_ms and likeness == "other"
+        if likeness == "impossible" or (current is Current.KEY and not may_be_cached):
+            return "store"  # what is impossible is refused then, with its reason
+        if current is Current.ROW and self._can_be_loaded(change, likeness):
+            return "delete"
+        return self._in_doubt(change, current)
+
+    def _in_doubt(self, change: Change, current: Current) -> Verdict:
+        if self._winner == "database":
+            return "leave" if self._mapping.devices and not _is_queued(change) else "delete"
+        if self._winner == "cache":
+            return "store"
+        self.unclear[change.key] = {Current.KEY: _CACHED, Current.ROW: _ONLY_HERE}.get(current, _DIFFERS)
+        return "leave"
+
+    def _can_be_loaded(self, change: Change, likeness: Likeness) -> bool:
+        if self._mapping.devices:
+            return False
+        paths = [source.path for source in self._mapping.sources] or [()]
+        is_expendable = change.ttl_ms > 0 or likeness == "missing" or change.value is None
+        return is_expendable or _has_columns(decoded(change.value, Any), paths)
+
+    async def _note_deletion(self, change: Change) -> None:
+        if not _is_queued(change):
+            self._deletions[change.key] = change.revision
+        elif change.value is not None and not self._mapping.devices:
+            # A recovery renumbers the key, but not its change.
+            found = await self._client.get(change.key)
+            if found.value == change.value:
+                self._deletions[change.key] = found.revision
+
+    async def find_removals(self) -> None:
+        """Call it after `compare_keys`."""
+        span = self._units.places_of(KeyRange.of_prefix(self._consumer.prefix)) or EVERYWHERE
+        if self._winner or self._mapping.only_updates or not self._ages.may_have_removals(span):
+            return
+        last: Sequence[Any] | None = ()
+        while last is not None and len(self.unclear) <= UNCLEAR_MAX:
+            keys, last = await self._storing.call(partial(keys_after, self._storing.table, last, STEP_KEYS))
+            keys = [key for key in keys if key.startswith(self._consumer.prefix) and key not in self._queued]
+            keys = [key for key in keys if self._ages.may_be_removed(self._units.placed(key), key)]
+            for key, found in zip(keys, await self._client.get_many(keys), strict=True):
+                if found.value is None or found.value.startswith(RESERVED):
+                    self.unclear[key] = _REMOVED
+
+    async def delete_older(self) -> int:
+        """Returns how many keys. One that was written meanwhile stays."""
+        client, keys, count = self._client, list(self._deletions.items()), 0
+        for at in range(0, len(keys), STEP_KEYS):
+            some = keys[at : at + STEP_KEYS]
+            calls = (client.txn([Compare.revision(key, old)], [Step.delete(key)]) for key, old in some)
+            count += sum(map(bool, await asyncio.gather(*calls)))
+        async for page in pages_of(client, self._consumer, refused=True):
+            kept = {each.key: each.refusal for each in page.changes if not self._is_older(each)}
+            if len(kept) < len(page.changes):
+                await client.changes.confirm(page, kept)
+        return count
+
+    def to_store(self, changes: Sequence[Change]) -> tuple[Change, ...]:
+        """Those of a page that may reach the table."""
+        return tuple(
+            each._replace(copied=False)
+            for each in changes
+            if (self.newer.get(each.key) == each.revision if each.copied else not self._is_older(each))
+        )
+
+    def _is_older(self, change: Change) -> bool:
+        return self.older.get(change.key) == change.revision
+
+
+def _is_queued(change: Change) -> bool:
+    return bool(change.refusal) or not change.copied
+
+
+def _has_columns(value: object, paths: Sequence[tuple[str, ...]]) -> bool:
+    """Whether these paths of fields cover all of a JSON value."""
+    if () in paths:
+        return True
+    return isinstance(value, dict) and all(
+        _has_columns(field, [path[1:] for path in paths if path[0] == name]) for name, field in value.items()
+    )

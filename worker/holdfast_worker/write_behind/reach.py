@@ -1,0 +1,71 @@
+"""How far a table has come in each range of keys, in revisions. See docs/design/positions.md."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+import msgspec
+from holdfast.keys import KeyRange
+
+UNBOUNDED: Final = 2**63 - 1
+PARTS_MAX: Final = 256
+"""Beyond it neighbours are joined, which only widens their bounds."""
+START: Final = itemgetter(0)
+
+
+class Part(NamedTuple):
+    """From this place to the next part, the table has all changes up to `low`, and none after `high`."""
+
+    start: bytes = b""
+    low: int = 0
+    high: int = UNBOUNDED
+
+
+class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The first five fields say whose revisions these are.
+
+    Attributes:
+        whole: see `State`.
+        lacks: keys that are set aside, for which `low` does not hold. None: too many to name.
+    """
+
+    term: str = ""
+    incarnation: int = 0
+    consumer_id: int = 0
+    namespace: str = ""
+    prefix: str = ""
+    whole: int = 0
+    lacks: tuple[bytes, ...] | None = ()
+    parts: tuple[Part, ...] = (Part(),)
+
+    def at(self, place: bytes) -> Part:
+        return self.parts[bisect_right(self.parts, place, key=START) - 1]
+
+    def offered(self, span: KeyRange, revision: int, newest: int) -> Reach:
+        """Before a page is stored. newest: the highest revision of its changes."""
+        return self._with(span, lambda low, high: (low, revision if high == UNBOUNDED else max(high, newest)))
+
+    def stored(self, span: KeyRange, revision: int) -> Reach:
+        """After a page, also an empty one."""
+        return self._with(
+            span, lambda low, high: (max(low, revision), revision if high == UNBOUNDED else high)
+        )
+
+    def _with(self, span: KeyRange, change: Callable[[int, int], tuple[int, int]]) -> Reach:
+        parts = list(self.parts)
+        for bound in span:
+            if (part := self.at(bound)).start != bound:
+                parts.insert(bisect_left(parts, bound, key=START), part._replace(start=bound))
+        first = bisect_left(parts, span.start, key=START)
+        end = bisect_left(parts, span.end, key=START) if span.end else len(parts)
+        parts[first:end] = [Part(start, *change(low, high)) for start, low, high in parts[first:end]]
+        for at in reversed(range(max(first, 1), min(end + 1, len(parts)))):
+            if parts[at][1:] == parts[at - 1][1:]:
+                del parts[at]
+        if len(parts) > PARTS_MAX:
+            pairs = zip(parts[::2], [*parts[1::2], parts[-1]], strict=False)
+            parts = [Part(a.start, min(a.low, b.low), max(a.high, b.high)) for a, b in pairs]
+        return msgspec.structs.replace(self, parts=tuple(parts))

@@ -1,0 +1,68 @@
+"""Reads a table for a comparison with its keys. Every function blocks, and raises Unusable."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from typing import Any, Literal
+
+from holdfast._shared.protocol.arguments import key_bytes
+from holdfast.changes import Change
+from holdfast.errors import HoldfastError
+
+from holdfast_worker.write_behind.cells import Misfit
+from holdfast_worker.write_behind.dialect import Rejected
+from holdfast_worker.write_behind.position import Position
+from holdfast_worker.write_behind.statements import Row
+from holdfast_worker.write_behind.table import Table
+
+Likeness = Literal["same", "other", "missing", "impossible"]
+"""Of the row of a change. A removal without a row is the same. impossible: no row can have the key."""
+
+
+def position_of(table: Table) -> Position | None:
+    with table.reading() as connection:
+        return table.position_row.read(connection)
+
+
+def likenesses(table: Table, changes: Sequence[Change]) -> list[Likeness]:
+    found: dict[bytes, Likeness] = {each.key: "impossible" for each in changes}
+    keys, values = [], {each.key: each.value for each in changes}
+    for key, value in values.items():
+        with contextlib.suppress(Misfit):
+            keys.append(Row(key, "find", table.rows.key_cells(key)))
+            found[key] = "same" if value is None else "missing"
+    rows = []
+    for key in _matching(table, keys):
+        found[key] = "other"
+        if (value := values[key]) is not None:
+            with contextlib.suppress(Misfit):
+                rows.append(Row(key, "write", table.rows.cells(key, value)))
+    found.update((key, "same") for key in _matching(table, rows))
+    return [found[each.key] for each in changes]
+
+
+def _matching(table: Table, rows: Sequence[Row]) -> list[bytes]:
+    """The keys of those that the table has. A cell that the database cannot read matches nothing."""
+    if not rows:
+        return []
+    try:
+        with table.reading() as connection:
+            if rows[0].verb == "find":
+                return [row.key for row in table.statements.present(connection, rows)]
+            others = set(table.statements.differing(connection, [row.cells for row in rows]))
+            return [row.key for at, row in enumerate(rows) if at not in others]
+    except Rejected:
+        half = len(rows) // 2
+        return _matching(table, rows[:half]) + _matching(table, rows[half:]) if half else []
+
+
+def keys_after(table: Table, last: Sequence[Any], limit: int) -> tuple[list[bytes], Sequence[Any] | None]:
+    """The keys of the next rows, and `last` for the next call: empty at first, and None at the end."""
+    with table.reading() as connection:
+        found = table.statements.keys_after(connection, last, limit)
+    keys = []
+    for _, cells in found:
+        with contextlib.suppress(HoldfastError):  # no key is so long, or empty
+            keys.append(key_bytes(table.rows.key_of(cells)))
+    return keys, found[-1][0] if len(found) == limit else None
