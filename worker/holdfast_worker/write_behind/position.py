@@ -10,6 +10,7 @@ See docs/design/positions.md.
 
 from __future__ import annotations
 
+import functools
 import secrets
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
@@ -98,9 +99,7 @@ def identity(job: Job) -> str:
 
 
 def positions_in(connection: sql.Connection, schema: str) -> dict[str, Position]:
-    """The tables of a schema that have or had a job. It locks nothing."""
-    if not sql.inspect(connection).has_table(POSITIONS, schema or None):
-        return {}
+    """The tables of a schema that have or had a job. The schema must have POSITIONS. It locks nothing."""
     return {row.table_name: _position_of(row) for row in connection.execute(sql.select(_table_in(schema)))}
 
 
@@ -175,7 +174,9 @@ def _position_of(row: sql.Row[tuple[object, ...]]) -> Position:
     return Position(row.job, row.term, row.position, notes, marks)
 
 
+@functools.lru_cache
 def _table_in(schema: str) -> sql.Table:
+    """SQLAlchemy compiles its statements again for each new object."""
     return sql.Table(
         POSITIONS,
         sql.MetaData(),
