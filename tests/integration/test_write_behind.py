@@ -242,6 +242,63 @@ def test_a_queue_that_is_gone_stops_the_job_until_the_database_is_trusted(site):
     assert site.sql("SELECT * FROM gap ORDER BY key") == [("k", "row"), ("next", "v")]
 
 
+def reasons_of(client, job):
+    return [each.refusal for each in client.changes.take(f"write-behind.{job}", refused=True).changes]
+
+
+@pytest.mark.slow
+def test_rows_wait_for_the_jobs_that_they_need_while_those_exist(site):
+    """A child for its parent, and a removal for the earlier writes of children."""
+    site.sql("CREATE TABLE teams (key TEXT PRIMARY KEY, value TEXT)")
+    site.sql("CREATE TABLE members (key TEXT PRIMARY KEY, value TEXT REFERENCES teams ON DELETE CASCADE)")
+    with site.client("club") as client:
+        for name in ("teams", "members"):
+            site.run(f"write-behind create {name} -n club --table {name} --prefix {name}/")
+        site.run("job pause club/teams")
+        client.put_many({"teams/a": "", "teams/b": "", "members/ann": "a"})
+        eventually(lambda: reasons_of(client, "members"), "the child is put off")
+        site.run("job resume club/teams")
+        client.changes.wait("members/ann")
+
+        site.run("job pause club/members")
+        client.put_many({"members/ann": "b", "members/orphan": "none"})
+        client.remove("teams/a")
+        client.remove("teams/b")
+        waiting = ["not yet: the removal waits for earlier changes of club/members"] * 2
+        eventually(lambda: reasons_of(client, "teams") == waiting, "the removals are put off")
+        site.run("job resume club/members")
+        client.changes.wait("teams/a")
+        for key, why in (("teams/b", "also delete rows of table members"), ("members/orphan", "FOREIGN KEY")):
+            with pytest.raises(HoldfastError, match=why) as raised:
+                client.changes.wait(key)
+            assert raised.value.reason is Reason.NOT_STORED
+        assert site.sql("SELECT * FROM members") == [("ann", "b")]
+
+        site.run("write-behind discard club/members --all")
+        site.run("job delete club/members --confirm members")
+        site.run("write-behind retry club/teams")
+        eventually(lambda: not site.sql("SELECT * FROM members"), "the removal cascades")
+
+
+def test_a_counter_that_the_cache_has_lost_never_overwrites_its_row(site):
+    """Also not after `discard`. A put repairs it."""
+    with site.client("views") as client:
+        site.run("write-behind create views -n views --table views --value n:integer --create-table")
+        client.increment("k", 500)
+        client.changes.wait("k")
+        client.delete("k")
+        for _ in range(2):
+            client.increment("k")
+            with pytest.raises(HoldfastError, match="put the right sum"):
+                client.changes.wait("k")
+            site.run("write-behind discard views k")
+        assert site.sql("SELECT n FROM views") == [(500,)]
+        client.put("k", "502")
+        client.increment("k")
+        client.changes.wait("k")
+    assert site.sql("SELECT n FROM views") == [(503,)]
+
+
 def in_this_process(site, name, act):
     """Calls `act` with the Run of a job whose destination no worker has."""
     site.client(name).close()

@@ -112,6 +112,8 @@ class Delivery:
         while True:
             scan = _Scan()
             with outages_pass():
+                if children := self._table.neighbours.needs("remove"):  # without a job they refuse no removal
+                    await self._living((await self._look_around())[1], children)
                 self._sweep.begin_scan(self._table.marks, self.order.tried_ms)
                 scan = await self._scan(beginning="")
                 self._table.marks -= self._sweep.end_scan(scan.complete_ms)
@@ -134,8 +136,7 @@ class Delivery:
     async def _pass(self) -> float:
         """Returns the time of the tries that have stored nothing."""
         scan, row = _Scan(), self._table.position_row
-        async with self.turn:
-            began_ms, positions = await self._storing.call(self._table.look_around)
+        began_ms, positions = await self._look_around()
         self.order.begin_pass(others := await self._living(positions))
         if self.order.is_waiting or not self._knows_all:
             self._knows_all = False
@@ -147,10 +148,19 @@ class Delivery:
                 await self._store((), {})  # somebody waits for the notes
         return scan.wasted_s
 
-    async def _living(self, positions: Mapping[Name, Position]) -> dict[Name, Tries]:
-        """A job that is deleted leaves its position. One of 0.3.0 names no cluster, and is taken for ours."""
+    async def _look_around(self) -> tuple[int, dict[Name, Position]]:
+        async with self.turn:
+            return await self._storing.call(self._table.look_around)
+
+    async def _living(
+        self, positions: Mapping[Name, Position], wanted: frozenset[Name] | None = None
+    ) -> dict[Name, Tries]:
+        """A job that is deleted leaves its position. One of 0.3.0 names no cluster, and is taken for ours.
+
+        wanted: the tables whose jobs are looked up. Default: those that put-off rows wait for.
+        """
         others = {name: each.notes.tries for name, each in positions.items()}
-        for name in self.order.needed(others):
+        for name in self.order.needed(others) if wanted is None else wanted & others.keys():
             lives = await (found := positions[name]).lives(self._client)
             if lives is False or (lives is None and not found.notes.incarnation):
                 self._table.neighbours.ended.add(found.term)

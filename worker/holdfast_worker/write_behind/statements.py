@@ -43,8 +43,7 @@ class Row(NamedTuple):
     Attributes:
         cells: the key's first; a removal has no others.
         before: a row that exists must have these cells.
-        marks: those that are applied when it is stored.
-        renews: it is a removal, and a write of the key follows.
+        mark: the one that it applies.
     """
 
     key: bytes
@@ -52,8 +51,12 @@ class Row(NamedTuple):
     cells: Sequence[Any]
     stage: Stage = Stage.FINAL
     before: Sequence[Any] | None = None
-    marks: tuple[Mark, ...] = ()
-    renews: bool = False
+    mark: Mark | None = None
+
+    @property
+    def renews(self) -> bool:
+        """Whether it is a removal that a write of the key follows."""
+        return self.verb == "remove" and self.mark is not None
 
 
 class Statements:

@@ -15,7 +15,6 @@ from holdfast.changes import Change
 
 from holdfast_worker.write_behind.cells import Misfit
 from holdfast_worker.write_behind.dialect import Refusal, Rejected, Stage, Unusable
-from holdfast_worker.write_behind.marks import marks_of
 from holdfast_worker.write_behind.statements import Row, Verb
 from holdfast_worker.write_behind.table import Table
 
@@ -64,23 +63,24 @@ class Storing:
         """The removals before writes, in transactions of their own.
 
         So one holds also if its write is refused, and a deferred foreign key cannot hand the children of the
-        old row to the new one. Its mark is noted with the write: until then it can be repeated.
+        old row to the new one.
         """
         table, rows = self.table, []
         refusals: dict[bytes, Refusal] = {}
         for change in [each for each in changes if each.removed_at and is_data(each)]:
-            if (key := change.key, change.removed_at) in table.marks:
+            key, _ = mark = change.key, change.removed_at
+            if mark in table.marks:
                 continue
             if not table.mapping.only_updates:
                 with contextlib.suppress(Misfit):
                     stage = stages.get(key, Stage.FRESH)
-                    rows.append(Row(key, "remove", table.rows.key_cells(key), stage, renews=True))
+                    rows.append(Row(key, "remove", table.rows.key_cells(key), stage, mark=mark))
             elif table.mapping.accepts is not None:
                 refusals[key] = _ONLY_UPDATES
         if rows:
             await self._in_any_order(rows, refusals)
-        words = "the key was removed before; `discard` gives that up"
-        return {key: each._replace(reason=f"{each.reason} ({words})") for key, each in refusals.items()}
+        words = "the key's earlier removal must be stored or discarded first"
+        return {key: each._replace(reason=f"{words}: {each.reason}") for key, each in refusals.items()}
 
     async def _in_any_order(self, rows: Sequence[Row], refusals: dict[bytes, Refusal]) -> None:
         await self._isolate(rows, refusals)
@@ -147,7 +147,7 @@ class Storing:
                 elif not change.copied or change.refusal or self._copy != "none":
                     cells = made.cells(key, value, may_be_loaded=change.copied and change.ttl_ms > 0)
                     row = Row(key, self._verb_of(change), cells, stages.get(key, fresh))
-                    rows.append(self._marked(row, change) if change.removed_at or change.counted_at else row)
+                    rows.append(self._counted(row, change) if change.counted_at else row)
             except Misfit as misfit:
                 if value is not None:  # a key that no row can have needs no removal
                     refusals[key] = Refusal(str(misfit))
@@ -155,11 +155,12 @@ class Storing:
                 refusals[key] = Refusal(f"the value cannot be read: {problem}")
         return removals + rows
 
-    def _marked(self, row: Row, change: Change) -> Row:
-        marks, before = marks_of([change]) - self.table.marks, None
-        if change.counted_from is not None and (change.key, change.counted_at) in marks:
-            before = self.table.rows.cells(change.key, b"%d" % change.counted_from)
-        return row._replace(before=before, marks=tuple(marks))
+    def _counted(self, row: Row, change: Change) -> Row:
+        if (mark := (change.key, change.counted_at)) in self.table.marks:
+            return row
+        return row._replace(
+            before=self.table.rows.cells(row.key, str(change.counted_from).encode()), mark=mark
+        )
 
     def _verb_of(self, change: Change) -> Verb:
         if self.table.mapping.only_updates:

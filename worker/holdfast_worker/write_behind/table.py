@@ -150,7 +150,7 @@ class Table:
             if rows:
                 blame.enter_context(self._blaming(rows))  # from here to the end of the commit
                 refusals = self._apply(connection, rows)
-            if marks := [mark for row in rows if row.marks and row.key not in refusals for mark in row.marks]:
+            if marks := [row.mark for row in rows if row.mark and row.key not in refusals]:
                 self.position_row.set_marks(connection, (*self.position_row.marks, *marks))
         self._dialect.check_commit()
         self.position_row.committed()

@@ -1,0 +1,263 @@
+"""A statement counts only if it had its effect on its row, and none on the other rows of jobs."""
+
+from __future__ import annotations
+
+import pytest
+from holdfast_worker.write_behind.dialect import Unusable
+
+from tests.integration import test_write_behind_tables as tables
+from tests.integration.test_write_behind_tables import KEY_AND_VALUE, both, postgresql, sqlite
+
+pytestmark = pytest.mark.slow
+database, server = tables.database, tables.server
+
+
+def trigger(database, when, body, *, skips=False):
+    head = f"CREATE TRIGGER f {when} ON t FOR EACH ROW"
+    if database.is_sqlite:
+        database(f"{head} BEGIN {body}; {'SELECT RAISE(IGNORE);' * skips} END")
+    else:
+        code = f"BEGIN {body}; RETURN {'NULL' if skips else 'coalesce(new, old)'}; END"
+        database(
+            f"CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $${code}$$",
+            f"{head} EXECUTE FUNCTION f()",
+        )
+
+
+def url_of_user(database, rights):
+    """For a user who owns nothing but the positions."""
+    database("DROP ROLE IF EXISTS narrow", "CREATE ROLE narrow LOGIN", "GRANT ALL ON SCHEMA public TO narrow")
+    database(f"GRANT ALL ON {rights} TO narrow")
+    return database.engine.url.update_query_dict({"options": "-c role=narrow"}).render_as_string(False)
+
+
+# ---- other rows ----
+
+
+@both
+@pytest.mark.parametrize("action", ["CASCADE", "SET NULL", "SET DEFAULT"])
+def test_a_removal_changes_no_table_of_a_job_by_any_path(database, action):
+    """Also one that is newer than the job, behind a table that has none. That one may change."""
+    database(KEY_AND_VALUE, "INSERT INTO t VALUES ('a', ''), ('b', '')")
+    worker = database.worker(accepts=())
+    database(
+        "CREATE TABLE middle (key text PRIMARY KEY REFERENCES t ON DELETE CASCADE)",
+        f"CREATE TABLE leaf (key text PRIMARY KEY, value text REFERENCES middle ON DELETE {action})",
+        "INSERT INTO middle VALUES ('a'), ('b')",
+    )
+    database.store(database.worker("leaf"), {"k": "a"})
+    reasons = database.store(worker, {"a": None, "b": None})
+    assert (list(reasons), "of table leaf" in reasons["a"]) == (["a"], True)
+    assert database("SELECT * FROM middle, leaf") == [("a", "k", "a")]
+    worker = database.worker(accepts=("cascades",))
+    assert "of table leaf" in database.store(worker, {"a": "again"}, removed_at=1)["a"]
+    assert database.store(worker, {"a": None}) == {}
+
+
+@both
+def test_a_tree_loses_only_the_rows_that_are_removed(database):
+    """A child has moved away, is removed too, or stays."""
+    database("CREATE TABLE t (key text PRIMARY KEY, value text REFERENCES t ON DELETE CASCADE)")
+    worker = database.worker(accepts=())
+    database.store(
+        worker, {"a": "a", "b": "b", "c": "c", "moves": "a", "x": "moves", "goes": "b", "stays": "c"}
+    )
+    assert list(database.store(worker, {"a": None, "b": None, "c": None, "moves": "c", "goes": None})) == [
+        "c"
+    ]
+    assert dict(database("SELECT * FROM t")) == {"c": "c", "moves": "c", "x": "moves", "stays": "c"}
+    assert "cascades into t" in " ".join(database.worker().table.unsafe)
+
+
+@both
+def test_an_update_and_a_trigger_cascade_into_no_table_of_a_job(database):
+    """Its keys would keep what their rows have lost."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value text UNIQUE)",
+        "CREATE TABLE leaf (key text PRIMARY KEY, value text REFERENCES t (value) ON UPDATE CASCADE)",
+        "INSERT INTO t VALUES ('a', '1'), ('b', '2'), ('c', '3')",
+    )
+    trigger(database, "AFTER DELETE", "DELETE FROM leaf WHERE key = old.key")
+    database.store(database.worker("leaf"), {"c": "1"})
+    assert sorted(database.store(database.worker(accepts=()), {"a": "4", "b": "5", "c": None})) == ["a", "c"]
+    assert database("SELECT * FROM leaf") == [("c", "1")]
+
+
+@postgresql
+def test_a_cascade_is_seen_in_a_partition_that_the_worker_may_not_read(database):
+    """Nor may it read the positions of that schema."""
+    database(
+        KEY_AND_VALUE,
+        "INSERT INTO t VALUES ('a', ''), ('b', '')",
+        "CREATE SCHEMA far",
+        "CREATE TABLE far.leaf (key text, n int, value text REFERENCES t ON DELETE CASCADE,"
+        " PRIMARY KEY (key, n)) PARTITION BY RANGE (n)",
+        "CREATE TABLE far.low PARTITION OF far.leaf FOR VALUES FROM (0) TO (9)",
+    )
+    assert sorted(
+        database.store(database.worker("far.leaf"), dict.fromkeys(("k/1", "k/01", "k/9"), "a"))
+    ) == ["k/01", "k/9"]
+    worker = database.worker(url=url_of_user(database, "t"), accepts=())
+    assert list(database.store(worker, {"a": None, "b": None})) == ["a"]
+    assert database("SELECT * FROM far.leaf") == [("k", 1, "a")]
+
+
+@postgresql
+@pytest.mark.parametrize("timing", ["", "DEFERRABLE INITIALLY DEFERRED"])
+def test_a_lock_on_a_parent_or_a_unique_value_holds_up_no_other_row(database, timing):
+    """A row that the other transaction has added is updated afterwards."""
+    database(
+        "CREATE TABLE parents (name text PRIMARY KEY)",
+        "INSERT INTO parents VALUES ('1'), ('2'), ('3'), ('4')",
+        f"CREATE TABLE t (key text PRIMARY KEY, value text UNIQUE REFERENCES parents {timing}, more int)",
+    )
+    worker, page = database.worker(), {"a": "1", "b": "2", "c": "3", "d": "4"}
+    with database.engine.connect() as other:
+        other.exec_driver_sql(
+            "BEGIN; SELECT FROM parents WHERE name = '1' FOR UPDATE; INSERT INTO t VALUES ('b', '3')"
+        )
+        assert sorted(database.store(worker, page)) == ["a", "b", "c"]
+        other.exec_driver_sql("COMMIT")
+    assert database.store(worker, page) == {}
+    assert dict(database("SELECT key, value FROM t")) == page
+
+
+# ---- the row itself ----
+
+
+@both
+def test_an_update_meets_no_check_or_trigger_of_a_new_row(database):
+    """An upsert does."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value int, stock int DEFAULT 0, CHECK (value <= stock))",
+        "INSERT INTO t VALUES ('old', 0, 10)",
+        "CREATE TABLE added (key text)",
+    )
+    assert database.store(worker := database.worker(), {"old": "2"}) == {}
+    trigger(database, "BEFORE INSERT", "INSERT INTO added VALUES (new.key)")
+    assert database.store(worker, {"old": "3", "new": "0"}) == {}
+    assert database("SELECT * FROM added") == [("new",)]
+
+
+@both
+@pytest.mark.parametrize("column", ["key", "value"])
+def test_a_row_that_a_trigger_changes_is_refused_without_a_trace(database, column):
+    """Other values can be accepted, but not another key."""
+    database(KEY_AND_VALUE)
+    trigger(database, "AFTER INSERT", f"UPDATE t SET {column} = lower({column}) WHERE key = new.key")
+    assert list(database.store(database.worker(accepts=()), {"A": "X", "b": "y"})) == ["A"]
+    assert database("SELECT * FROM t") == [("b", "y")]
+    assert bool(database.store(database.worker(accepts=("changing-triggers",)), {"A": "X"})) == (
+        column == "key"
+    )
+
+
+@sqlite
+def test_a_trigger_keeps_its_own_clause_for_conflicts(database):
+    """That of the job's statement would replace it."""
+    database(KEY_AND_VALUE, "CREATE TABLE seen (value text UNIQUE)")
+    trigger(database, "AFTER INSERT", "INSERT OR IGNORE INTO seen VALUES (new.value)")
+    assert database.store(database.worker(), {"a": "v", "b": "v"}) == {}
+
+
+@both
+def test_a_table_that_deletes_softly_must_be_accepted(database):
+    """Then a removal is done once. A job from before this refusal goes on, and reports it."""
+    database(KEY_AND_VALUE, "INSERT INTO t VALUES ('a', ''), ('b', '')")
+    trigger(database, "BEFORE DELETE", "UPDATE t SET value = value || 'gone' WHERE key = old.key", skips=True)
+    with pytest.raises(Unusable, match="--accept soft-deletes"):
+        database.worker(accepts=())
+    assert database.store(database.worker(accepts=("soft-deletes",)), {"a": None}) == {}
+    assert database.store(old := database.worker(), {"b": None}) == {}
+    assert "DELETE into an UPDATE" in " ".join(old.table.unsafe)
+    assert database("SELECT value FROM t") == [("gone",)] * 2
+
+
+@both
+def test_a_removal_that_a_trigger_skips_leaves_no_trace(database):
+    """It is tried again and again."""
+    database(KEY_AND_VALUE, "INSERT INTO t VALUES ('a', '')", "CREATE TABLE tries (key text)")
+    trigger(database, "BEFORE DELETE", "INSERT INTO tries VALUES (old.key)", skips=True)
+    assert "keeps the row" in database.store(database.worker(), {"a": None})["a"]
+    assert database("SELECT * FROM tries") == []
+
+
+@postgresql
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ("CREATE TABLE heir () INHERITS (t)", "--accept inheritance"),
+        ("CREATE RULE r AS ON DELETE TO t DO INSTEAD UPDATE t SET value = ''", "--accept soft-deletes"),
+        ("CREATE RULE r AS ON UPDATE TO t DO INSTEAD NOTHING", "has a rule"),
+        ("ALTER POLICY p ON t USING (value <> '')", "--accept hidden-rows"),
+    ],
+)
+def test_a_schema_that_becomes_unsafe_takes_no_rows(database, change, message):
+    """A policy that only checks new values is safe."""
+    database(
+        KEY_AND_VALUE,
+        "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY p ON t USING (true) WITH CHECK (value <> 'bad')",
+    )
+    worker = database.worker(url=url_of_user(database, "t"), accepts=())
+    assert list(database.store(worker, {"a": "good", "b": "bad"})) == ["b"]
+    database(change)
+    with pytest.raises(Unusable, match=message):
+        database.store(worker, {"a": None})
+
+
+# ---- marks ----
+
+
+@both
+def test_a_write_after_a_removal_gets_a_new_row_once(database):
+    """The next worker may get the same page. The removal holds also if the write is refused."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value int, is_admin int DEFAULT 0)",
+        "INSERT INTO t VALUES ('a', 1, 1), ('b', 1, 1)",
+    )
+    page = {"a": "2", "b": "bad"}
+    assert list(database.store(database.worker(), page, removed_at=5)) == ["b"]
+    assert database("SELECT * FROM t") == [("a", 2, 0)]
+    database("UPDATE t SET is_admin = 7", "INSERT INTO t VALUES ('b', 3, 7)")
+    database.store(database.worker(), page, removed_at=5)
+    assert database("SELECT * FROM t ORDER BY key") == [("a", 2, 7), ("b", 3, 7)]
+
+
+@both
+def test_a_counter_is_stored_only_over_the_number_that_it_began_with(database):
+    """Or over its own earlier value, whose confirmation was lost."""
+    database(
+        "CREATE TABLE t (key text PRIMARY KEY, value int)",
+        "INSERT INTO t VALUES ('used', 500), ('same', 1), ('zero', 0), ('null', NULL)",
+    )
+    for value in "12":
+        page = dict.fromkeys(("used", "same", "zero", "null", "new"), value)
+        assert sorted(database.store(database.worker(), page, counted_from=0, counted_at=5)) == [
+            "same",
+            "used",
+        ]
+    assert dict(database("SELECT * FROM t")) == {"used": 500, "same": 1, "zero": 2, "null": 2, "new": 2}
+
+
+# ---- URLs ----
+
+
+@postgresql
+def test_the_first_of_several_hosts_that_answers_is_used(database, tmp_path):
+    """In the form of libpq. The first is an empty folder for sockets."""
+    database(KEY_AND_VALUE)
+    info = database.worker().table._driver.info
+    hosts = f"{tmp_path}:1,{info.host}:{info.port}".replace("/", "%2F")
+    worker = database.worker(url=f"postgresql://{info.user}:{info.password}@{hosts}/{info.dbname}")
+    assert database.store(worker, {"k": "v"}) == {}
+
+
+@sqlite
+def test_a_uri_names_its_file(database, tmp_path):
+    """An option that the job would not follow is refused."""
+    uri = f"sqlite:///file:{tmp_path}/r%6Fws.db?uri=true"
+    database.store(database.worker(url=f"{uri}&mode=rw", creates=True), {"k": "v"})
+    assert database("SELECT * FROM t") == [("k", "v")]
+    with pytest.raises(Unusable, match="mode=ro"):
+        database.worker(url=f"{uri}&mode=ro")
