@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import sqlite3
 import sys
 from contextlib import aclosing, asynccontextmanager, closing
@@ -371,7 +372,7 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
 
         async def take_and_write(*arguments, **options):
             page = await take(*arguments, **options)
-            if page.changes and options.get("refused"):
+            if page.changes and options.get("refused") and math.isfinite(job._works_at):  # after the claim
                 await client.put("k", "newer")
                 await handed_in.wait()
                 if not job._delivery.turn.locked():

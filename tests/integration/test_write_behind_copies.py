@@ -116,6 +116,25 @@ def test_the_table_of_a_job_in_another_cluster_is_taken_only_on_request(regions)
     assert "--take-over" in eu("write-behind resolve owned --trust cache", fails=True)
 
 
+def test_after_a_promotion_the_newer_side_wins_and_a_counter_that_began_again_is_listed(regions):
+    """The table is ahead of the mirror. Writes after the promotion come before the job."""
+    eu, us = regions
+    eu("namespace create shop")
+    eu.create("shop")
+    eu.write("shop", paid="open", removed="open", kept="open", later="open")
+    us("mirror create shop --from eu")
+    us("job pause shop/mirror --wait 30s")
+    eu.write("shop", paid="paid", removed=None, count="500")
+    us("mirror promote shop --force")
+    with us.client("shop") as client:
+        client.put("later", "sent")
+        client.increment("count")
+    assert "1 key (count)" in us.create("shop", "--copy --take-over", fails=True)
+    us("write-behind resolve shop --unclear database")
+    assert us.rows("shop") == {"paid": "paid", "kept": "open", "later": "sent", "count": "500"}
+    assert us.keys("shop") == {"kept": "open", "later": "sent"}
+
+
 def test_a_destination_that_no_worker_has_leaves_no_queue(regions, monkeypatch):
     """It would fill up, and stop the writes."""
     eu, us = regions
@@ -161,7 +180,7 @@ def test_a_copy_beside_its_living_source_does_not_take_the_table_and_knows_of_a_
     eu, us = regions
     eu("namespace create apart")
     eu.create("apart")
-    eu.write("apart", a="1", b="1")
+    eu.write("apart", a="v1", b="v1")
     us("mirror create apart --from eu")
     us("mirror delete apart")
     us("mirror promote apart --force")
@@ -177,13 +196,13 @@ def test_a_restored_database_gets_the_later_writes(regions):
     file = eu.home / "rows.db"
     eu("namespace create older")
     eu.create("older")
-    eu.write("older", edited="1", changed="1", removed="1")
+    eu.write("older", edited="v1", changed="v1", removed="v1")
     [(writer, position)] = sql(
         file, "SELECT writer, position FROM holdfast_positions WHERE table_name = 'older'"
     )
-    eu.write("older", changed="2", removed=None)
+    eu.write("older", changed="v2", removed=None)
     eu("job pause older --wait 30s")
-    sql(file, "REPLACE INTO older VALUES ('edited', 'by hand'), ('changed', '1'), ('removed', '1')")
+    sql(file, "REPLACE INTO older VALUES ('edited', 'by hand'), ('changed', 'v1'), ('removed', 'v1')")
     sql(
         file,
         f"UPDATE holdfast_positions SET writer = '{writer}', position = {position}"
@@ -193,7 +212,7 @@ def test_a_restored_database_gets_the_later_writes(regions):
     assert "removed: it has a row" in eu("write-behind resolve older", fails=True)
     eu.write("older", waits=False, removed=None)
     eu("write-behind resolve older")
-    assert eu.rows("older") == {"edited": "by hand", "changed": "2"}
+    assert eu.rows("older") == {"edited": "by hand", "changed": "v2"}
 
 
 @pytest.mark.slow
@@ -231,42 +250,43 @@ def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path):
         for name in books.TABLES:
             old(f"namespace create {name} --hashed --shards 2")
             old.create(name)
-            old.write(name, changed="1", other="1", later="1")
+            old.write(name, changed="v1", other="v1", later="v1")
         old("job pause behind --wait 30s")
-        old.write("behind", waits=False, changed="2", added="2")
+        old.write("behind", waits=False, changed="v2", added="v2")
         old(f"backup create {tmp_path}/backups")
-        old.write("ahead", changed="2", other=None)
+        old.write("ahead", changed="v2", other=None)
         old.stop_worker()
 
         new(f"backup restore {tmp_path}/backups --other-cluster")
         new.start_worker(old)
         stack.callback(new.stop_worker)
         for name in books.TABLES:
-            new.write(name, waits=False, later="3")
+            new.write(name, waits=False, later="v3")
             new(f"write-behind resolve {name}")
-        assert (new.rows("ahead"), new.keys("ahead")) == ({"changed": "2", "later": "3"}, {"later": "3"})
-        assert new.rows("behind") == {"changed": "2", "other": "1", "added": "2", "later": "3"}
+        assert (new.rows("ahead"), new.keys("ahead")) == ({"changed": "v2", "later": "v3"}, {"later": "v3"})
+        assert new.rows("behind") == {"changed": "v2", "other": "v1", "added": "v2", "later": "v3"}
 
 
 @pytest.mark.slow
 def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path):
     """The survivor has the disk of a moment at which a write was queued. The table has a later one."""
-    with closing(ProcessCluster(tmp_path / "nodes", nodes=2)) as cluster, ExitStack() as stack:
+    with closing(ProcessCluster(tmp_path / "nodes", nodes=3)) as cluster, ExitStack() as stack:
         here, node, data = Region("here", cluster, tmp_path), cluster.nodes[1], cluster.home / "node-1/data"
         cluster.start(init=True)
         here.start_worker(here)
         stack.callback(here.stop_worker)
         here("namespace create t")
+        cluster.nodes[3].kill()  # so that the first has every write
         here.create("t")
-        here.write("t", removed="1", kept="1", later="1")
+        here.write("t", removed="v1", kept="v1", later="v1")
         here("job pause t --wait 30s")
-        here.write("t", waits=False, queued="1")
-        node.kill()
+        here.write("t", waits=False, queued="v1")
+        for each in cluster.nodes.values():
+            each.kill()
         shutil.copytree(data, tmp_path / "disk")
-        node.start()
-        cluster.wait_ready()
+        cluster.start()
         here("job resume t")
-        here.write("t", queued="2", removed=None)
+        here.write("t", queued="v2", removed=None)
         here.stop_worker()
         for each in cluster.nodes.values():
             each.kill()
@@ -279,9 +299,10 @@ def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path):
             return json.loads(done.stdout or "{}").get("plan")
 
         eventually(plan, "the survivor misses its majority")
-        here(f"recover apply {plan()} --confirm-off 2")
+        here(f"recover apply {plan()} --confirm-off 2,3")
         here.start_worker(here)
-        here.write("t", waits=False, later="3")
+        assert here.keys("t") == dict.fromkeys(("removed", "kept", "later", "queued"), "v1")
+        here.write("t", waits=False, later="v3")
         here("write-behind resolve t")
-        assert here.rows("t") == {"queued": "2", "kept": "1", "later": "3"}
-        assert here.keys("t") == {"kept": "1", "later": "3"}
+        assert here.rows("t") == {"queued": "v2", "kept": "v1", "later": "v3"}
+        assert here.keys("t") == {"kept": "v1", "later": "v3"}

@@ -20,7 +20,7 @@ from holdfast import EventKind
 from holdfast.changes import Change
 from holdfast.patterns._values.codec import Codec
 from holdfast.v1.device_record_pb2 import DeviceRecord
-from holdfast_worker.write_behind import storing
+from holdfast_worker.write_behind import reading, storing
 from holdfast_worker.write_behind.dialect import Unusable
 from holdfast_worker.write_behind.mapping import Mapping, column_of, fields_of, table_of
 from holdfast_worker.write_behind.storing import Storing
@@ -754,3 +754,29 @@ def test_a_claim_ends_the_open_transaction_of_a_frozen_worker(database):
     frozen._dialect.begin(frozen._connection)
     frozen._connection.exec_driver_sql("UPDATE holdfast_positions SET position = position + 1")
     assert database.store(database.worker(), {"k": "v"}) == {}
+
+
+# ---- comparisons ----
+
+
+@both
+def test_a_comparison_reads_every_key_once_and_tells_which_rows_differ(database):
+    """Keys have two columns. A value that the database cannot read differs, and hides no other."""
+    database(
+        "CREATE TABLE t (a integer, b text, value inet, PRIMARY KEY (a, b))",
+        "INSERT INTO t VALUES (10, 'x/y', '::1'), (9, 'y', '::1'), (9, 'x', '::1')",
+    )
+    table = database.worker().table
+    first, last = reading.keys_after(table, (), 2)
+    assert (first, reading.keys_after(table, last, 2)) == ([b"p/9/x", b"p/9/y"], ([b"p/10/x%2Fy"], None))
+
+    values = {
+        b"9/x": b"::1",
+        b"9/y": b"no address",
+        b"10/x%2Fy": None,
+        b"1/a": b"::1",
+        b"2/a": None,
+        b"3": b"",
+    }
+    found = reading.likenesses(table, [Change(EventKind.PUT, b"p/" + k, v, 1) for k, v in values.items()])
+    assert found == ["same", "other", "other", "missing", "same", "impossible"]

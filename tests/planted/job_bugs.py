@@ -74,9 +74,9 @@ WRITE_BEHIND_BUGS = (
         "A frozen worker stores its page after its successor has stored a newer one.",
         (
             Edit(
-                "holdfast_worker.write_behind.table",
-                "if not connection.execute(self._advance, step).rowcount:",
-                "if connection.execute(self._advance, step).rowcount < 0:",
+                "holdfast_worker.write_behind.position",
+                "if not connection.execute(self._update, step).rowcount:",
+                "if connection.execute(self._update, step).rowcount < 0:",
             ),
         ),
     ),

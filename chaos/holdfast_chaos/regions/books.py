@@ -40,23 +40,23 @@ class Books:
         for table in TABLES:
             self._sql(f"CREATE TABLE {table} (key TEXT PRIMARY KEY, value TEXT)")
             await self._create("eu", table)
-            await self._write("eu", table, changed="1", removed="1", kept="1", later="1", last="1")
+            await self._write("eu", table, changed="v1", removed="v1", kept="v1", later="v1", last="v1")
         await self._run("us", f"mirror create {NAMESPACE} --from eu")
 
     async def drift_apart(self) -> None:
         await self._pause("eu", "behind")
-        await self._write("eu", "behind", is_stored=False, changed="2", removed=None, added="2")
+        await self._write("eu", "behind", is_stored=False, changed="v2", removed=None, added="v2")
         async with asyncio.timeout(WAIT_S), await self._connect("us") as mirror:
             while await _content(mirror) != self._written:  # noqa: ASYNC110 - a mirror announces nothing
                 await asyncio.sleep(0.05)
             await self._pause("us", "mirror")
-        await self._write("eu", "ahead", changed="2", removed=None, added="2")
+        await self._write("eu", "ahead", changed="v2", removed=None, added="v2")
 
     async def promote(self) -> None:
         """After the loss of eu."""
         await self._run("us", f"mirror promote {NAMESPACE} --force --timeout 2s")
         for table in TABLES:
-            await self._write("us", table, is_stored=False, later="3")
+            await self._write("us", table, is_stored=False, later="v3")
         await self._create("us", "ahead")
         # The key that eu had removed may also have been evicted, so that job stops and lists it.
         await self._create("us", "behind", fails=True)
@@ -68,15 +68,15 @@ class Books:
         """After the return of eu, with or without its data."""
         await self._run("eu", f"mirror reverse {NAMESPACE} --from us --save {self._file.parent}")
         await self._pause("us", "behind")
-        await self._write("us", "behind", is_stored=False, changed="4", last=None)
+        await self._write("us", "behind", is_stored=False, changed="v4", last=None)
         await self._pause("eu", "mirror")
-        await self._write("us", "ahead", changed="4", last=None)
+        await self._write("us", "ahead", changed="v4", last=None)
         await self._run("eu", f"mirror promote {NAMESPACE} --planned", fails=True)
         await self._run("us", f"job resume {NAMESPACE}/behind")
         await self._run("eu", f"mirror promote {NAMESPACE} --planned")
         for table in TABLES:
             await self._create("eu", table)
-            await self._write("eu", table, later="5")
+            await self._write("eu", table, later="v5")
         await self._judge("eu", "after the way back")
 
     async def delete_old_jobs(self) -> None:

@@ -67,8 +67,10 @@ class Ages:
         _, low, high = self.reach.at(place)
         if key.revision > self.promoted or (self.is_own and key.revision > low):
             return Current.KEY
+        if not self._has(key.key):
+            return Current.NEITHER
         found = Current.BOTH if self.is_own else self._of_range(place, low, high)
-        if not (self._has(key.key) and (self.is_whole or key.ttl_ms)):
+        if not (self.is_whole or key.ttl_ms):
             found &= ~Current.ROW
         if found is Current.KEY and not (self.is_whole or self.copies):
             return Current.NEITHER

@@ -29,6 +29,7 @@ UNCLEAR_MAX: Final = 200
 STEP_KEYS: Final = 500
 _REMOVED: Final = "it has a row, and may have been removed"
 _CACHED: Final = "it may be a newer write, or only a cached copy of its row"
+_COUNTER: Final = "it is newer, but may be a counter that began without the number of its row"
 _ONLY_HERE: Final = "the table is newer, but the key cannot be loaded from it"
 _DIFFERS: Final = "it differs from the table, and either may be newer"
 Verdict = Literal["store", "delete", "leave"]
@@ -103,19 +104,25 @@ class Comparison:
             return "leave"
         if (change.value or b"").startswith(RESERVED):  # of `Cached`, which loads it again
             return "leave" if current is Current.KEY else "delete"
-        may_be_cached = change.ttl_ms and likeness == "other"
-        if likeness == "impossible" or (current is Current.KEY and not may_be_cached):
+        if likeness == "other" and current is Current.KEY and (doubt := self._doubt_about(change)):
+            return self._in_doubt(change, doubt)
+        if likeness == "impossible" or current is Current.KEY:
             return "store"  # what is impossible is refused then, with its reason
         if current is Current.ROW and self._can_be_loaded(change, likeness):
             return "delete"
-        return self._in_doubt(change, current)
+        return self._in_doubt(change, _ONLY_HERE if current is Current.ROW else _DIFFERS)
 
-    def _in_doubt(self, change: Change, current: Current) -> Verdict:
+    def _doubt_about(self, newer: Change) -> str:
+        """Only a queue knows how a value came about."""
+        is_number = (newer.value or b"").removeprefix(b"-").isdigit()
+        return _CACHED if newer.ttl_ms else _COUNTER * is_number
+
+    def _in_doubt(self, change: Change, reason: str) -> Verdict:
         if self._winner == "database":
             return "leave" if self._mapping.devices and not _is_queued(change) else "delete"
         if self._winner == "cache":
             return "store"
-        self.unclear[change.key] = {Current.KEY: _CACHED, Current.ROW: _ONLY_HERE}.get(current, _DIFFERS)
+        self.unclear[change.key] = reason
         return "leave"
 
     def _can_be_loaded(self, change: Change, likeness: Likeness) -> bool:
