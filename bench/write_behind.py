@@ -2,6 +2,7 @@
 
 rate: writes that reach the table in a second. Every write has a key of its own, so none is coalesced. The
 time ends with the commit of the last row. Each round measures every way once, so ratios are of pairs.
+With --before, the nodes and the worker of that version or commit take turns with those of this checkout.
 
 copy: the first copy of many keys to a table and to a mirror, each by a new worker, from a terminal.
 """
@@ -11,10 +12,14 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import os
 import re
+import subprocess
+import sys
 import tempfile
 import time
-from contextlib import AsyncExitStack, contextmanager
+from collections import defaultdict
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from pathlib import Path
 
 import holdfast
@@ -22,7 +27,8 @@ import psycopg
 import uvloop
 from holdfast._admin.jobs import Jobs
 from holdfast.patterns import Cached
-from holdfast_chaos.cluster.worker_process import WorkerProcess
+from holdfast_chaos.cluster import releases
+from holdfast_chaos.cluster.worker_process import PLAIN_COMMAND, WorkerProcess
 
 from bench import holdfast_side, processes, spread
 from examples.settings_service import postgres
@@ -55,8 +61,8 @@ def database():
 
 
 @contextmanager
-def worker(home, endpoints, destinations):
-    process = WorkerProcess(1, home, destinations, {"HOLDFAST_ENDPOINTS": endpoints})
+def worker(home, endpoints, destinations, **environment):
+    process = WorkerProcess(1, home, destinations, {"HOLDFAST_ENDPOINTS": endpoints, **environment})
     process.start()
     try:
         asyncio.run(process.ready())
@@ -127,8 +133,8 @@ async def last_commit(connection, table, rows):
     return float(connection.execute(query).fetchone()[0])
 
 
-async def rounds(endpoints, url, connection, pid, options):
-    """By way: the rates, and the worker's CPU time for a write, in us."""
+async def one_round(endpoints, url, connection, pid, options):
+    """By way: the rate, and the worker's CPU time for a write, in us."""
     async with AsyncExitStack() as stack:
         plain, client = [
             await stack.enter_async_context(holdfast.connect(endpoints, namespace=name, timeout_s=60))
@@ -145,17 +151,15 @@ async def rounds(endpoints, url, connection, pid, options):
             (f"write-behind, batches of {BATCH}", ways.batches, "behind", options.keys),
             ("write-behind, a backlog", ways.backlog, "behind", options.keys),
         )
-        rates, costs = ({name: [] for name, *_ in plan} for _ in range(2))
-        for number in range(options.rounds):
-            for name, way, table, count in plan:
-                connection.execute(f"TRUNCATE {table}")
-                await client.delete_range(prefix="row/")  # so that each way begins with the same memory
-                cpu_s = processes.cpu_seconds(pid)
-                began = await way(scattered(count))
-                rates[name].append(count / (await last_commit(connection, table, count) - began))
-                costs[name].append(1e6 * (processes.cpu_seconds(pid) - cpu_s) / count)
-                print(f"round {number + 1}: {name}: {spread.shown(rates[name][-1])}/s", flush=True)
-        return rates, costs
+        figures = {}
+        for name, way, table, count in plan[2:] if options.before else plan:  # callers limit the first two
+            connection.execute(f"TRUNCATE {table}")
+            await client.delete_range(prefix="row/")  # so that each way begins with the same memory
+            cpu_s = processes.cpu_seconds(pid)
+            began = await way(scattered(count))
+            rate = count / (await last_commit(connection, table, count) - began)
+            figures[name] = rate, 1e6 * (processes.cpu_seconds(pid) - cpu_s) / count
+        return figures
 
 
 def scattered(count):
@@ -163,19 +167,40 @@ def scattered(count):
     return (f"{number * 0x9E3779B1 % 2**32:08x}" for number in range(count))
 
 
+@contextmanager
+def storing(home, environment):
+    """A cluster with a job, for `one_round`. environment: selects the code of nodes, worker and commands."""
+    with (
+        holdfast_side.running(home / "cluster", environment=environment) as side,
+        database() as (url, connection),
+        worker(home, side.endpoints, {"default": {"url": url}}, **environment) as process,
+    ):
+        create = f"write-behind create {JOB} -n {NAMESPACE} --table behind --prefix row/"
+        for line in (f"namespace create {NAMESPACE}", create):
+            command = [sys.executable, *PLAIN_COMMAND, *line.split(), "--endpoints", side.endpoints]
+            subprocess.run(command, env=os.environ | environment, stdout=subprocess.DEVNULL, check=True)
+        yield side.endpoints, url, connection, process.pid
+
+
 def measure_rates(home, options):
-    with holdfast_side.running(home / "cluster") as side, database() as (url, connection):
-        command = Holdfast(side.endpoints)
-        with worker(home, side.endpoints, {"default": {"url": url}}) as process:
-            command.json("namespace", "create", NAMESPACE)
-            command.json(*f"write-behind create {JOB} -n {NAMESPACE} --table behind --prefix row/".split())
-            rates, costs = uvloop.run(rounds(side.endpoints, url, connection, process.pid, options))
-    print(
-        "\n| way | stored writes/s | times write-through | worker's CPU, us a write |\n" + "| --- " * 4 + "|"
-    )
-    for name, own in rates.items():
-        cost = "" if name == THROUGH else spread.of(costs[name])
-        print(f"| {name} | {spread.of(own)} | {spread.of_ratios(own, rates[THROUGH])} | {cost} |")
+    rates, costs = defaultdict(list), defaultdict(list)
+    with ExitStack() as stack:
+        sides = [("", stack.enter_context(storing(home / "now", {})))]
+        if options.before:
+            environment = releases.extract(options.before, home / "code")
+            sides.append((f"{options.before}: ", stack.enter_context(storing(home / "before", environment))))
+        for number in range(options.rounds):
+            for label, side in reversed(sides) if number % 2 else sides:
+                for way, (rate, cost) in uvloop.run(one_round(*side, options)).items():
+                    rates[label, way].append(rate)
+                    costs[label, way].append(cost)
+                    print(f"round {number + 1}: {label}{way}: {spread.shown(rate)}/s", flush=True)
+    times = f"times {options.before or 'write-through'}"
+    print(f"\n| way | stored writes/s | {times} | worker's CPU, us a write |\n" + "| --- " * 4 + "|")
+    for (label, way), own in rates.items():
+        ratios = spread.of_ratios(own, rates[sides[-1][0], way if options.before else THROUGH])
+        cost = "" if way == THROUGH else spread.of(costs[label, way])
+        print(f"| {label}{way} | {spread.of(own)} | {ratios} | {cost} |")
 
 
 def copy_at_terminal(what, home, endpoints, destinations, command):
@@ -225,11 +250,16 @@ def main():
     parser.add_argument("what", nargs="?", choices=("rate", "copy"), default="rate")
     parser.add_argument("--keys", type=int, help="default: 100000 for rate, 1000000 for copy; at least 10")
     parser.add_argument("--rounds", type=int, default=5, help="of rate; default: %(default)s")
+    parser.add_argument("--before", metavar="VERSION", help="compare the rate with this version or commit")
     options, steal = parser.parse_args(), processes.StealMeter()
     if options.keys is None:
         options.keys = 100_000 if options.what == "rate" else 1_000_000
     if options.keys < 10 or options.rounds < 1:
         parser.error("--keys must be at least 10, and --rounds at least 1")
+    if options.before and options.what != "rate":
+        parser.error("--before compares only the rate")
+    if options.before and not releases.exists(options.before):
+        parser.error(releases.why_missing(options.before))
     if not postgres.IS_INSTALLED:
         parser.error("PostgreSQL is not installed: apt-get install postgresql")
     with tempfile.TemporaryDirectory() as home:
