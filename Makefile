@@ -76,6 +76,9 @@ sim: setup #: simulated clusters under seeded faults: SEEDS=3000 or FIRST:END, P
 	  $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(RESULTS),--results $(RESULTS))
 sim-planted: setup #: find every planted bug by the simulator (ARGS=--recorded: at its recorded seed, a minute)
 	$(PY) -m tests.planted.search $(ARGS)
+differential: setup #: generated programs through write-behind and as plain SQL: SEEDS=200 or FIRST:END, DATABASE=, RESULTS=file
+	$(PY) -m tests.differential --seeds $(or $(SEEDS),200) $(if $(DATABASE),--database $(DATABASE)) \
+	  $(if $(RESULTS),--results $(RESULTS)) $(ARGS)
 chaos: setup #: break a real 3-node cluster, every nemesis that has room, in turn: CHAOS_SECONDS=600, SEED=, OUT=a new folder
 	$(PY) -m holdfast_chaos run --scenario all --time $(or $(CHAOS_SECONDS),600) --rate-min $(or $(CHAOS_RATE),50) \
 	  --rate 1200 $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
@@ -135,4 +138,4 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 
 .PHONY: help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
-  chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions clients lint-clients
+  differential chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions clients lint-clients
