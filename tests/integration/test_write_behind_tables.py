@@ -267,13 +267,12 @@ def test_a_value_of_the_sdk_gives_the_cell_that_the_driver_would(database, style
     """As a field of a dataclass, of a model with either form of bytes, and as the whole value."""
     data = b"abcd" if style == "utf8" else b"\xfb\xff\0"
     cases = [("text", str, 'a "b"'), ("int", HTTPStatus, HTTPStatus.OK)]
-    binary = (bytearray, bytearray(data)) if style == "whole" else (bytes, data)
     if database.is_sqlite:
-        cases += [("BLOB", *binary), ("ANY", *binary), ("ANY", str, "007"), ("INT", bool, True)]
+        cases += [("BLOB", bytes, data), ("ANY", bytes, data), ("ANY", str, "007"), ("INT", bool, True)]
         cases += [("DATETIME", datetime, datetime(2030, 1, 31, tzinfo=UTC))]
     else:
         cases += [
-            ("bytea", *binary), ("bytea[]", list[bytes], [data]), ("numeric", Decimal, Decimal("1.10")),
+            ("bytea", bytes, data), ("bytea[]", list[bytes], [data]), ("numeric", Decimal, Decimal("1.10")),
             ("interval", timedelta, timedelta(400, 1, 1)), ("interval", timedelta, timedelta(-1, 1)),
             ("timestamptz", datetime, datetime(2030, 1, 31, tzinfo=UTC)), ("date", date, date.max),
         ]  # fmt: skip

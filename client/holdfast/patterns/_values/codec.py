@@ -110,7 +110,7 @@ class Codec:
         try:
             return self._default.dumps_plain(value)
         except Exception as problem:
-            cure = "give `load` a return type, or pass that type, BYTES or your own functions as `serializer`"
+            cure = "give `load` a return type, or pass that type or your own functions as `serializer`"
             message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {cure}"
             raise BadValueError(message) from problem
 

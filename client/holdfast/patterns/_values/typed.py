@@ -9,17 +9,22 @@ from typing import Any, Final
 
 import msgspec
 
+from holdfast._shared.row_json import AS_BASE64
 from holdfast.patterns._values import rows
 from holdfast.patterns._values.return_types import ReturnType
 
-# JSON under such a type was stored for another one. msgspec would take its text for base64.
+# Unmarked JSON under such a type was stored for another one. msgspec would take its text for base64.
 _BINARY: Final = (bytes, bytes | None)
 _HOOKS: Final = ("__post_init__", "__attrs_attrs__", "__pydantic_validator__", "__get_pydantic_core_schema__")
 
 
 def reader(returned: ReturnType) -> Callable[[bytes], Any]:
     """Its result raises an exception for JSON that does not fit the type."""
-    if returned.is_json or returned.annotation in _BINARY:
+    if returned.annotation in _BINARY:
+        return lambda data: (
+            msgspec.json.decode(data, type=bytes) if data.startswith(AS_BASE64) else json.loads(data)
+        )
+    if returned.is_json:
         return json.loads
     with contextlib.suppress(Exception):  # each library has types that it refuses
         if _has_models(returned):
