@@ -111,6 +111,7 @@ STOPS_AT = {
         "holdfast._admin.jobs",
         "holdfast_cli.jobs.*",
         "holdfast_node.jobs.unheld",
+        "holdfast.patterns._values.rows",
         "holdfast.patterns._values.typed",
         "holdfast.patterns._values.tagged",
     ),
