@@ -379,7 +379,8 @@ def test_a_refused_write_that_is_tried_again_never_covers_a_later_one(site):
                     await client.changes.wait("k")
             return page
 
-        job._changes.take, job._hand_in = take_and_write, lambda page: handed_in.set() or hand_in(page)
+        job._delivery._changes.take = take_and_write
+        job._hand_in = lambda page: handed_in.set() or hand_in(page)
         async with running(job):
             # A run does not announce its count, so this polls.
             while run.items < 2:  # noqa: ASYNC110
