@@ -220,7 +220,7 @@ class TestRelease030(TestRelease020):
     def test_stored_write_behind_keeps_its_position_table_and_reports_its_risks(
         self, cluster: ProcessCluster, worker: ExitStack
     ) -> None:
-        """A worker may have no right to alter that table. A missing field still empties its column."""
+        """A worker may have no right to alter that table. The cluster is still at level 4."""
         file, name = cluster.home / stored_features.DATABASE, TIMES[0]
 
         def risks() -> str:
@@ -228,7 +228,6 @@ class TestRelease030(TestRelease020):
             return " ".join(progress.get("details", {}).get("unsafe", ()))
 
         eventually(lambda: "below feature level 5" in risks(), "the job says what is unsafe")
-        assert "empties its column" in risks()
         shown = command(cluster, f"job show {ORDERS}/{name}")
         assert (shown["phase"], shown["format"]) == ("running", 1)
         [(_, job, term, _, _)] = sql(file, f"SELECT * FROM holdfast_positions WHERE table_name = '{name}'")

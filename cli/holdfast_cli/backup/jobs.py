@@ -6,11 +6,11 @@ A running job would write the old values of a backup over newer rows, perhaps fr
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import TypeAlias
 
-import msgspec
 from holdfast._admin.jobs import Jobs
 from holdfast._shared.job_keys import DEFINITIONS, JOBS_NAMESPACE, LEASES, PARTS, STATUSES, WORKERS
 from holdfast._shared.jobs.deletion import check_deletion
@@ -111,7 +111,7 @@ def _paused(key: str, values: Mapping[str, bytes], images: Collection[Image]) ->
     if document.get("kind") == WRITE_BEHIND and isinstance(document.get("settings"), dict):
         # By these the job finds out whether a key or its row is newer.
         found = pieces(images, path.partition("/")[0])
-        if revisions := msgspec.to_builtins([(keys.start, image.revision) for keys, image in found if image]):
+        if revisions := [(b64encode(keys.start).decode(), image.revision) for keys, image in found if image]:
             fits = len(value) + len(json.dumps(revisions)) < DEFINITION_BYTES_MAX // 2
             document["settings"]["restored"] = revisions if fits else [["", None]]
     return json.dumps(document | {"paused": True}, ensure_ascii=False, separators=(",", ":")).encode()

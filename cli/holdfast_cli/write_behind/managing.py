@@ -9,14 +9,13 @@ from dataclasses import dataclass
 from typing import Final
 
 import click
-import msgspec
 from holdfast._shared.jobs import entries
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.jobs.records import Job
 from holdfast.changes import Change
 from holdfast_worker.procedures import Tracker
 from holdfast_worker.write_behind import mapping, refusals, setup
-from holdfast_worker.write_behind.settings import KIND, State, Winner
+from holdfast_worker.write_behind.settings import KIND, Winner
 
 from holdfast_cli.commands import CommandError, Options, note
 from holdfast_cli.confirmation import is_interactive
@@ -145,7 +144,7 @@ def _confirm(job: Job, loss: str, given: str | None) -> None:
 
 async def _report(options: Options, tracker: Tracker, entry: Entry, *, waits: bool) -> None:
     job, settings = entry.job, setup.settings_of(entry.job)
-    state = await _state(tracker, job)
+    state = await setup.state_of(tracker, job)
     has_copy = settings.copy != "none" or state.compares or state.is_clear
     if waits and entry.phase != "waiting" and (has_copy or entry.phase == "stopped"):
         entry = await _copied(tracker, job)
@@ -169,7 +168,7 @@ async def _copied(tracker: Tracker, job: Job) -> Entry:
                 display.show(done, total, f"it waits: {problem}")
             elif total:
                 display.show(done, total, f"{done} of about {total} keys")
-    state = await _state(tracker, job)
+    state = await setup.state_of(tracker, job)
     if entry is None or entry.phase != "running":
         for key, reason in state.unclear.items():
             note(f"{key}: {reason}")
@@ -181,12 +180,6 @@ async def _copied(tracker: Tracker, job: Job) -> Entry:
     else:
         note(f"the copy has ended after {count_text(state.copied, 'key')}")
     return entry
-
-
-async def _state(tracker: Tracker, job: Job) -> State:
-    """That of the job's present term."""
-    state = msgspec.convert(await tracker.jobs.state(job), State)
-    return state if state.term == job.settings["term"] else State()
 
 
 def _has_ended(entry: Entry) -> bool:

@@ -180,6 +180,12 @@ def settings_of(job: Job) -> Settings:
         raise ProcedureError(f"job {job.path}: its settings are invalid: {flaw}. Delete it") from None
 
 
+async def state_of(tracker: Tracker, job: Job) -> State:
+    """That of the job's present term."""
+    state = msgspec.convert(await tracker.jobs.state(job), State)
+    return state if state.term == settings_of(job).term else State()
+
+
 async def _consumer(client: Client, name: str) -> Consumer | None:
     return next((each for each in await client.changes.list() if each.name == name), None)
 
