@@ -115,7 +115,7 @@ class Program:
         row = Row(rng.choice(self.jobs), rng.randrange(ROWS))
         moves = {
             self._write: 20, self._remove: 5, self._renew: 3, self._repair: 2, self._forget: 4,
-            self._disturb: 1.5, self._write_and_wait: 0.7, self._outrun_parent: 1,
+            self._disturb: 1.5, self._write_and_wait: 0.7, self._outrun_parent: 1.5, self._remove_owner: 3,
         }  # fmt: skip
         rng.choices(list(moves), list(moves.values()))[0](row)
         if rng.random() < 0.1:
@@ -150,6 +150,12 @@ class Program:
             self._removed.add(row)
             self._first.discard(row)
             self._add("remove", row, sql=f"DELETE FROM {row.table} WHERE {row.table.where(row.number)}")
+
+    def _remove_owner(self, row):
+        if owner := self._owner(row):
+            if self._rng.random() < 0.3:
+                self._add("stop_job", row)
+            self._remove(owner)
 
     def _vacate(self, row):
         self._leaving.add(row)
