@@ -176,17 +176,19 @@ def test_no_row_goes_back_and_no_mirrored_write_is_missing_on_the_way_there_and_
 
 @pytest.mark.slow
 def test_a_copy_beside_its_living_source_does_not_take_the_table_and_knows_of_a_removal(regions):
-    """The removal came after the promotion, and before the job."""
+    """Removals came after the promotion, and before the job. The new `b` must not inherit a column."""
     eu, us = regions
     eu("namespace create apart")
+    sql(eu.home / "rows.db", "CREATE TABLE apart (key TEXT PRIMARY KEY, value TEXT, is_admin INT)")
     eu.create("apart")
     eu.write("apart", a="v1", b="v1")
     us("mirror create apart --from eu")
     us("mirror delete apart")
     us("mirror promote apart --force")
-    us.write("apart", waits=False, a=None)
+    us.write("apart", waits=False, a=None, b=None)
+    us.write("apart", waits=False, b="v2")
     assert "which is running" in us.create("apart", fails=True)
-    assert "a: it has a row" in us.create("apart", "--take-over", fails=True)
+    assert "2 keys (a, b)" in us.create("apart", "--take-over", fails=True)
 
 
 @pytest.mark.slow

@@ -77,7 +77,7 @@ class Ages:
         return found
 
     def may_be_removed(self, place: bytes, key: bytes) -> bool:
-        """For a row without a key."""
+        """Whether the table may have missed a removal of the key."""
         return self._is_ahead(place) or not (self.is_confirmed or self._has(key))
 
     def may_have_removals(self, span: KeyRange) -> bool:

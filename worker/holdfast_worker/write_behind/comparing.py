@@ -30,6 +30,7 @@ STEP_KEYS: Final = 500
 _REMOVED: Final = "it has a row, and may have been removed"
 _CACHED: Final = "it may be a newer write, or only a cached copy of its row"
 _COUNTER: Final = "it is newer, but may be a counter that began without the number of its row"
+_RENEWED: Final = "it is newer, but if it was removed in between, the other columns of its row must go"
 _ONLY_HERE: Final = "the table is newer, but the key cannot be loaded from it"
 _DIFFERS: Final = "it differs from the table, and either may be newer"
 Verdict = Literal["store", "delete", "leave"]
@@ -114,8 +115,12 @@ class Comparison:
 
     def _doubt_about(self, newer: Change) -> str:
         """Only a queue knows how a value came about."""
-        is_number = (newer.value or b"").removeprefix(b"-").isdigit()
-        return _CACHED if newer.ttl_ms else _COUNTER * is_number
+        if newer.ttl_ms:
+            return _CACHED
+        if (newer.value or b"").removeprefix(b"-").isdigit():
+            return _COUNTER
+        has_others = not (self._storing.table.statements.fills_all or self._mapping.only_updates)
+        return _RENEWED * (has_others and self._ages.may_be_removed(self._units.placed(newer.key), newer.key))
 
     def _in_doubt(self, change: Change, reason: str) -> Verdict:
         if self._winner == "database":

@@ -73,6 +73,7 @@ class Statements:
         self._dialect, self._keys, self._others, self._traits = dialect, keys, others, traits
         self._may_alter = mapping.allows("changing-triggers")
         self._may_keep = traits.soft_deletes if mapping.accepts is None else mapping.allows("soft-deletes")
+        self.fills_all = len(keys) + len(others) == traits.width
         self._table = f"{dialect.name} AS stored"
         self._stored = stored = [f"stored.{dialect.quoted(each.name)}" for each in (*keys, *others)]
         self._cells = cells = [dialect.cell(at, each) for at, each in enumerate((*keys, *others))]
@@ -105,7 +106,7 @@ class Statements:
         }
         if settings:
             texts["update"] = f"{update} WHERE {self._own}"
-        if settings and not self._traits.interferes and len(names) == self._traits.width:
+        if settings and not self._traits.interferes and self.fills_all:
             texts["write"] = f"""
                 {insert} {conflict} DO UPDATE SET {", ".join(f"{it} = excluded.{it}" for it in names[count:])}
                 WHERE """ + " AND ".join(
