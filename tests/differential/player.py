@@ -11,7 +11,7 @@ from datetime import datetime
 import msgspec
 from holdfast import HoldfastError, Reason
 from holdfast.errors import DeadlineError, UnavailableError
-from holdfast.patterns import BYTES, Cached
+from holdfast.patterns import Cached
 from holdfast_worker.write_behind.mapping import Mapping, fields_of
 
 from tests.differential.judge import TANGLE, Judge, Result, judge_job
@@ -123,7 +123,7 @@ class Player:
         self._classes[table] = kind
         self._caches[table] = Cached(
             self._client, prefix=self._prefix(table), load=load, ttl=600, write_behind=True,
-            cache_timeout=TIMEOUT_S, serializer=BYTES if kind is bytes else None,
+            cache_timeout=TIMEOUT_S,
         )  # fmt: skip
 
     # ---- writes ----

@@ -149,9 +149,8 @@ def _choose_traits(table, rng):
     }
     if rng.random() < 0.15:
         table.accepts.add("cascades")
-    if table.form == "fields" and any(
-        it.declared.startswith(("bytea", "BLOB")) for it in table.filled.values()
-    ):
+    in_json = {"fields": ("bytea", "BLOB", "bytea[]"), "whole": ("bytea[]",)}.get(table.form, ())
+    if any(each.declared in in_json for each in table.filled.values()):
         table.accepts.add("base64")
 
 
