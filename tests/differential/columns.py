@@ -151,7 +151,8 @@ _POSTGRESQL = (
     Type("name", ("a", "x" * 63), ("x" * 64, "ü" * 32)),
     Type('"char"', ("a", "Z"), ("ab",)),
     *[Type("bytea", BYTES, python=bytes)] * 3,
-    Type("json", DOCUMENTS, python=dict),
+    # Only ASCII: it keeps the text, and writers may or may not escape other characters.
+    Type("json", ({}, {"z": [1, None], "a": "\n"}, *DOCUMENTS[2:]), python=dict),
     Type("jsonb", DOCUMENTS, ({"a": "\0"},), python=dict),
     Type("uuid", UUIDS, ("x",), python=UUID),
     Type("date", (date.min, date.max, *DAYS), ("today", "2030-02-30", "2030-01-31T12:00:00"), python=date),
