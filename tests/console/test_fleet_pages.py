@@ -266,7 +266,7 @@ def test_a_rollout_is_steered_and_a_bad_one_stops(page, node):
         page.get_by_role("dialog").get_by_role("button", name=action).click()
         expect(page.locator(".page-title .badge")).to_have_text(state)
 
-    node.run("write-behind create notes --prefix note/ --table notes -n cache")
+    node.run("write-behind create notes --prefix note/ --table notes -n cache --no-wait")
     node.put(b"note/1", b"")
     page.goto(node.url("jobs"))
     expect(row(page, "Jobs", "cache/notes").locator("[data-label=Lag]")).to_contain_text(
