@@ -281,6 +281,68 @@ def test_rows_wait_for_the_jobs_that_they_need_while_those_exist(site):
         eventually(lambda: not site.sql("SELECT * FROM members"), "the removal cascades")
 
 
+def family(site, name):
+    """Returns the command that creates the job for the table NAME_p, or for its children in NAME_c."""
+    link = f"REFERENCES {name}_p ON DELETE CASCADE"
+    for table in "pc":
+        site.sql(f"CREATE TABLE {name}_{table} (key TEXT PRIMARY KEY, value TEXT {link})")
+    return f"write-behind create {{0}} -n {name} --table {name}_{{0}} --prefix {{0}}/"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["merged", "awaited"])
+def test_a_new_parent_gets_no_child_of_a_removed_one_that_was_never_stored(site, name):
+    """In the same job and in another. In SQL the cascade takes them. A later write of the child is stored."""
+    create, children = family(site, name), ("p/child", "c/child")
+    with site.client(name) as client:
+        for job in "pc":
+            site.run(create.format(job))
+        site.run(f"job pause {name}/p")
+        client.put_many(dict.fromkeys(("p/a", *children), "a"))
+        client.remove("p/a")
+        if name == "merged":
+            client.put("p/a", "a")
+        site.run(f"job resume {name}/p")
+        client.changes.wait("p/a")
+        stored(client, "p/a", "a")
+        for key in children:
+            site.run(f"write-behind retry {name}/{key[0]}", status=None)
+            assert site.sql(f"SELECT * FROM {name}_{key[0]} WHERE key = 'child'") == []
+            with pytest.raises(HoldfastError, match="write the key again"):
+                client.changes.wait(key)
+            stored(client, key, "a")
+
+
+@pytest.mark.slow
+def test_a_removal_waits_for_a_job_that_has_never_run_or_is_of_another_cluster(site):
+    """The first has no position yet, but its queue has the move of a child. Each wait names its way out."""
+    create = family(site, "early")
+    site.sql("INSERT INTO early_p VALUES ('a', 'a'), ('b', 'b')")
+    site.sql("INSERT INTO early_c VALUES ('child', 'a')")
+    with site.client("early") as client:
+
+        def await_reason(text):
+            eventually(lambda: any(text in each for each in reasons_of(client, "p")), text)
+
+        site.run(create.format("p"))
+        site.run(create.format("c") + " --value later --no-wait")
+        client.put("c/child", "b")
+        client.remove("p/a")
+        await_reason("job early/c must run")
+        assert site.sql("SELECT * FROM early_c") == [("child", "a")]
+        site.sql("ALTER TABLE early_c RENAME value TO later")
+        client.changes.wait("p/a")
+        assert site.sql("SELECT * FROM early_c") == [("child", "b")]
+
+        site.run("job delete early/c --confirm c")
+        notes, row = '[{"cluster": "lost", "incarnation": 1}, []]', "WHERE table_name = 'early_c'"
+        site.sql(f"UPDATE holdfast_positions SET term = 'x', writer = 'x {notes}' {row}")
+        client.remove("p/b")
+        await_reason("delete its row in holdfast_positions")
+        site.sql(f"DELETE FROM holdfast_positions {row}")
+        client.changes.wait("p/b")
+
+
 def test_a_counter_that_the_cache_has_lost_never_overwrites_its_row(site):
     """Also not after `discard`. A put repairs it."""
     with site.client("views") as client:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from holdfast_worker.write_behind.dialect import Unusable
+from holdfast import EventKind
+from holdfast.changes import Change
+from holdfast_worker.write_behind.dialect import Stage, Unusable
+from holdfast_worker.write_behind.position import Notes
 
 from tests.integration import test_write_behind_tables as tables
 from tests.integration.test_write_behind_tables import KEY_AND_VALUE, both, postgresql, sqlite
@@ -27,7 +30,7 @@ def trigger(database, when, body, *, skips=False):
 def url_of_user(database, rights):
     """For a user who owns nothing but the positions."""
     database("DROP ROLE IF EXISTS narrow", "CREATE ROLE narrow LOGIN", "GRANT ALL ON SCHEMA public TO narrow")
-    database(f"GRANT ALL ON {rights} TO narrow")
+    database(f"GRANT SELECT, INSERT, UPDATE, DELETE ON {rights} TO narrow")
     return database.engine.url.update_query_dict({"options": "-c role=narrow"}).render_as_string(False)
 
 
@@ -122,6 +125,71 @@ def test_a_lock_on_a_parent_or_a_unique_value_holds_up_no_other_row(database, ti
     assert dict(database("SELECT key, value FROM t")) == page
 
 
+@both
+@pytest.mark.parametrize("table", ["t", "leaf"])
+@pytest.mark.parametrize(
+    "body",
+    [
+        "UPDATE {} SET value = 'harmed' WHERE key = new.value",
+        "DELETE FROM {} WHERE key = new.value",
+        "INSERT INTO {} SELECT 'further', '' WHERE new.value = 'k'",
+    ],
+)
+def test_the_trigger_of_a_write_changes_no_other_row_of_a_job(database, table, body):
+    """Unless that is accepted."""
+    database(KEY_AND_VALUE)
+    database.store(database.worker(table, creates=True), {"k": "v"})
+    trigger(database, "AFTER INSERT", body.format(table))
+    reasons = database.store(database.worker(accepts=()), {"a": "k", "b": "none"})
+    assert (list(reasons), "--accept spreading-triggers" in reasons["a"]) == (["a"], True)
+    assert database(f"SELECT * FROM {table} WHERE key <> 'b'") == [("k", "v")]
+    assert database.store(database.worker(accepts=("spreading-triggers",)), {"a": "k"}) == {}
+
+
+@postgresql
+def test_a_deferred_trigger_is_counted_too(database):
+    """It would run at the commit."""
+    database(KEY_AND_VALUE, "INSERT INTO t VALUES ('k', 'v')")
+    trigger(database, "AFTER UPDATE", "DELETE FROM t WHERE key = new.value")
+    database(
+        "CREATE CONSTRAINT TRIGGER g AFTER INSERT ON t INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION f()"
+    )
+    assert list(database.store(database.worker(accepts=()), {"a": "k", "b": "none"})) == ["a"]
+
+
+@postgresql
+def test_without_statistics_an_old_job_goes_on_and_a_new_one_is_refused(database):
+    """Only the removal before a write is refused: it might take the children of the new row."""
+    database("CREATE TABLE t (key text PRIMARY KEY, value text REFERENCES t ON DELETE CASCADE)")
+    url = database.engine.url.update_query_dict({"options": "-c track_counts=off"}).render_as_string(False)
+    database.store(old := database.worker(url=url), {"a": "a", "b": "a", "c": "c"})
+    assert "track_counts" in database.store(old, {"a": "a"}, removed_at=1)["a"]
+    assert database.store(old, {"c": None}) == {}
+    assert dict(database("SELECT * FROM t")) == {"a": "a", "b": "a"}
+    with pytest.raises(Unusable, match="track_counts"):
+        database.worker(url=url, accepts=())
+
+
+@both
+def test_rows_that_wait_for_their_parents_take_no_transaction_each(database):
+    """The parent is missing or locked. The rows between them are stored together."""
+    database(
+        "CREATE TABLE parents (id int PRIMARY KEY)",
+        "INSERT INTO parents VALUES (0), (1)",
+        "CREATE TABLE t (key text PRIMARY KEY, value int REFERENCES parents)",
+    )
+    worker = database.worker(url=None if database.is_sqlite else url_of_user(database, "t, parents"))
+    page = [Change(EventKind.PUT, b"p/%d" % n, b"%d" % (n % 3), 1) for n in range(300)]
+    with database.engine.connect() as other:
+        if not database.is_sqlite:
+            other.exec_driver_sql("BEGIN; SELECT FROM parents WHERE id = 1 FOR UPDATE")
+        refusals = database.run(worker.store(page, {each.key: Stage.FRESH for each in page}))
+    locked = 0 if database.is_sqlite else 100
+    assert sorted(each.is_lock for each in refusals.values()) == [False] * 100 + [True] * locked
+    assert database("SELECT count(*) FROM t") == [(200 - locked,)]
+    assert database("SELECT position FROM holdfast_positions")[0][0] < 20
+
+
 # ---- the row itself ----
 
 
@@ -145,9 +213,10 @@ def test_a_row_that_a_trigger_changes_is_refused_without_a_trace(database, colum
     """Other values can be accepted, but not another key."""
     database(KEY_AND_VALUE)
     trigger(database, "AFTER INSERT", f"UPDATE t SET {column} = lower({column}) WHERE key = new.key")
-    assert list(database.store(database.worker(accepts=()), {"A": "X", "b": "y"})) == ["A"]
+    again = () if database.is_sqlite else ("spreading-triggers",)  # PostgreSQL counts the row twice
+    assert list(database.store(database.worker(accepts=again), {"A": "X", "b": "y"})) == ["A"]
     assert database("SELECT * FROM t") == [("b", "y")]
-    assert bool(database.store(database.worker(accepts=("changing-triggers",)), {"A": "X"})) == (
+    assert bool(database.store(database.worker(accepts=("changing-triggers", *again)), {"A": "X"})) == (
         column == "key"
     )
 
@@ -238,6 +307,18 @@ def test_a_counter_is_stored_only_over_the_number_that_it_began_with(database):
             "used",
         ]
     assert dict(database("SELECT * FROM t")) == {"used": 500, "same": 1, "zero": 2, "null": 2, "new": 2}
+
+
+@sqlite
+def test_another_job_of_the_same_name_inherits_no_marks(database):
+    """A new cluster counts the same revisions again."""
+    database.store(database.worker(creates=True), {"k": "500"}, counted_from=0, counted_at=1)
+    table = (worker := database.worker()).table
+    with table.reading() as connection:
+        seen = table.position_row.read(connection)
+    table.position_row.notes = Notes(job="another")
+    table.claim(seen, seen.job, "another term")
+    assert list(database.store(worker, {"k": "1"}, counted_from=0, counted_at=1)) == ["k"]
 
 
 # ---- URLs ----

@@ -20,13 +20,14 @@ import msgspec
 from holdfast._shared import retry
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage, Consumer, Refusals
-from holdfast.client import Client
 from holdfast.errors import HoldfastError
 
+from holdfast_worker.run import Run
 from holdfast_worker.write_behind.dialect import Refusal, Stage
 from holdfast_worker.write_behind.links import Name
 from holdfast_worker.write_behind.marks import Sweep, marks_of
-from holdfast_worker.write_behind.order import Order, Tries
+from holdfast_worker.write_behind.order import OUTLIVED, Order
+from holdfast_worker.write_behind.peers import Peers
 from holdfast_worker.write_behind.position import Position
 from holdfast_worker.write_behind.storing import Storing
 
@@ -62,10 +63,12 @@ class Delivery:
         retried: how many refused rows their last try has stored, and left.
     """
 
-    def __init__(self, client: Client, consumer: Consumer, storing: Storing, store: Store) -> None:
-        self._client, self._consumer, self._storing, self._store = client, consumer, storing, store
-        self._changes, self._table = client.changes, storing.table
+    def __init__(self, run: Run, consumer: Consumer, storing: Storing, store: Store) -> None:
+        self._consumer, self._storing, self._store = consumer, storing, store
+        self._changes, self._table = run.client.changes, storing.table
+        self._peers = Peers(run.client, run.job.destination, self._table.neighbours)
         self.turn, self.order, self._sweep = asyncio.Lock(), Order(), Sweep()
+        storing.is_clear = self.order.is_clear
         self.retried: dict[str, int] = {}
         self._waiting: asyncio.Queue[tuple[ChangePage, asyncio.Future[Refusals]]] = asyncio.Queue()
         self._knows_all = False  # of the rows that are put off
@@ -96,13 +99,19 @@ class Delivery:
             changes = [change for page, _ in batch for change in page.changes]
             async with self.turn:
                 self._sweep.saw(changes)
-                refusals = await self._store(changes, stages := self.order.stages(changes))
+                refusals = await self._try(changes, stages := self.order.stages(changes))
                 for page, stored in batch:
                     reasons = self.order.reasons(page, page.changes, stages, refusals)
                     if not stored.cancelled():
                         stored.set_result(reasons)
             if len(changes) < FULL_ROWS and not any(page.next for page, _ in batch):
                 await asyncio.sleep(began + GAP_S - time.monotonic())
+
+    async def _try(self, changes: Sequence[Change], stages: Mapping[bytes, Stage]) -> dict[bytes, Refusal]:
+        if changes and (neighbours := self._table.neighbours).linked:
+            removes = any(each.value is None or each.removed_at for each in changes)
+            await self._peers.find_unclaimed(neighbours.reached(removes=removes))
+        return {key: self._peers.advised(each) for key, each in (await self._store(changes, stages)).items()}
 
     # ---- rows that are set aside ----
 
@@ -113,7 +122,7 @@ class Delivery:
             scan = _Scan()
             with outages_pass():
                 if children := self._table.neighbours.needs("remove"):  # without a job they refuse no removal
-                    await self._living((await self._look_around())[1], children)
+                    await self._peers.ended((await self._look_around())[1], children)
                 self._sweep.begin_scan(self._table.marks, self.order.tried_ms)
                 scan = await self._scan(beginning="")
                 self._table.marks -= self._sweep.end_scan(scan.complete_ms)
@@ -130,14 +139,19 @@ class Delivery:
             wasted_s = 0.0
             with outages_pass():
                 wasted_s = await self._pass()
-            is_needed = self.order.is_waiting or self._table.neighbours.is_linked
+            is_needed = self.order.is_waiting or self._table.neighbours.linked
             await asyncio.sleep(max(PUT_OFF_S if is_needed else PROBE_S, wasted_s / PUT_OFF_SHARE))
 
     async def _pass(self) -> float:
         """Returns the time of the tries that have stored nothing."""
-        scan, row = _Scan(), self._table.position_row
+        scan, row, neighbours = _Scan(), self._table.position_row, self._table.neighbours
+        if self.order.is_waiting:
+            await self._peers.find_unclaimed(neighbours.linked)
         began_ms, positions = await self._look_around()
-        self.order.begin_pass(others := await self._living(positions))
+        others = {name: each.notes.tries for name, each in positions.items()}
+        if await self._peers.ended(positions, self.order.needed(others)):
+            return 0.0  # the next pass sees whether a new job has that table
+        self.order.begin_pass(neighbours.own, others, is_in_cycle=neighbours.is_in_cycle)
         if self.order.is_waiting or not self._knows_all:
             self._knows_all = False
             scan = await self._scan(beginning=NOT_YET)
@@ -152,21 +166,6 @@ class Delivery:
         async with self.turn:
             return await self._storing.call(self._table.look_around)
 
-    async def _living(
-        self, positions: Mapping[Name, Position], wanted: frozenset[Name] | None = None
-    ) -> dict[Name, Tries]:
-        """A job that is deleted leaves its position. One of 0.3.0 names no cluster, and is taken for ours.
-
-        wanted: the tables whose jobs are looked up. Default: those that put-off rows wait for.
-        """
-        others = {name: each.notes.tries for name, each in positions.items()}
-        for name in self.order.needed(others) if wanted is None else wanted & others.keys():
-            lives = await (found := positions[name]).lives(self._client)
-            if lives is False or (lives is None and not found.notes.incarnation):
-                self._table.neighbours.ended.add(found.term)
-                del others[name]
-        return others
-
     async def _scan(self, beginning: str) -> _Scan:
         """Tries the rows whose reasons begin so."""
         start, stored, left, wasted_s = b"", 0, 0, 0.0
@@ -176,9 +175,13 @@ class Delivery:
                 page = await self._changes.take(self._consumer, start=start, refused=True, limit=200)
                 self._sweep.saw(page.changes)
                 before = {each.key: each.refusal for each in page.changes}
-                reasons = {key: reason for key, reason in before.items() if not reason.startswith(beginning)}
+                reasons = {
+                    key: reason
+                    for key, reason in before.items()
+                    if not reason.startswith(beginning) or reason.startswith(OUTLIVED)
+                }
                 if tried := [each for each in page.changes if each.key not in reasons]:
-                    refusals = await self._store(tried, stages := self.order.stages(tried))
+                    refusals = await self._try(tried, stages := self.order.stages(tried))
                     reasons |= self.order.reasons(page, tried, stages, refusals)
                 if reasons != before:
                     await self._changes.confirm(page, reasons)

@@ -7,12 +7,15 @@ import enum
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 import sqlalchemy as sql
 
 from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.links import Event, Link, Name
+from holdfast_worker.write_behind.links import Event, Link, Name, Parent
+
+OF_REMOVAL: Final = "the key's earlier removal must be stored or discarded first: "
+"""Begins the reason of a write that is refused for the removal before it."""
 
 
 class Unusable(Exception):
@@ -35,6 +38,7 @@ class Refusal(NamedTuple):
         may_be_order: it may pass after another row of its table, or of those in `needs`.
         may_cascade: it will pass at Stage.SETTLED.
         is_lock: it may pass when another transaction has ended.
+        is_held: its removal has run, and the row must stay away until earlier children are decided.
     """
 
     reason: str
@@ -42,6 +46,7 @@ class Refusal(NamedTuple):
     needs: frozenset[Name] = frozenset()
     may_cascade: bool = False
     is_lock: bool = False
+    is_held: bool = False
 
 
 class Rejected(Exception):
@@ -63,6 +68,7 @@ class Traits(NamedTuple):
         may_alter: a trigger can change the row that is written.
         soft_deletes: the text of a trigger or rule shows that it updates instead of deleting.
         has_policies: row-level security applies to the worker.
+        can_count: `counting` works.
     """
 
     width: int
@@ -72,6 +78,7 @@ class Traits(NamedTuple):
     has_policies: bool = False
     hides_rows: bool = False
     has_heirs: bool = False
+    can_count: bool = True
 
 
 class Dialect(abc.ABC):
@@ -80,11 +87,13 @@ class Dialect(abc.ABC):
     Attributes:
         TYPES: the SQL for each of `mapping.TYPES`.
         LOCKING: the clause by which a query locks its rows.
+        SHARING: that by which it skips the rows for which a foreign key would wait.
         NOW_MS: the query for the time.
     """
 
     TYPES: ClassVar[dict[str, str]]
     LOCKING: ClassVar[str]
+    SHARING: ClassVar[str]
     NOW_MS: ClassVar[str]
     engine: sql.Engine
 
@@ -95,9 +104,12 @@ class Dialect(abc.ABC):
         """For `exec_driver_sql`."""
         return self.engine.dialect.identifier_preparer.quote_identifier(name)
 
+    def qualified(self, name: Name) -> str:
+        return ".".join(self.quoted(part) for part in name if part)
+
     @property
     def name(self) -> str:
-        return ".".join(self.quoted(part) for part in (self.schema, self.table) if part)
+        return self.qualified((self.schema, self.table))
 
     @abc.abstractmethod
     def begin(self, connection: sql.Connection, *, writes: bool = True) -> None:
@@ -123,6 +135,9 @@ class Dialect(abc.ABC):
     @abc.abstractmethod
     def links(self, connection: sql.Connection) -> list[Link]:
         """All of the database."""
+
+    @abc.abstractmethod
+    def parents(self, connection: sql.Connection) -> list[Parent]: ...
 
     @abc.abstractmethod
     def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
@@ -166,9 +181,12 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def counting(
-        self, connection: sql.Connection, events: Sequence[Event]
+        self, connection: sql.Connection, events: Sequence[Event], keys: Sequence[Column]
     ) -> AbstractContextManager[Counter[Event]]:
-        """After the block, the counter says to how many rows each has happened in it, by whatever cause."""
+        """After the block, the counter says to how many rows each has happened in it, by whatever cause.
+
+        keys: of this table, so that a row of it counts once if the database can tell.
+        """
 
     @abc.abstractmethod
     def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:

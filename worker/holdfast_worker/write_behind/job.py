@@ -67,7 +67,7 @@ class WriteBehind:
         self._table = Table(run.destination.url, settings.mapping, prefix, creates=creates)
         self._storing = Storing(self._table, settings.copy)
         self._claim = Claim(run, settings, self._consumer, self._storing)
-        self._delivery = Delivery(run.client, self._consumer, self._storing, self._store)
+        self._delivery = Delivery(run, self._consumer, self._storing, self._store)
         self._figures: dict[str, object] = {}
         self._works_at = math.inf
 

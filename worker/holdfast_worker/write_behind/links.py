@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 
 Name = tuple[str, str]
 """The schema and the name of a table."""
-Event = tuple[Name, Literal["DELETE", "UPDATE"]]
+Event = tuple[Name, Literal["DELETE", "UPDATE", "INSERT"]]
 
 
 class Link(NamedTuple):
@@ -27,6 +27,14 @@ class Link(NamedTuple):
     deletes: bool
     clears: bool
     follows: bool
+
+
+class Parent(NamedTuple):
+    """A foreign key to another table, whose rows the worker may see and lock. Names are as declared."""
+
+    table: Name
+    columns: Sequence[str]
+    targets: Sequence[str]
 
 
 class Reach(NamedTuple):

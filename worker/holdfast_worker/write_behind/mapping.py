@@ -23,6 +23,7 @@ RISKS: Final = {
     "cascades": "the database may delete or change rows whose keys stay, also one whose move was refused",
     "soft-deletes": "a removal counts as stored though its row stays, and a later write gets that old row",
     "changing-triggers": "a write counts as stored though a trigger has put other values into its columns",
+    "spreading-triggers": "a trigger may change rows of jobs behind their keys, and in another order",
     "hidden-rows": "the removal of a row that the worker cannot see counts as stored",
     "inheritance": "a key may have several rows, which are all changed",
 }

@@ -6,16 +6,24 @@ check and the statement, and the worker needs no right on the other tables.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 import sqlalchemy as sql
 
 from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Rejected, Stage, Traits
+from holdfast_worker.write_behind.dialect import Dialect, Refusal, Rejected, Stage, Traits, Unusable
 from holdfast_worker.write_behind.links import Event, Name, reach
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.position import POSITIONS, Position, positions_in
 from holdfast_worker.write_behind.statements import Refused, Row, Statements, Verb
+
+FEW_ROWS: Final = 8
+"""So many may take a transaction each, which gives them the database's own reasons."""
+_UNCOUNTED: Final = (
+    "PostgreSQL has track_counts = off, so the job cannot see changes to other rows: turn it on"
+)
 
 
 class Neighbours:
@@ -23,24 +31,36 @@ class Neighbours:
 
     Attributes:
         ended: the terms of positions whose jobs no longer exist.
-        is_linked: the table has a foreign key, or is the target of one.
+        unclaimed: stands in for the positions of jobs that have never run.
+        linked: the tables that it may need or change by foreign keys.
+        is_in_cycle: its removals may, by way of other tables or not, have to wait for its own.
+        doubts_parents: a transaction has failed, perhaps for the parents of many rows.
     """
 
     def __init__(self, dialect: Dialect, mapping: Mapping) -> None:
-        self._dialect, self._may_cascade = dialect, mapping.allows("cascades")
+        self._dialect, self._mapping = dialect, mapping
         self.ended: set[str] = set()
+        self.unclaimed: dict[Name, Position] = {}
+        self.doubts_parents = False
+        self._claimed: dict[Name, Position | None] = {}  # when it last looked
 
     def read(
-        self, connection: sql.Connection, statements: Statements, others: Sequence[Column], traits: Traits
-    ) -> None:
-        """Again whenever the schema has changed. others: the columns that a write sets."""
+        self, connection: sql.Connection, statements: Statements, keys: Sequence[Column],
+        others: Sequence[Column], traits: Traits,
+    ) -> None:  # fmt: skip
+        """Again whenever the schema has changed. others: the columns that a write sets. Raises Unusable."""
         links = self._dialect.links(connection)
-        self._statements, self._interferes = statements, traits.interferes
+        self._statements, self._keys, self._traits = statements, keys, traits
         self.own = own = self._dialect.schema, self._dialect.table
         self._of_removal = reach(links, own, None)
         self._of_write = reach(links, own, [each.name for each in others])
         self._parents = frozenset(link.parent for link in links if link.child == own)
-        self.is_linked = bool(self._parents or self._of_removal.tables)
+        self._visible_parents = self._dialect.parents(connection)
+        self.linked = self._parents | self._of_removal.tables | self._of_write.tables
+        self.is_in_cycle = own in reach([link._replace(deletes=True) for link in links], own, None).tables
+        must_count = traits.interferes or self._of_removal.events or self._of_write.events
+        if must_count and not traits.can_count and self._mapping.accepts is not None:
+            raise Unusable(_UNCOUNTED)
 
     def jobs(self, connection: sql.Connection) -> dict[Name, Position | None]:
         """The tables that have a job. None: it may have one, but the worker may not read its position."""
@@ -51,7 +71,19 @@ class Neighbours:
                 found |= {(schema, table): each for table, each in positions if each.term not in self.ended}
             else:
                 found |= {name: None for name in self._of_removal.tables if name[0] == schema}
-        return found
+        self._claimed = found
+        return {
+            **{name: each for name, each in self.unclaimed.items() if each.term not in self.ended},
+            **found,
+        }
+
+    def without_position(self, tables: Iterable[Name]) -> set[Name]:
+        claimed = {name for name, each in self._claimed.items() if not each or each.term not in self.ended}
+        return {*tables} - claimed - {self.own}
+
+    def reached(self, *, removes: bool) -> frozenset[Name]:
+        """The tables that may refer to what writes change, or also removals."""
+        return self._of_write.tables.union(self._of_removal.tables if removes else ())
 
     def endangered(self, jobs: Iterable[Name]) -> list[str]:
         """The tables of jobs that foreign keys may change."""
@@ -72,33 +104,87 @@ class Neighbours:
         refusal = Refusal(f"the removal waits for earlier changes of {', '.join(sorted(jobs))}", True, tables)
         return {row.key: refusal for row in self._statements.present(connection, fresh)}
 
-    def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
-        """As `Statements.apply`. Raises Rejected if it has changed a row that it was not given."""
-        # Rows that are written after a renewal refer to the new row, but may be stored before it.
-        may_cascade = self._may_cascade and not any(row.renews for row in rows)
-        is_due = may_cascade and all(row.stage >= Stage.SETTLED for row in rows)
-        if is_due or not (events := self._watched(connection, verb)):
-            return self._statements.apply(connection, verb, rows)
-        meant: Event = (self.own, "DELETE" if verb == "remove" else "UPDATE")
-        present = len(self._statements.present(connection, rows)) if meant in events else 0
-        with self._dialect.counting(connection, events) as counts:
-            refusals = self._statements.apply(connection, verb, rows)
-        counts[meant] -= present
-        if harmed := sorted(+counts):
-            name, event = harmed[0]
-            advice = "change those first" + ("" if rows[0].renews else ", or give the job --accept cascades")
-            reason = f"it would also {event.lower()} rows of table {name[1]}, which a job writes"
-            needs = self.needs(verb) | {name for name, _ in harmed}
-            raise Rejected(
-                Refusal(reason if may_cascade else f"{reason}: {advice}", True, needs, may_cascade)
-            )
+    def holding(self) -> Refusal | None:
+        """For a removal that has just run, if it could have cascaded into a row that is not stored yet."""
+        jobs = {*self._claimed, *self.unclaimed}
+        tables = sorted({name[1] for name, _ in self._of_removal.events if name in jobs})
+        if not tables or self._mapping.accepts is None:
+            return None
+        reason = f"the removal waits for earlier writes to table {', '.join(tables)}"
+        return Refusal(reason, True, self._of_removal.tables, is_held=True)
+
+    def orphans(self, connection: sql.Connection, rows: Sequence[Row]) -> Refused:
+        """The rows that wait for their parents, without a transaction for each. It refuses none for good."""
+        refusals: Refused = {}
+        if not self.doubts_parents:
+            return refusals
+        rows = [row for row in rows if row.verb not in ("remove", "find") and row.stage < Stage.FINAL]
+        for parent in self._visible_parents if len(rows) > FEW_ROWS else ():
+            waiting, what = rows, f"the row of table {parent.table[1]} that a foreign key needs"
+            for refusal in (
+                Refusal(f"another transaction keeps locked {what}", is_lock=True),
+                Refusal(f"{what} is missing", True, self.needs("write")),
+            ):
+                waiting = self._statements.orphans(connection, waiting, parent, or_locked=refusal.is_lock)
+                refusals |= {row.key: refusal for row in waiting}
+            self.doubts_parents = bool(refusals)
         return refusals
 
-    def _watched(self, connection: sql.Connection, verb: Verb) -> list[Event]:
-        events = set((self._of_removal if verb == "remove" else self._of_write).events)
-        if verb in ("add", "find") or not (events or (verb == "remove" and self._interferes)):
-            return []
+    def apply(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Refused:
+        """As `Statements.apply`. Raises Rejected if it has changed a row that it was not given."""
+        cascades, others = self._watched(connection, verb)
+        # Rows that are written after a renewal refer to the new row, but may be stored before it.
+        may_cascade = self._mapping.allows("cascades") and not any(row.renews for row in rows)
+        if may_cascade and all(row.stage >= Stage.SETTLED for row in rows):
+            cascades = set()
+        if (
+            cascades
+            and not self._traits.can_count
+            and (present := self._statements.present(connection, rows))
+        ):
+            refusal = Refusal(_UNCOUNTED, True, self.needs(verb), may_cascade)
+            raise Rejected(None, {row.key: refusal for row in present})
+        if not (cascades or others):
+            return self._statements.apply(connection, verb, rows)
+        meant = self._meant(connection, verb, rows)
+        with self._dialect.counting(connection, [*cascades, *others], self._keys) as counts:
+            refusals = self._statements.apply(connection, verb, rows)
+        if not (harmed := sorted(counts - meant)) or (refusals and self._traits.interferes):
+            return refusals  # with refusals the table rolls back
+        name, event = first = min(harmed, key=cascades.__contains__)
+        reason = f"would also {event.lower()} rows of table {name[1]}, which a job writes"
+        if first in others:  # in this table, another transaction may just have added one of the given rows
+            advice = "change the trigger, or give the job --accept spreading-triggers"
+            raise Rejected(Refusal(f"a trigger {reason}: {advice}", name == self.own))
+        if rows[0].renews:
+            reason += ": move those; add children only after `wait`"
+        elif not may_cascade:
+            reason += ": change those first, or give the job --accept cascades"
+        needs = self.needs(verb) | {name for name, _ in harmed}
+        raise Rejected(Refusal(f"it {reason}", True, needs, may_cascade))
+
+    def _meant(self, connection: sql.Connection, verb: Verb, rows: Sequence[Row]) -> Counter[Event]:
+        """What the statement may do to its own rows."""
+        own, present = self.own, len(self._statements.present(connection, rows))
+        if verb != "remove":
+            return Counter({(own, "UPDATE"): present * (verb != "add"), (own, "INSERT"): len(rows) - present})
+        is_soft = self._mapping.allows("soft-deletes") and (own, "UPDATE") not in self._of_removal.events
+        return Counter({(own, "DELETE"): present, (own, "UPDATE"): present * is_soft})
+
+    def _watched(self, connection: sql.Connection, verb: Verb) -> tuple[set[Event], set[Event]]:
+        """In the tables of jobs: what counts as a cascade, and what else triggers must not do."""
+        events = set(
+            () if verb == "add" else (self._of_removal if verb == "remove" else self._of_write).events
+        )
+        may_spread = self._mapping.allows("spreading-triggers")
+        if verb == "find" or not (
+            events or (self._traits.interferes and (verb == "remove" or not may_spread))
+        ):
+            return set(), set()
         jobs = self.jobs(connection)
-        if verb == "remove":  # a trigger may delete anywhere
+        if verb == "remove" and self._traits.can_count:  # a trigger may delete anywhere
             events.update((name, "DELETE") for name in jobs)
-        return [event for event in events if event[0] in jobs]
+        others: set[Event] = set()
+        for name in () if may_spread else jobs:
+            others.update([(name, "DELETE"), (name, "UPDATE"), (name, "INSERT")])
+        return {event for event in events if event[0] in jobs}, others - events

@@ -2,7 +2,8 @@
 
 Invariants:
 - A row is refused for its order only when no earlier change can be stored any more, in any job that it needs.
-- No job waits for the verdict of another, only for its tries. So jobs that need each other come to an end.
+- No verdict waits for that of another job, only for its tries. So jobs that need each other come to an end.
+- A row that was written before the removal of its parent is not stored under a new parent of that key.
 
 See docs/design/write-behind.md.
 """
@@ -18,13 +19,15 @@ import msgspec
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage
 
-from holdfast_worker.write_behind.dialect import Refusal, Stage
+from holdfast_worker.write_behind.dialect import OF_REMOVAL, Refusal, Stage
 from holdfast_worker.write_behind.links import Name
 
 LOST_MS: Final = 60_000
 """A row that no page has had for so long was taken out of the queue by somebody else."""
 PASSES_MAX: Final = 4096
 """The age of the oldest pass that a job tells of."""
+OUTLIVED: Final = "its parent may have been removed after this write, so write the key again: "
+"""Begins the reason of a row that is not tried again."""
 
 
 class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -36,12 +39,16 @@ class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
             change from before that time was stored, was locked, or waited for a first try of others.
         needs: the tables that its put-off rows wait for.
         cascading_ms: no change before this time waits for its turn to cascade. None: none at all.
+        writing_ms: the same, for writes that are put off.
+        held_ms: the removals that are held were made before this time. 0: there are none.
     """
 
     tried_ms: int = 0
     passes: tuple[tuple[int, int], ...] = ()
     needs: frozenset[Name] = frozenset()
     cascading_ms: int | None = None
+    writing_ms: int | None = None
+    held_ms: int = 0
 
 
 @dataclass(slots=True)
@@ -56,6 +63,7 @@ class _Wait:
     stage: Stage = Stage.FRESH
     needs: frozenset[Name] = frozenset()
     is_tried: bool = True
+    is_write: bool = False
 
 
 class Order:
@@ -68,7 +76,8 @@ class Order:
         self._others: Mapping[Name, Tries] = {}
         self._times: dict[frozenset[Name], tuple[int, ...]] = {}
         self._passes: dict[int, tuple[int, int]] = {}
-        self._quiet_ms = 0
+        self._quiet_ms, self._is_in_cycle = 0, False
+        self._jobs: Mapping[Name, Tries] = {}  # with this one
 
     @property
     def is_waiting(self) -> bool:
@@ -78,9 +87,10 @@ class Order:
         """Those that put-off rows wait for, also through each other."""
         return _closure({name for wait in self._waits.values() for name in wait.needs}, others)
 
-    def begin_pass(self, others: Mapping[Name, Tries]) -> None:
-        """others: the other jobs of the database."""
-        self._others, self._times = others, {}
+    def begin_pass(self, name: Name, others: Mapping[Name, Tries], *, is_in_cycle: bool = False) -> None:
+        """name: of this job's table. others: the other jobs of the database. See also `Neighbours`."""
+        self._others, self._times, self._is_in_cycle = others, {}, is_in_cycle
+        self._jobs = {**others, name: self._own}
         for wait in self._waits.values():
             wait.is_tried = False
 
@@ -104,12 +114,27 @@ class Order:
             tuple(self._passes.values()),
             frozenset(name for wait in waits for name in wait.needs),
             min((wait.after_ms for wait in waits if wait.refusal.may_cascade), default=None),
+            min((wait.after_ms for wait in waits if wait.is_write), default=None),
+            max((int(min(it.before_ms, it.seen_ms)) for it in waits if it.refusal.is_held), default=0),
         )
         return self._own
 
     def stages(self, changes: Iterable[Change]) -> dict[bytes, Stage]:
         """Of those that have had a try. Ask just before the next one."""
         return {each.key: self._stage(each) for each in changes if each.refusal or each.key in self._waits}
+
+    def is_clear(self, change: Change) -> bool:
+        """Whether the writes before its removal are stored or refused, in the jobs that it needs."""
+        wait = self._waits.get(change.key)
+        if wait is None or wait.revision != _revision(change):
+            return _is_refused(change)
+        times = [ms for job in self._needed_by(wait) for ms in (job.tried_ms, job.writing_ms)]
+        return bool(wait.needs) and all(
+            ms is None or wait.before_ms < ms for ms in (self._own.tried_ms, *times)
+        )
+
+    def _needed_by(self, wait: _Wait) -> list[Tries]:
+        return [self._jobs[name] for name in wait.needs if name in self._jobs]
 
     def _stage(self, change: Change) -> Stage:
         if _is_refused(change):
@@ -152,8 +177,12 @@ class Order:
                 continue
             stage = stages.get(key, Stage.FRESH)
             is_final = stage is Stage.FINAL and (wait is None or refusal.needs <= wait.needs)
-            if not refusal.is_lock and (is_final or not refusal.may_be_order):
-                reasons[key] = refusal.reason
+            is_write = change.value is not None
+            if not (refusal.is_lock or refusal.is_held) and (is_final or not refusal.may_be_order):
+                is_orphan = is_write and refusal.needs and OF_REMOVAL not in refusal.reason
+                jobs = self._needed_by(wait) if wait and is_orphan else ()
+                is_outlived = any(wait and job.held_ms > wait.after_ms for job in jobs)
+                reasons[key] = OUTLIVED * is_outlived + refusal.reason
                 continue
             if wait is None:
                 wait = _Wait(_revision(change), refusal, 0 if change.refusal else self.tried_ms)
@@ -162,6 +191,7 @@ class Order:
             if refusal.is_lock or Stage.FRESH in (stage, wait.stage) or refusal[1:] != wait.refusal[1:]:
                 self._stir(wait)
             wait.refusal, wait.stage, wait.needs = refusal, stage, wait.needs | refusal.needs
+            wait.is_write = is_write and not (refusal.is_held and self._is_in_cycle)
             wait.is_tried, wait.seen_ms = True, page.complete_ms
             self._waits[key], reasons[key] = wait, NOT_YET + refusal.reason
         return reasons

@@ -129,7 +129,7 @@ class PositionRow:
         return None if found is None else _position_of(found)
 
     def claim(self, connection: sql.Connection, seen: Position | None, job: str, term: str) -> None:
-        """Becomes the only writer, with its `notes`. The reach and the marks stay. seen: from `read`."""
+        """Becomes the only writer, with its `notes`. The reach stays. seen: from `read`."""
         table, owner = self._table, {"job": job, "term": term}
         update = sql.update(table).where(self._is_ours)
         if seen is None:
@@ -139,7 +139,9 @@ class PositionRow:
             if not connection.execute(update.where(*continues), owner).rowcount:
                 raise Unusable(_MOVED)
         found = _position_of(connection.execute(sql.select(table).where(self._is_ours)).one())
-        self.position, self.marks = found.position, found.marks
+        # In the namespace of another job, also one of the same name, the revisions mean other changes.
+        is_same_job = found.notes.job.partition(" ")[0] == self.notes.job.partition(" ")[0]
+        self.position, self.marks = found.position, found.marks if is_same_job else ()
         is_same = seen is not None and seen.term == term and found.notes.job == self.notes.job
         self.notes = found.notes if is_same else msgspec.structs.replace(self.notes, reach=found.notes.reach)
         connection.execute(update, {"writer": self._text(self.marks)})

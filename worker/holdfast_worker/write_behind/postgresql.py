@@ -21,7 +21,7 @@ import sqlalchemy as sql
 from holdfast_worker.write_behind import column_types
 from holdfast_worker.write_behind.cells import Column
 from holdfast_worker.write_behind.dialect import Dialect, Refusal, Traits, Unusable
-from holdfast_worker.write_behind.links import Event, Link, Name
+from holdfast_worker.write_behind.links import Event, Link, Name, Parent
 
 LOCK_MS: Final = 2000
 """How long a transaction waits for its table and its position row."""
@@ -32,10 +32,10 @@ _BEGIN: Final = """
     SET LOCAL lock_timeout = {lock_ms};
     SET LOCAL statement_timeout = '20s';
     SET LOCAL idle_in_transaction_session_timeout = '15s';
-    SET LOCAL jit = off;
     SET LOCAL DateStyle = ISO;
     SET LOCAL array_nulls = on;
-    SET LOCAL extra_float_digits = 1;
+    SET LOCAL extra_float_digits = 3;
+    SELECT set_config('jit', 'off', true) WHERE current_setting('jit', true) = 'on';
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'
 """
 _FIND: Final = """
@@ -47,15 +47,22 @@ _VERSION: Final = """
         ORDER BY attnum), concat(
         (SELECT (count(*), max(oid)) FROM pg_trigger), (SELECT (count(*), max(oid)) FROM pg_rewrite),
         (SELECT array_agg(xmin) FROM pg_policy WHERE polrelid = %(table)s), row_security_active(%(table)s),
-        (SELECT count(*) FROM pg_inherits WHERE inhparent = %(table)s))
+        (SELECT count(*) FROM pg_inherits WHERE inhparent = %(table)s), current_setting('track_counts'))
     FROM pg_attribute WHERE attrelid = to_regclass(%(name)s) AND attnum > 0
 """
 """Each foreign key has triggers, so they show its changes too."""
+_PARTS: Final = """(
+    WITH RECURSIVE parts(relid) AS (
+        SELECT CAST({} AS oid) UNION SELECT inhrelid FROM pg_inherits JOIN parts ON inhparent = relid
+        WHERE (SELECT relispartition FROM pg_class WHERE oid = inhrelid)
+    ) TABLE parts
+)"""
+"""A table and its partitions. Servers before version 12 have no pg_partition_tree."""
 # The bits of tgtype: 1 for each row, 2 before, 4 insert, 8 delete, 16 update.
-_TRAITS: Final = r"""
+_TRAITS: Final = rf"""
     WITH triggers AS (
-        SELECT tgtype, prosrc FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid WHERE NOT tgisinternal
-        AND (tgrelid = %(table)s OR tgrelid IN (SELECT relid FROM pg_partition_tree(%(table)s)))
+        SELECT tgtype, prosrc, tginitdeferred FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid
+        WHERE NOT tgisinternal AND tgrelid IN {_PARTS.format("%(table)s")}
     ), rules AS (
         SELECT ev_type, is_instead, pg_get_ruledef(oid) ~ '\mUPDATE\s' AS updates
         FROM pg_rewrite WHERE ev_class = %(table)s
@@ -72,32 +79,49 @@ _TRAITS: Final = r"""
         has_policies,
         has_policies AND (NOT EXISTS (SELECT FROM policies WHERE polpermissive AND shows_all)
             OR EXISTS (SELECT FROM policies WHERE NOT polpermissive AND NOT shows_all)),
-        has_heirs
+        has_heirs, current_setting('track_counts') = 'on', EXISTS (SELECT FROM triggers WHERE tginitdeferred)
     FROM pg_class c, row_security_active(c.oid) AS has_policies, LATERAL (
         SELECT relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS has_heirs) AS h
     WHERE c.oid = %(table)s
 """
 # The foreign key of a single partition counts for its whole table too.
 _LINKS: Final = """
+    WITH RECURSIVE wholes(part, whole) AS (
+        SELECT oid, oid FROM pg_class WHERE relkind IN ('r', 'p')
+        UNION SELECT part, inhparent FROM wholes JOIN pg_inherits ON inhrelid = whole
+            JOIN pg_class c ON c.oid = whole WHERE relispartition
+    )
     SELECT DISTINCT cn.nspname, c.relname, pn.nspname, p.relname,
         ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY(conkey)),
         ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = confrelid AND attnum = ANY(confkey)),
         confdeltype = 'c', confdeltype IN ('n', 'd'), confupdtype IN ('c', 'n', 'd')
     FROM pg_constraint
-        JOIN pg_class c ON c.oid = ANY(ARRAY[conrelid, pg_partition_root(conrelid)])
-        JOIN pg_class p ON p.oid = ANY(ARRAY[confrelid, pg_partition_root(confrelid)])
+        JOIN wholes cw ON cw.part = conrelid JOIN pg_class c ON c.oid = cw.whole
+        JOIN wholes pw ON pw.part = confrelid JOIN pg_class p ON p.oid = pw.whole
         JOIN pg_namespace cn ON cn.oid = c.relnamespace JOIN pg_namespace pn ON pn.oid = p.relnamespace
     WHERE contype = 'f'
+"""
+_PARENTS: Final = """
+    SELECT nspname, relname, array_agg(own.attname), array_agg(target.attname)
+    FROM pg_constraint k JOIN pg_class c ON c.oid = confrelid JOIN pg_namespace n ON n.oid = relnamespace
+        CROSS JOIN unnest(conkey, confkey) AS pair(own, target)
+        JOIN pg_attribute own ON own.attrelid = conrelid AND own.attnum = pair.own
+        JOIN pg_attribute target ON target.attrelid = confrelid AND target.attnum = pair.target
+    WHERE conrelid = %s AND confrelid <> conrelid AND NOT relispartition AND NOT row_security_active(c.oid)
+        AND has_schema_privilege(n.oid, 'USAGE')
+        AND has_table_privilege(c.oid, 'SELECT') AND has_table_privilege(c.oid, 'UPDATE')
+    GROUP BY k.oid, nspname, relname
 """
 _SCHEMAS: Final = """
     SELECT nspname, has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = %s AND relkind = 'r'
 """
-_COUNT: Final = """(
+_COUNT: Final = f"""(
     SELECT coalesce(sum(CASE given.cells ->> 2 WHEN 'DELETE' THEN pg_stat_get_xact_tuples_deleted(relid)
+        WHEN 'INSERT' THEN pg_stat_get_xact_tuples_inserted(relid)
         ELSE pg_stat_get_xact_tuples_updated(relid) END), 0)
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace,
-        LATERAL (SELECT c.oid AS relid UNION SELECT relid FROM pg_partition_tree(c.oid)) AS parts
+        LATERAL {_PARTS.format("c.oid")} AS parts
     WHERE nspname = CAST(given.cells ->> 0 AS name) AND relname = CAST(given.cells ->> 1 AS name)
 )"""
 _DISPLACE: Final = """
@@ -124,6 +148,7 @@ class Postgresql(Dialect):
         "timestamp": "timestamptz", "bytes": "bytea",
     }  # fmt: skip
     LOCKING = "FOR NO KEY UPDATE"
+    SHARING = "FOR KEY SHARE SKIP LOCKED"
     NOW_MS = "SELECT 1000 * extract(epoch FROM clock_timestamp())"
 
     def __init__(self, url: sql.URL, schema: str, table: str) -> None:
@@ -168,13 +193,18 @@ class Postgresql(Dialect):
         return columns
 
     def traits(self, connection: sql.Connection) -> Traits:
-        return Traits(*connection.exec_driver_sql(_TRAITS, {"table": self._oid}).one())
+        *traits, self._defers_triggers = connection.exec_driver_sql(_TRAITS, {"table": self._oid}).one()
+        return Traits(*traits)
 
     def links(self, connection: sql.Connection) -> list[Link]:
         return [
             Link((row[0], row[1]), (row[2], row[3]), _lower(row[4]), _lower(row[5]), *row[6:])
             for row in connection.exec_driver_sql(_LINKS)
         ]
+
+    def parents(self, connection: sql.Connection) -> list[Parent]:
+        found = connection.exec_driver_sql(_PARENTS, (self._oid,))
+        return [Parent((row[0], row[1]), row[2], row[3]) for row in found]
 
     def schemas_with(self, connection: sql.Connection, table: str) -> list[tuple[str, bool]]:
         return [(row[0], row[1]) for row in connection.exec_driver_sql(_SCHEMAS, (table,))]
@@ -219,13 +249,16 @@ class Postgresql(Dialect):
         return connection.exec_driver_sql(statement, (msgspec.json.encode(rows).decode(),))
 
     @contextlib.contextmanager
-    def counting(self, connection: sql.Connection, events: Sequence[Event]) -> Iterator[Counter[Event]]:
+    def counting(
+        self, connection: sql.Connection, events: Sequence[Event], _keys: Sequence[Column]
+    ) -> Iterator[Counter[Event]]:
         """By the statistics of the session, which are exact, and are not reset during a transaction."""
-        rows, is_on = [(*name, event) for name, event in events], "current_setting('track_counts') = 'on'"
-        if not (before := dict(self.select(connection, rows, is_on, _COUNT))):
-            raise Unusable("PostgreSQL has track_counts = off, so the job cannot see cascades: turn it on")
+        rows = [(*name, event) for name, event in events]
+        before = dict(self.select(connection, rows, "true", _COUNT))
         counts: Counter[Event] = Counter()
         yield counts
+        if self._defers_triggers:
+            connection.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
         for at, count in self.select(connection, rows, "true", _COUNT):
             counts[events[at]] = int(count - before[at])
 

@@ -7,7 +7,7 @@ import contextlib
 import json
 import re
 import sqlite3
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final
@@ -17,7 +17,7 @@ import sqlalchemy as sql
 from holdfast_worker.write_behind import column_types
 from holdfast_worker.write_behind.cells import Column
 from holdfast_worker.write_behind.dialect import Dialect, Refusal, Traits, Unusable
-from holdfast_worker.write_behind.links import Event, Link, Name
+from holdfast_worker.write_behind.links import Event, Link, Name, Parent
 
 _LINKS: Final = """
     SELECT child.name, parent.name, json_group_array(link."from"), json_group_array(
@@ -27,6 +27,12 @@ _LINKS: Final = """
     WHERE child.type = 'table' AND parent.type = 'table' AND parent.name = link."table" COLLATE NOCASE
     GROUP BY child.name, link.id
 """
+_EXPOSED: Final = """
+    SELECT name FROM sqlite_master AS own WHERE type = 'table' AND (
+        name GLOB '*[^0-9A-Za-z_]*' OR sql LIKE '%REFERENCES%'
+        OR instr((SELECT lower(group_concat(sql)) FROM sqlite_master WHERE type = 'trigger'), lower(name)))
+"""
+"""The tables that a foreign key or a trigger may reach."""
 _SOFT_DELETE: Final = re.compile(r"(?is)\bDELETE\s+ON\b.*\bUPDATE\s.*\bRAISE\s*\(\s*IGNORE")
 _NAME_OR_CELL: Final = re.compile(r'"[^"]*"|\?(\d+)')
 _CELLS_MAX: Final = 999
@@ -41,7 +47,7 @@ class Sqlite(Dialect):
         "text": "TEXT", "integer": "INT", "number": "NUMERIC", "boolean": "BOOLEAN", "json": "JSON",
         "timestamp": "TEXT", "bytes": "BLOB",
     }  # fmt: skip
-    LOCKING = ""  # a transaction has the whole file
+    LOCKING = SHARING = ""  # a transaction has the whole file
     NOW_MS = "SELECT (julianday() - 2440587.5) * 86400000"
 
     def __init__(self, url: sql.URL, schema: str, table: str, *, creates: bool) -> None:
@@ -52,7 +58,7 @@ class Sqlite(Dialect):
         super().__init__("", table)
         self._path = Path(url.database or "").absolute()
         self._creates = creates and url.query.get("mode") != "rw"
-        self._counted: Counter[int] = Counter()
+        self._counted: dict[int, list[object]] = defaultdict(list)
         self.engine = sql.create_engine("sqlite://", poolclass=sql.NullPool, creator=self._connect)
 
     def _connect(self) -> sqlite3.Connection:
@@ -66,7 +72,7 @@ class Sqlite(Dialect):
         except sqlite3.Error:
             connection.close()
             raise
-        connection.create_function("holdfast_count", 1, lambda at: self._counted.update((at,)))
+        connection.create_function("holdfast_count", -1, lambda at, *key: self._counted[at].append(key))
         self._file = self._path.stat().st_ino
         return connection
 
@@ -107,6 +113,10 @@ class Sqlite(Dialect):
             Link(("", row[0]), ("", row[1]), _lower(row[2]), _lower(row[3]), *map(bool, row[4:]))
             for row in connection.exec_driver_sql(_LINKS)
         ]
+
+    def parents(self, connection: sql.Connection) -> list[Parent]:
+        found = [row for row in connection.exec_driver_sql(_LINKS) if row[0] == self.table != row[1]]
+        return [Parent(("", row[1]), json.loads(row[2]), json.loads(row[3])) for row in found]
 
     def schemas_with(self, _connection: sql.Connection, _table: str) -> list[tuple[str, bool]]:
         return [("", True)]
@@ -162,22 +172,26 @@ class Sqlite(Dialect):
         return results
 
     @contextlib.contextmanager
-    def counting(self, connection: sql.Connection, events: Sequence[Event]) -> Iterator[Counter[Event]]:
+    def counting(
+        self, connection: sql.Connection, events: Sequence[Event], keys: Sequence[Column]
+    ) -> Iterator[Counter[Event]]:
         """By temporary triggers, which no other connection sees. A rollback drops them too."""
-        tables = set(
-            connection.exec_driver_sql("SELECT name FROM sqlite_master WHERE type = 'table'").scalars()
-        )
+        tables = set(connection.exec_driver_sql(_EXPOSED).scalars())
+        key = "".join(f", hex(new.{self.quoted(each.name)})" for each in keys)
         events = [event for event in events if event[0][1] in tables]
         for at, ((_, table), event) in enumerate(events):
             connection.exec_driver_sql(
                 f"CREATE TEMP TRIGGER holdfast_{at} AFTER {event} ON main.{self.quoted(table)}"
-                f" BEGIN SELECT holdfast_count({at}); END"
+                f" BEGIN SELECT holdfast_count({at}{key * (table == self.table and event != 'DELETE')}); END"
             )
         self._counted.clear()
         counts: Counter[Event] = Counter()
         yield counts
-        for at, each in enumerate(events):
-            counts[each] = self._counted[at]
+        rows, own = {each: self._counted[at] for at, each in enumerate(events)}, ("", self.table)
+        counts.update({each: len(found) for each, found in rows.items()})
+        # A trigger can fill a column of its own row only by another UPDATE.
+        counts[own, "UPDATE"] = len({*rows.get((own, "UPDATE"), ())} - {*rows.get((own, "INSERT"), ())})
+        for at in range(len(events)):
             connection.exec_driver_sql(f"DROP TRIGGER temp.holdfast_{at}")
 
     def limit_lock_waits(self, connection: sql.Connection, wait_ms: int) -> None:

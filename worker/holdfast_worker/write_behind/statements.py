@@ -16,6 +16,7 @@ import sqlalchemy as sql
 
 from holdfast_worker.write_behind.cells import Column
 from holdfast_worker.write_behind.dialect import Dialect, Refusal, Rejected, Stage, Traits
+from holdfast_worker.write_behind.links import Parent
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.marks import Mark
 
@@ -44,6 +45,7 @@ class Row(NamedTuple):
         cells: the key's first; a removal has no others.
         before: a row that exists must have these cells.
         mark: the one that it applies.
+        renews: it is a removal that a write of the key follows.
     """
 
     key: bytes
@@ -52,11 +54,7 @@ class Row(NamedTuple):
     stage: Stage = Stage.FINAL
     before: Sequence[Any] | None = None
     mark: Mark | None = None
-
-    @property
-    def renews(self) -> bool:
-        """Whether it is a removal that a write of the key follows."""
-        return self.verb == "remove" and self.mark is not None
+    renews: bool = False
 
 
 class Statements:
@@ -151,6 +149,22 @@ class Statements:
             return []
         is_free = self._exists(f"{self._own} {self._dialect.LOCKING} SKIP LOCKED")
         return self._where(connection, rows, f"{self._exists(self._own)} AND NOT {is_free}")
+
+    def orphans(
+        self, connection: sql.Connection, rows: Sequence[Row], parent: Parent, *, or_locked: bool
+    ) -> list[Row]:
+        """Those that newly refer to a row that the parent lacks. A guess: a trigger may still add it."""
+        dialect, names = self._dialect, [each.name for each in (*self._keys, *self._others)]
+        if not {*parent.columns} <= {*names}:
+            return []
+        pairs = list(zip(map(names.index, parent.columns), map(dialect.quoted, parent.targets), strict=True))
+        is_given = " AND ".join(f"{dialect.given(at)} IS NOT NULL" for at, _ in pairs)
+        is_same = " AND ".join(f"{self._stored[at]} = {self._cells[at]}" for at, _ in pairs)
+        is_meant = " AND ".join(f"parent.{name} = {self._cells[at]}" for at, name in pairs)
+        condition = f"""{is_given} AND NOT {self._exists(f"{self._own} AND {is_same}")} AND NOT EXISTS (
+            SELECT 1 FROM {dialect.qualified(parent.table)} AS parent
+            WHERE {is_meant} {dialect.SHARING * or_locked})"""
+        return [rows[at] for (at,) in dialect.select(connection, [row.cells for row in rows], condition)]
 
     def _where(self, connection: sql.Connection, rows: Sequence[Row], condition: str) -> list[Row]:
         keys = [row.cells[: len(self._keys)] for row in rows]

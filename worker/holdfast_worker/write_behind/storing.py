@@ -14,7 +14,7 @@ from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 
 from holdfast_worker.write_behind.cells import Misfit
-from holdfast_worker.write_behind.dialect import Refusal, Rejected, Stage, Unusable
+from holdfast_worker.write_behind.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
 from holdfast_worker.write_behind.statements import Row, Verb
 from holdfast_worker.write_behind.table import Table
 
@@ -33,10 +33,15 @@ _TAGS: Final = b"holdfast/tag/"  # of `Cached`
 
 
 class Storing:
-    """One caller at a time. Methods raise Unusable. copy: see `Settings`."""
+    """One caller at a time. Methods raise Unusable. copy: see `Settings`.
+
+    Attributes:
+        is_clear: whether no write from before the change's removal can still refer to its row.
+    """
 
     def __init__(self, table: Table, copy: str) -> None:
         self.table, self._copy = table, copy
+        self.is_clear: Callable[[Change], bool] = lambda _: True
         self._rows_max = ROWS_MAX
         self._running: asyncio.Future[Any] | None = None
 
@@ -52,6 +57,9 @@ class Storing:
         refusals = await self._remove_old_rows(changes, stages)
         rest = [each for each in changes if each.key not in refusals] if refusals else changes
         await self._in_any_order(await self.call(partial(self._rows_of, rest, stages, refusals)), refusals)
+        if held := self.table.neighbours.holding():
+            removals = [each for each in rest if each.value is None and is_data(each)]
+            refusals = {each.key: held for each in removals if not self.is_clear(each)} | refusals
         if fills := [each.key for each in changes if each.key in refusals and self._may_be_fill(each)]:
             for key in await self._with_rows(fills):
                 del refusals[key]
@@ -67,20 +75,25 @@ class Storing:
         """
         table, rows = self.table, []
         refusals: dict[bytes, Refusal] = {}
-        for change in [each for each in changes if each.removed_at and is_data(each)]:
+        renewed = [each for each in changes if each.removed_at and is_data(each)]
+        if renewed and table.neighbours.needs("remove"):
+            await self.call(table.look_around)  # a job may be new
+        held = table.neighbours.holding()
+        for change in renewed:
             key, _ = mark = change.key, change.removed_at
             if mark in table.marks:
                 continue
             if not table.mapping.only_updates:
                 with contextlib.suppress(Misfit):
                     stage = stages.get(key, Stage.FRESH)
-                    rows.append(Row(key, "remove", table.rows.key_cells(key), stage, mark=mark))
+                    row = Row(key, "remove", table.rows.key_cells(key), stage, renews=True)
+                    rows.append(row if held and not self.is_clear(change) else row._replace(mark=mark))
             elif table.mapping.accepts is not None:
                 refusals[key] = _ONLY_UPDATES
         if rows:
             await self._in_any_order(rows, refusals)
-        words = "the key's earlier removal must be stored or discarded first"
-        return {key: each._replace(reason=f"{words}: {each.reason}") for key, each in refusals.items()}
+        refusals = {key: each._replace(reason=OF_REMOVAL + each.reason) for key, each in refusals.items()}
+        return {row.key: held for row in rows if held and not row.mark} | refusals
 
     async def _in_any_order(self, rows: Sequence[Row], refusals: dict[bytes, Refusal]) -> None:
         await self._isolate(rows, refusals)

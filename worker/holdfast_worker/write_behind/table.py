@@ -99,7 +99,7 @@ class Table:
             what = f"column {names}" if len(self._keys) == 1 else f"the key ({names})"
             flaw = "has no unique index of its own that is neither partial nor deferrable"
             raise Unusable(f"{what} of table {label} {flaw}: add one") from None
-        self.neighbours.read(connection, self.statements, self._others, self._traits)
+        self.neighbours.read(connection, self.statements, self._keys, self._others, self._traits)
         self._check_risks({})
 
     def _check_risks(self, jobs: Iterable[Name]) -> None:
@@ -111,7 +111,7 @@ class Table:
         with self._naming_the_cause(), self._transaction() as connection:
             self._dialect.displace_others(connection)
             self.position_row.claim(connection, seen, job, term)
-        self.marks = set(self.position_row.marks if seen and seen.job == job else ())
+        self.marks = set(self.position_row.marks)
 
     @property
     def position(self) -> int:
@@ -173,6 +173,7 @@ class Table:
         suspects = [row for row in rows if row.key in self._suspects] if self._suspects else []
         self._dialect.limit_lock_waits(connection, SUSPECT_LOCK_MS if suspects else ROW_LOCK_MS)
         refusals = {row.key: _LOCKED for row in self.statements.locked(connection, suspects)} | refusals
+        refusals |= self.neighbours.orphans(connection, rows)
         verbs = {row.verb for row in rows}
         for verb in (each for each in get_args(Verb) if each in verbs):
             group = [row for row in rows if row.verb == verb and row.key not in refusals]
@@ -192,6 +193,7 @@ class Table:
         try:
             yield
         except sql.exc.DBAPIError as problem:
+            self.neighbours.doubts_parents = True
             if dialect.is_lock(problem.orig):
                 self._suspects.update(row.key for row in rows)
                 raise Rejected(_LOCKED) from None

@@ -32,7 +32,7 @@ class Jobs:
             order.tried_ms = self.now
             yield
             began = self.now
-            order.begin_pass({other: each for other, each in self.told.items() if other != name})
+            order.begin_pass(name, {other: each for other, each in self.told.items() if other != name})
             yield
             aside = self._try(order, aside)
             yield

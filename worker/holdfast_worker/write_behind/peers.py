@@ -1,0 +1,65 @@
+"""Asks the cluster about the other jobs of a database: which have not begun, and which have ended."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from holdfast._admin.jobs import Jobs
+from holdfast.client import Client
+
+from holdfast_worker.write_behind.dialect import Refusal
+from holdfast_worker.write_behind.links import Name
+from holdfast_worker.write_behind.neighbours import Neighbours
+from holdfast_worker.write_behind.position import POSITIONS, Position
+from holdfast_worker.write_behind.settings import KIND
+
+
+class Peers:
+    """It tells `neighbours` what it finds. Methods raise HoldfastError. destination: that of the job."""
+
+    def __init__(self, client: Client, destination: str, neighbours: Neighbours) -> None:
+        self._client, self._destination, self._neighbours = client, destination, neighbours
+        self._advice: dict[Name, str] = {}
+
+    async def find_unclaimed(self, tables: Iterable[Name]) -> None:
+        """Such a job has a queue but no position. Read the positions afterwards: it may just be claiming."""
+        neighbours, found = self._neighbours, {}
+        if not neighbours.without_position(tables):
+            return
+        jobs, wanted = Jobs(self._client), neighbours.without_position(neighbours.linked)
+        for job in (each.job for each in await jobs.entries()):
+            if (job.kind, job.destination) == (KIND, self._destination):
+                names = [name for name in wanted if _is_for(job.settings.get("mapping"), name)]
+                if names and not await jobs.state(job):
+                    found |= dict.fromkeys(names, Position(job.path, str(job.settings.get("term")), 0))
+        neighbours.unclaimed = found
+
+    async def ended(self, positions: Mapping[Name, Position], tables: Iterable[Name]) -> bool:
+        """Whether a job of these was deleted. One of 0.3.0 names no cluster, and is taken for ours."""
+        ended = False
+        for name in positions.keys() & tables:
+            lives = await (found := positions[name]).lives(self._client)
+            self._advice.pop(name, None)
+            if lives is False or (lives is None and not found.notes.incarnation):
+                self._neighbours.ended.add(found.term)
+                ended = True
+            elif lives is None:
+                self._advice[name] = (
+                    f"if job {found.job} of cluster {found.notes.cluster} is gone,"
+                    f" take its table with --take-over or delete its row in {POSITIONS}"
+                )
+            elif not found.notes.incarnation:
+                self._advice[name] = f"job {found.job} must run, on a worker newer than 0.3.0"
+        return ended
+
+    def advised(self, refusal: Refusal) -> Refusal:
+        """If it needs a job that may never say how far it is. The way out is first: nodes cut reasons."""
+        advice = [self._advice[name] for name in sorted(refusal.needs) if name in self._advice]
+        return refusal._replace(reason=f"{advice[0]}; {refusal.reason}") if advice else refusal
+
+
+def _is_for(mapping: object, name: Name) -> bool:
+    if not isinstance(mapping, dict):
+        return False
+    schema, table = (str(mapping.get(part, "")).lower() for part in ("schema", "table"))
+    return table == name[1].lower() and schema in ("", name[0].lower() or "main")
