@@ -359,3 +359,20 @@ def test_many_ranges_get_smaller_pages(cluster):
         client.changes.follow(consumer, pages.append, once=True, parallel=16)
 
     assert [len(page.changes) for page in pages] == [2, 2]
+
+
+@pytest.mark.slow
+def test_a_reader_begins_while_the_first_shard_is_down(cluster):
+    """It would get its first lease there."""
+    command(cluster, "namespace create headless --replicas 1 --cut b --cut c")
+    with holdfast.connect_blocking(cluster.endpoints, namespace="headless", timeout_s=60) as client:
+        client.changes.create("c")
+        client.put_many(dict.fromkeys("abc", "v"))
+        homes = [shard["replicas"][0] for shard in command(cluster, "shard list -n headless")]
+        assert len(set(homes)) > 1
+        cluster.nodes[homes[0]].kill()
+        try:
+            with pytest.raises(ZeroDivisionError):
+                client.changes.follow("c", lambda page: 1 / 0)
+        finally:
+            cluster.start()

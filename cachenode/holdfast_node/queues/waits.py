@@ -171,10 +171,10 @@ class QueueWaits:
             verdict = verdicts.get(name, "")
             if verdict:
                 raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdict}")
-            if verdict == "" and written and shard.state.has_missed(name, place, written):
+            if verdict == "" and shard.state.has_missed(name, place, written):
                 message = (
                     f"consumer {name} may not have got the write: its queue was dropped, or began later,"
-                    " or many of its changes were discarded. Write the key again"
+                    " or many of its changes were discarded. Write the key again, and wait for that revision"
                 )
                 raise error(Reason.UNKNOWN_CONSUMER, message, field="revision")
         return [name for name in before if verdicts.get(name, "") is None]

@@ -220,7 +220,8 @@ class ChangeQueues:
         follower.reader = reader = Reader(self._call, request)
         releases = True
         try:
-            await follower.insist(partial(reader.acquire, self._slow(None)))
+            others = partial(self._cuts, b"", EVERYWHERE)
+            await follower.insist(partial(reader.acquire, self._slow(None), others))
             self._following[request.consumer] = request
             return await follower.run()
         except HoldfastError as problem:

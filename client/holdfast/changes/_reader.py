@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -21,6 +21,7 @@ from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
 from holdfast.v1 import changes_pb2 as pb
 
 CALL_S_MIN: Final = 2.0
+PROBE_S: Final = 5.0
 _BEFORE_ALL_KEYS: Final = b"\0"
 
 
@@ -38,10 +39,32 @@ class Reader:
     ) -> None:
         self._call, self._common, self._lease_s = call, common, common.lease_ms / 1000
         self._call_s = max(CALL_S_MIN, self._lease_s / 2)
+        self._has_first = False
 
-    async def acquire(self, timeout_s: float) -> None:
-        """Outwaits the lease of a reader that has died. Raises BusyError while another one lives."""
+    async def acquire(self, timeout_s: float, others: Callable[[], Sequence[bytes]] = list) -> None:
+        """Outwaits the lease of a reader that has died. Raises BusyError while another one lives.
+
+        others: where the other shards begin. If one answers and the first does not, `keep` gets the lease.
+        """
+        for start in others():
+            if await self._answers(b""):
+                break
+            if await self._answers(start) and not await self._answers(b""):
+                return
         await self._take(min(TIMEOUT_S_MAX, self._lease_s + timeout_s), until=_BEFORE_ALL_KEYS)
+        self._has_first = True
+
+    async def _answers(self, place: bytes) -> bool:
+        common = self._common
+        request = pb.ChangesTakeRequest(
+            namespace=common.namespace, consumer=common.consumer, until=place + b"\0", refused=True, limit=1
+        )
+        setattr(request, "from", place)
+        try:
+            await self._call(request, PROBE_S, place)
+        except HoldfastError as problem:
+            return not retry.may_pass(problem.reason)
+        return True
 
     async def release(self) -> None:
         with suppress(HoldfastError, ClientUnusableError):  # the leases also end by themselves
@@ -54,7 +77,12 @@ class Reader:
             await asyncio.sleep(due_s - elapsed_ms() / 1000)
             due_s = elapsed_ms() / 1000 + self._lease_s / 4
             try:
-                await (self._renew(page) if page else self._take(self._call_s, until=_BEFORE_ALL_KEYS))
+                if page:
+                    await self._renew(page)
+                elif self._has_first:
+                    await self._take(self._call_s, until=_BEFORE_ALL_KEYS)
+                elif await self._answers(b""):
+                    await self.acquire(self._call_s)
             except HoldfastError as problem:
                 if problem.field == READER:
                     raise error(Reason.CONDITION_FAILED, LEASE_LOST, field=READER) from None

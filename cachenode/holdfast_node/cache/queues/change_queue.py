@@ -172,8 +172,13 @@ class ChangeQueue:
 
     def doubts(self, key: bytes, record: bytes) -> bool:
         """Whether the row may lack the key's present record although no change of it waits."""
-        unseen = max(self.forgotten_revision, 0 if self.consumer.copies else self.first_revision)
-        return HEADER.unpack_from(record)[1] <= unseen or self.discarded.get(key) is not None
+        _, revision, deadline_ms = HEADER.unpack_from(record)
+        if revision <= self.forgotten_revision or self.discarded.get(key) is not None:
+            return True
+        # After a merge only `copy_revision` is that of the latest source. A copy that is still to come would
+        # store the key over its row, unless it has a deadline.
+        is_older = revision <= max(self.first_revision, self.copy_revision)
+        return is_older and (deadline_ms > 0 or any(key in span for span in self.copied))
 
     def verdict(self, keys: Buckets, key: bytes, revision: int) -> str | None:
         """Why the key's write of this revision was refused. Empty: it is confirmed. None: it still waits."""
@@ -189,7 +194,12 @@ class ChangeQueue:
         return refusal if page_revision >= revision and not refusal.startswith(NOT_YET) else None
 
     def has_missed(self, keys: Buckets, key: bytes, revision: int) -> bool:
-        """Whether the consumer may never get the key's write of this revision, because it came too early."""
+        """Whether the consumer may never get the key's write of this revision, because it came too early.
+
+        revision: 0 if it is not known.
+        """
+        if not revision:
+            return self.forgotten_revision > 0
         if revision <= self.forgotten_revision:
             return True
         return revision <= self.first_revision and not (self.consumer.copies and keys.get(key) is not None)

@@ -6,6 +6,7 @@ import pytest
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
+from holdfast_node.cache import handover
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.op import TAKE, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
@@ -118,3 +119,31 @@ def test_discarded_keys_that_are_forgotten_count_as_unknown(state, monkeypatch):
     assert state.has_missed(JOB.name, b"b", revision)
     apply(state, operation("increment", b"a", by=1))
     assert take(state).changes.changes[0].marks == (0, 5, state.revision)
+    assert state.has_missed(JOB.name, b"absent", 0)
+
+
+@pytest.mark.parametrize(("ttl_ms", "is_copied"), [(9000, False), (9000, True), (0, True), (0, False)])
+def test_an_increment_trusts_an_older_key_only_if_the_copy_would_still_store_it(ttl_ms, is_copied):
+    """A copy replaces no row by a key with a time to live, and it may have skipped others."""
+    state = State(Policy())
+    state.apply(commands.encode_level(STAMP, 5))
+    apply(state, operation("increment", b"n", by=3, ttl_ms=ttl_ms))
+    state._space.set_policy(Policy(consumers=(JOB._replace(copies=True),)))
+    if is_copied:
+        confirm(state, revision=state.revision)
+    apply(state, operation("increment", b"n", by=1))
+
+    assert bool(take(state).changes.changes[0].marks) == bool(ttl_ms or is_copied)
+
+
+def test_a_merge_makes_no_older_key_trusted():
+    """The queue of the other source began at a lower revision."""
+    low, high = State(Policy()), State(Policy())
+    put(high, b"n", b"3")
+    for each in (low, high):
+        each._space.set_policy(Policy(consumers=(JOB,)))
+    whole, _ = handover.joined(
+        [low._space, high._space], [low._sessions, high._sessions], [0, 0], [1, 2], low.policy
+    )
+
+    assert whole.queues[JOB.id].doubts(b"n", whole.buckets.get(b"n"))
