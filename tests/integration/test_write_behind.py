@@ -11,7 +11,7 @@ from contextlib import aclosing, asynccontextmanager, closing
 
 import holdfast
 import pytest
-from holdfast import HoldfastError, Reason
+from holdfast import HoldfastError, Reason, Step
 from holdfast._admin.jobs import Jobs
 from holdfast.patterns import BlockingCached
 from holdfast_worker.destinations import Database
@@ -311,6 +311,17 @@ def test_a_new_parent_gets_no_child_of_a_removed_one_that_was_never_stored(site,
             with pytest.raises(HoldfastError, match="write the key again"):
                 client.changes.wait(key)
             stored(client, key, "a")
+
+
+@pytest.mark.slow
+def test_the_removal_of_a_parent_that_never_existed_costs_no_child(site):
+    """As in a program that cleans up before it begins."""
+    create = family(site, "tidy")
+    with site.client("tidy") as client:
+        site.run(create.format("p"))
+        client.txn([], [Step.remove("p/a"), Step.put("p/a", "a"), Step.put("p/child", "a")])
+        client.changes.wait("p/child")
+    assert site.sql("SELECT * FROM tidy_p ORDER BY key") == [("a", "a"), ("child", "a")]
 
 
 @pytest.mark.slow

@@ -25,6 +25,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.Change removed_at": 5,
     "messages holdfast.v1.Change counted_from": 5,
     "messages holdfast.v1.Change counted_at": 5,
+    "messages holdfast.v1.Change hides_write": 5,
     "messages holdfast.v1.Confirm discard": 5,
     "messages holdfast.v1.Confirm reader": 5,
     "messages holdfast.v1.Confirm lease_ms": 5,

@@ -29,7 +29,7 @@ class Page(NamedTuple):
 
 
 class QueuedChange(NamedTuple):
-    """As holdfast.v1.Change. marks: removed_at, counted_from and counted_at."""
+    """As holdfast.v1.Change. marks: removed_at, counted_from, counted_at and hides_write."""
 
     kind: int
     key: bytes
@@ -38,7 +38,7 @@ class QueuedChange(NamedTuple):
     ttl_ms: int = 0
     copied: bool = False
     refusal: str = ""
-    marks: tuple[int, int, int] | None = None
+    marks: tuple[int, int, int, bool] | None = None
 
 
 class QueueFigures(NamedTuple):

@@ -193,7 +193,7 @@ def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
     for kind, place, value, revision, ttl_ms, is_copied, refusal, marks in page.changes:
         key = place if units is None else units.key_at(place)
         if ttl_ms or is_copied or refusal or marks:
-            removed_at, counted_from, counted_at = marks or (0, 0, 0)
+            removed_at, counted_from, counted_at, hides_write = marks or (0, 0, 0, False)
             add(
                 kind=kind,
                 key=key,
@@ -205,6 +205,7 @@ def _fill_changes(message: Any, page: ChangePage, units: Units | None) -> None:
                 removed_at=removed_at,
                 counted_from=counted_from if counted_at else None,
                 counted_at=counted_at,
+                hides_write=hides_write,
             )
         else:  # each field takes its time
             add(kind=kind, key=key, value=value, revision=revision)

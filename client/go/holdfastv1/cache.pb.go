@@ -4328,7 +4328,10 @@ type Change struct {
 	// no row, or the row has that number. Absent: store it in any case.
 	CountedFrom *int64 `protobuf:"varint,11,opt,name=counted_from,json=countedFrom,proto3,oneof" json:"counted_from,omitempty"`
 	// With `counted_from`: the revision of the first of these increments.
-	CountedAt     uint64 `protobuf:"varint,12,opt,name=counted_at,json=countedAt,proto3" json:"counted_at,omitempty"`
+	CountedAt uint64 `protobuf:"varint,12,opt,name=counted_at,json=countedAt,proto3" json:"counted_at,omitempty"`
+	// Of a DELETED, or with `removed_at`: the removal may have replaced a write that the consumer has not applied. So
+	// earlier changes of other keys may refer to a row that it never had.
+	HidesWrite    bool `protobuf:"varint,13,opt,name=hides_write,json=hidesWrite,proto3" json:"hides_write,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4445,6 +4448,13 @@ func (x *Change) GetCountedAt() uint64 {
 		return x.CountedAt
 	}
 	return 0
+}
+
+func (x *Change) GetHidesWrite() bool {
+	if x != nil {
+		return x.HidesWrite
+	}
+	return false
 }
 
 // A key whose change a consumer could not apply.
@@ -7432,7 +7442,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x0eGetTimeRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\",\n" +
 	"\x0fGetTimeResponse\x12\x19\n" +
-	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\xa8\x03\n" +
+	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\xc9\x03\n" +
 	"\x06Change\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.holdfast.v1.Event.KindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x19\n" +
@@ -7449,7 +7459,9 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	" \x01(\x04R\tremovedAt\x12&\n" +
 	"\fcounted_from\x18\v \x01(\x03H\x03R\vcountedFrom\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"counted_at\x18\f \x01(\x04R\tcountedAtB\b\n" +
+	"counted_at\x18\f \x01(\x04R\tcountedAt\x12\x1f\n" +
+	"\vhides_write\x18\r \x01(\bR\n" +
+	"hidesWriteB\b\n" +
 	"\x06_valueB\v\n" +
 	"\t_key_textB\r\n" +
 	"\v_value_textB\x0f\n" +

@@ -54,6 +54,8 @@ class _Queue:
         if self.consumer.stores and before and change.kind is EventKind.PUT:
             is_removal = before.kind is EventKind.DELETED
             change = change._replace(removed_at=before.revision if is_removal else before.removed_at)
+        if self.consumer.stores and before:
+            change = change._replace(hides_write=change.kind is EventKind.DELETED or before.hides_write)
         self.changes[change.key] = change
         self.discarded.discard(change.key)
 
@@ -293,7 +295,9 @@ class FakeChanges:
             elif change is not None and key not in reasons and not discards:
                 if change.counted_at <= revision:
                     change = change._replace(counted_from=None, counted_at=0)
-                queue.changes[key] = change if change.removed_at > revision else change._replace(removed_at=0)
+                if 0 < change.removed_at <= revision:
+                    change = change._replace(removed_at=0, hides_write=False)
+                queue.changes[key] = change
         if copied_to is not None and queue.copied_to is not None:
             queue.copied_to = bytes.fromhex(copied_to) or None
         return pb.ChangesConfirmResponse(confirmed=confirmed)

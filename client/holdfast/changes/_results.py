@@ -84,6 +84,7 @@ class Change(NamedTuple):
         counted_from: for a consumer that stores: the value comes from increments that began at this number,
             which the row need not have. Store it only if there is no row, or the row has that number.
         counted_at: the revision of the first of these increments.
+        hides_write: the removal, or that of `removed_at`, may have replaced a write that was not applied.
     """
 
     kind: EventKind
@@ -96,6 +97,7 @@ class Change(NamedTuple):
     removed_at: int = 0
     counted_from: int | None = None
     counted_at: int = 0
+    hides_write: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +174,7 @@ def page_of(response: changes_pb2.ChangesTakeResponse, start: bytes, asked_at: f
                 each.removed_at,
                 each.counted_from if (counted_at := each.counted_at) else None,
                 counted_at,
+                each.hides_write,
             ),
         )
         for each in response.changes

@@ -2104,6 +2104,7 @@ class Change(_message.Message):
     REMOVED_AT_FIELD_NUMBER: _builtins.int
     COUNTED_FROM_FIELD_NUMBER: _builtins.int
     COUNTED_AT_FIELD_NUMBER: _builtins.int
+    HIDES_WRITE_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     """PUT, DELETED, EXPIRED or EVICTED. A touch is a PUT."""
     key: _builtins.bytes
@@ -2132,6 +2133,10 @@ class Change(_message.Message):
     """
     counted_at: _builtins.int
     """With `counted_from`: the revision of the first of these increments."""
+    hides_write: _builtins.bool
+    """Of a DELETED, or with `removed_at`: the removal may have replaced a write that the consumer has not applied. So
+    earlier changes of other keys may refer to a row that it never had.
+    """
     def __init__(
         self,
         *,
@@ -2147,10 +2152,11 @@ class Change(_message.Message):
         removed_at: _builtins.int = ...,
         counted_from: _builtins.int | None = ...,
         counted_at: _builtins.int = ...,
+        hides_write: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "counted_from", b"counted_from", "key_text", b"key_text", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "copied", b"copied", "counted_at", b"counted_at", "counted_from", b"counted_from", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "removed_at", b"removed_at", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from", "_key_text", b"_key_text", "_value", b"_value", "_value_text", b"_value_text", "copied", b"copied", "counted_at", b"counted_at", "counted_from", b"counted_from", "hides_write", b"hides_write", "key", b"key", "key_text", b"key_text", "kind", b"kind", "refusal", b"refusal", "removed_at", b"removed_at", "revision", b"revision", "ttl_ms", b"ttl_ms", "value", b"value", "value_text", b"value_text"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__counted_from: _TypeAlias = _typing.Literal["counted_from"]  # noqa: Y015
     _WhichOneofArgType__counted_from: _TypeAlias = _typing.Literal["_counted_from", b"_counted_from"]  # noqa: Y015

@@ -127,7 +127,8 @@ class Order:
         """Whether the writes before its removal are stored or refused, in the jobs that it needs."""
         wait = self._waits.get(change.key)
         if wait is None or wait.revision != _revision(change):
-            return _is_refused(change)
+            # At its first try a removal passes only without a row. Then only a hidden write had children.
+            return _is_refused(change) or not (wait or change.refusal or change.hides_write)
         times = [ms for job in self._needed_by(wait) for ms in (job.tried_ms, job.writing_ms)]
         return bool(wait.needs) and all(
             ms is None or wait.before_ms < ms for ms in (self._own.tried_ms, *times)

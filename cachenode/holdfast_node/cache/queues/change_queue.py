@@ -251,12 +251,12 @@ class ChangeQueue:
             self.records, self.refused = Buckets(), Buckets()
             self.copy_again(revision)
 
-    def add_removal(self, key: bytes, revision: int, stamp_ms: int) -> None:
+    def add_removal(self, key: bytes, revision: int, stamp_ms: int, *, hides_write: bool) -> None:
         """For a consumer that stores. The key need not have existed."""
         if self.consumer.wants(key):
             self._note_arrival(stamp_ms, revision)
             self.records.set(key, HEADER.pack(_GONE | DELETED, revision, 0))
-            self.marks.remove(key)
+            self._set_marks(key, Marks(hides_write=hides_write))
             self._replace_refused((key,), revision)
 
     def mark_count(self, key: bytes, start: int, revision: int) -> None:
@@ -269,12 +269,15 @@ class ChangeQueue:
             self._set_marks(key, Marks.of(record)._replace(counted_from=0, counted_at=0))
         for key, record in _found(self.records, keys):
             if record[0] & _GONE:
-                self._set_marks(key, Marks(HEADER.unpack_from(record)[1]))
+                self._set_marks(
+                    key, Marks.of(self.marks.get(key))._replace(removed_at=HEADER.unpack_from(record)[1])
+                )
         for key, record in _found(self.refused, keys):
             change = _refused_change_of(key, record, 0)
             removed_at = change.revision if change.kind == DELETED else (change.marks or Marks())[0]
             if removed_at or change.marks:
-                self._set_marks(key, Marks(removed_at, 0, 0, HEADER.unpack_from(record)[1], revision))
+                aside_at = HEADER.unpack_from(record)[1]
+                self._set_marks(key, Marks(removed_at, 0, 0, removed_at > 0, aside_at, revision))
 
     def _set_marks(self, key: bytes, marks: Marks) -> None:
         if any(marks):

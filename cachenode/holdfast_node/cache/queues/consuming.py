@@ -229,13 +229,26 @@ def _queue_by_meaning(
     changes = space.unqueued_changes()
     uncached = [each for each in changes if each[0] != PUT_EVENT or meanings.get(each[1]) != CACHED]
     for queue in space.queues.values():
-        for step in steps if queue.consumer.stores and space.level >= MARKS_LEVEL else ():
-            if step.meaning == REMOVAL != meanings[step.key]:  # the later write inherits it as a mark
-                queue.add_removal(step.key, space.revision, space.stamp_ms)
+        has_marks = queue.consumer.stores and space.level >= MARKS_LEVEL
+        hiding = _removals(queue, steps) if has_marks else {}
+        for key, hides_write in hiding.items():
+            if meanings[key] != REMOVAL:  # the later write inherits it as a mark
+                queue.add_removal(key, space.revision, space.stamp_ms, hides_write=hides_write)
         queue.add(uncached if queue.consumer.stores else changes, space.stamp_ms, space.level)
         for key in removed if queue.consumer.stores else ():
-            queue.add_removal(key, space.revision, space.stamp_ms)
+            queue.add_removal(key, space.revision, space.stamp_ms, hides_write=hiding.get(key, False))
     return result
+
+
+def _removals(queue: ChangeQueue, steps: tuple[Op, ...]) -> dict[bytes, bool]:
+    """The keys that are removed, and whether that replaces a step or a change that the consumer lacks."""
+    found, written = {}, set()
+    for step in steps:
+        if step.meaning == REMOVAL:
+            found[step.key] = step.key in written or queue.change_of(step.key) is not None
+        elif step.kind in _STORING:
+            written.add(step.key)
+    return found
 
 
 def confirm(space: QueuedKeyspace, op: Op) -> OpResult:

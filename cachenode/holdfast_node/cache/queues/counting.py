@@ -57,7 +57,7 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
             continue
         for queue, change in pending.items():
             if change and change.marks and change.marks[2]:
-                counts.append(Count(queue, step.key, *change.marks[1:]))
+                counts.append(Count(queue, step.key, *change.marks[1:3]))
             elif change.copied if change else record is None or queue.doubts(step.key, record):
                 counts.append(Count(queue, step.key, start))
     if op.txn is None or not steps:

@@ -103,7 +103,7 @@ def test_a_page_of_refused_changes_ends_its_marks_unless_it_is_discarded(state, 
     apply(state, operation("increment", b"n", by=1))
     confirm(state, revision=page, refused=True, discard=discard)
 
-    assert [each.marks for each in take(state).changes.changes] == [(0, 0, 1) if discard else None]
+    assert [each.marks for each in take(state).changes.changes] == [(0, 0, 1, False) if discard else None]
 
 
 def test_discarded_keys_that_are_forgotten_count_as_unknown(state, monkeypatch):
@@ -118,7 +118,7 @@ def test_discarded_keys_that_are_forgotten_count_as_unknown(state, monkeypatch):
     assert not state.queues[JOB.id].discarded.key_count
     assert state.has_missed(JOB.name, b"b", revision)
     apply(state, operation("increment", b"a", by=1))
-    assert take(state).changes.changes[0].marks == (0, 5, state.revision)
+    assert take(state).changes.changes[0].marks == (0, 5, state.revision, False)
     assert state.has_missed(JOB.name, b"absent", 0)
 
 
@@ -147,3 +147,15 @@ def test_a_merge_makes_no_older_key_trusted():
     )
 
     assert whole.queues[JOB.id].doubts(b"n", whole.buckets.get(b"n"))
+
+
+@pytest.mark.parametrize("hides", [False, True])
+def test_a_removal_says_whether_it_has_replaced_a_write(state, hides):
+    """An earlier page does not end that, and the next write inherits it."""
+    if hides:
+        put(state, b"k", b"1")
+    removed_at = apply(state, operation("delete", b"k", removes=True))[0].revision
+    confirm(state, revision=removed_at - 1)
+    put(state := copy_of(state), b"k", b"2")
+
+    assert take(state).changes.changes[0].marks == (removed_at, 0, 0, hides)
