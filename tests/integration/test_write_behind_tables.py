@@ -550,6 +550,7 @@ def test_a_reason_shows_no_column_that_the_job_does_not_write(database):
         ("other (key text)", {}, "has no table t: create it, or use --create-table"),
         ("t (key text)", {"table": "Holdfast_Positions"}, "is where jobs keep their positions"),
         ("t (key text, value text)", {}, "has no primary key"),
+        ("t (key text PRIMARY KEY, value text, a int NOT NULL, b int NOT NULL)", {}, "column a .* for b"),
         ("t (key text, value text)", {"key": column_of("key")}, "column key of table t has no unique index"),
         ("t (key text PRIMARY KEY, n int)", {}, "has no column value: .* It has: key, n"),
         ("t (key text PRIMARY KEY, n int)", {"columns": ["m"]}, "has no column m; it has: key, n"),

@@ -11,11 +11,17 @@ import math
 import re
 import struct
 from collections.abc import Callable
-from datetime import date, datetime, time
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from holdfast_worker.write_behind.json_values import Marked, from_base64, json_text, json_value
+from holdfast_worker.write_behind.json_values import (
+    Marked,
+    from_base64,
+    json_text,
+    json_value,
+    python_json_text,
+)
 from holdfast_worker.write_behind.mapping import Mapping
 
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,6})?")
@@ -32,6 +38,7 @@ _OPENING: Final = re.compile(r"[\[(]")
 _RANGE: Final = re.compile(r"[\[(]({0}),({0})[\])]".format(_PART % r"\]"), re.DOTALL)
 _QUOTING: Final = re.compile(r'\\(.)|"((?:[^"\\]|\\.|"")*+)"', re.DOTALL)
 _ESCAPE: Final = re.compile(r'[\\"](.)', re.DOTALL)
+_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 _ROUNDED: Final = "would be rounded; a job with --round allows that"
 
 
@@ -54,6 +61,7 @@ class Column(NamedTuple):
         counts_bytes: the size of its text is in bytes.
         delimiter: between the items of an array.
         parts: the fields of a composite type, or the type of a range's bounds.
+        orm_kind: in SQLite, the kind that spells values as the ORM that made the column.
     """
 
     name: str
@@ -69,6 +77,7 @@ class Column(NamedTuple):
     counts_bytes: bool = False
     delimiter: str = ","
     parts: tuple[Column, ...] = ()
+    orm_kind: str = ""
 
     @property
     def label(self) -> str:
@@ -321,6 +330,27 @@ def _loose_json(value: Any, column: Column, job: Mapping) -> Any:
     return _number(value, column, job) if type(value) in (int, Decimal) else _json(value, column, job)
 
 
+def _hex_uuid(value: Any, column: Column, job: Mapping) -> str:
+    text = _text(value, column, job)
+    return text.replace("-", "").lower() if _UUID.fullmatch(text) else text
+
+
+def _django_datetime(value: Any, column: Column, job: Mapping) -> str:
+    """In UTC, without a zone."""
+    moment = _parsed(datetime.fromisoformat, value, "2030-01-31T12:00:00Z")
+    _time(value, column._replace(kind="timestamptz" if moment.tzinfo else "timestamp"), job)
+    try:
+        return str(moment.astimezone(UTC).replace(tzinfo=None) if moment.tzinfo else moment)
+    except OverflowError:
+        raise Misfit("is out of range") from None
+
+
+def _django_json(value: Any, column: Column, job: Mapping) -> str:
+    if type(value) is str:
+        _json(value, column, job)
+    return python_json_text(value)
+
+
 CONVERTERS: Final[dict[str, Converter]] = {
     "text": _text,
     "padded": _padded,
@@ -343,4 +373,8 @@ CONVERTERS: Final[dict[str, Converter]] = {
     "untyped": _untyped,
     "loose": _loose,
     "loose json": _loose_json,
+    "hex uuid": _hex_uuid,
+    "django datetime": _django_datetime,
+    "django time": lambda *given: _time(*given).removesuffix("+00:00"),
+    "django json": _django_json,
 }

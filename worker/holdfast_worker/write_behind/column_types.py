@@ -49,6 +49,7 @@ _KINDS_OF_SQLITE: Final = (
     ("REAL", "float"), ("FLOA", "float"), ("DOUB", "float"),
     ("BOOL", "boolean"), ("JSON", "loose json"), ("NUM", "number"), ("DEC", "number"), ("", "loose"),
 )  # fmt: skip
+_KINDS_OF_DJANGO: Final = {"datetime": "django datetime", "time": "django time", "date": "date"}
 
 
 def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool = False) -> list[Column]:
@@ -130,4 +131,18 @@ def of_sqlite(connection: sql.Connection, table: str) -> list[Column]:
         columns.append(
             Column(name, declared, kind, is_required=is_required and not is_rowid, primary_place=place)
         )
-    return columns
+    query = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
+    definition, migrations = (
+        connection.exec_driver_sql(query, (name,)).scalar() or "" for name in (table, "django_migrations")
+    )
+    return [each._replace(orm_kind=_orm_kind(each, definition, bool(migrations))) for each in columns]
+
+
+def _orm_kind(column: Column, definition: str, has_django: bool) -> str:
+    """SQLite compares these as text, so an ORM finds only its own spelling."""
+    if column.type.lower() == "char(32)":  # also SQLAlchemy's
+        return "hex uuid"
+    if f'(JSON_VALID("{column.name}") OR "{column.name}" IS NULL)' in definition:
+        return "django json"
+    is_of_django = has_django and f'"{column.name}" {column.type} ' in definition
+    return _KINDS_OF_DJANGO.get(column.type, "") if is_of_django else ""

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import base64
+import json
+import re
 import secrets
 from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT, UNLOADED
 
+MISSING: Final = object()
+"""In place of a field. Inside a column of JSON it is null."""
 _DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
-_ENCODER: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=lambda marked: marked.text)
+_ENCODER: Final = msgspec.json.Encoder(
+    decimal_format="number", enc_hook=lambda marked: None if marked is MISSING else marked.text
+)
 # The decoder drops white space, so a mark is moved into its string, as text that no writer can guess.
-_BASE64, _TEXT = secrets.token_hex(16), secrets.token_hex(16)
+_BASE64, _TEXT, _UNLOADED = (secrets.token_hex(16) for _ in range(3))
 
 
 class Marked:
@@ -33,11 +39,18 @@ def json_text(value: Any) -> str:
     return _ENCODER.encode(value).decode()
 
 
+def python_json_text(value: Any) -> str:
+    """With the blanks and escapes of `json.dumps`."""
+    text = msgspec.json.format(json_text(value), indent=0)
+    return re.sub(r"[^ -~]+", lambda found: json.dumps(found[0])[1:-1], text)
+
+
 def json_value(data: bytes) -> Any:
     """Raises ValueError."""
     try:
         if data.find(b"\r") < 0:
             return _DECODER.decode(data)
+        data = data.replace(b":" + UNLOADED, b':\r"%b"' % _UNLOADED.encode())
         for mark, inside in ((AS_BASE64, _BASE64), (AS_TEXT, _TEXT)):
             data = data.replace(mark + b'"', b'\r"' + inside.encode())
         return _with_marks(_DECODER.decode(data))
@@ -47,7 +60,9 @@ def json_value(data: bytes) -> Any:
 
 def _with_marks(value: Any) -> Any:
     if type(value) is dict:
-        return {_bare(name): _with_marks(item) for name, item in value.items()}
+        return {
+            _bare(name): MISSING if item == _UNLOADED else _with_marks(item) for name, item in value.items()
+        }
     if type(value) is str and value.startswith((_BASE64, _TEXT)):
         return Marked(_bare(value), is_base64=value.startswith(_BASE64))
     return list(map(_with_marks, value)) if type(value) is list else value

@@ -37,11 +37,13 @@ def match(mapping: Mapping, columns: Sequence[Column]) -> tuple[list[Column], li
             is_key = keys.count(column) == 1
             twice = "gets the key, so no --column may name it" if is_key else "is named twice"
             raise Unusable(f"column {column.name} of table {mapping.label} {twice}")
-        if column.is_required and column not in filled and not mapping.only_updates:
-            raise Unusable(
-                f"column {column.name} of table {mapping.label} is NOT NULL, and the job has nothing for it:"
-                " give it a default in the database, or give the job --column for it, or --update-only"
-            )
+    lacking = [column.name for column in columns if column.is_required and column not in filled]
+    if lacking and not mapping.only_updates:
+        others = f". The same holds for {','.join(lacking[1:])}" if lacking[1:] else ""
+        raise Unusable(
+            f"column {lacking[0]} of table {mapping.label} is NOT NULL, and the job has nothing for it:"
+            f" give it a default in the database, or give the job --column for it, or --update-only{others}"
+        )
     for key in keys:
         if key.kind == "untyped" and not mapping.allows("untyped-key"):
             raise Unusable(

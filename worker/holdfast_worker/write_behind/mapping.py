@@ -20,6 +20,7 @@ RISKS: Final = {
     "text-as-bytes": "a string for a binary column is stored as text, also if it is base64",
     "json-strings": "a string is stored in JSON's quotes, again each time that it is loaded and saved so",
     "converted-values": "a type that the job does not know may store something other than it was given",
+    "other-spellings": "a time, UUID or JSON is not spelled as the ORM does in SQLite, whose queries miss it",
     "cascades": "the database may delete or change rows whose keys stay, also one whose move was refused",
     "soft-deletes": "a removal counts as stored though its row stays, and a later write gets that old row",
     "changing-triggers": "a write counts as stored though a trigger has put other values into its columns",

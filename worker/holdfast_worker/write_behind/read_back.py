@@ -21,6 +21,14 @@ from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.rows import Incomplete, shown
 
 _GIVEN: Final = "jsonb_array_elements(CAST(%s AS jsonb)) WITH ORDINALITY AS given(cells, place)"
+_ABSENT: Final = (
+    "the value has no field %s: write it, as null to empty the column,"
+    " or give the job --accept missing-as-null"
+)
+_DEFAULT: Final = (
+    "the loader may have left out the field %s: load it, give it no default in its class,"
+    " call `invalidate_all`, and write the key again with all its fields"
+)
 _CONTENT: Final = re.compile(r"(-?\d*\.?\d+(?:[eE][+-]?\d{1,6})?)|(\w+|[^\0-\x7f])", re.ASCII)
 
 
@@ -47,11 +55,8 @@ class ReadBack:
             for place, *is_filled in self._filled(connection, [row for _, row in incomplete]):
                 index, row = incomplete[place]
                 if emptied := [at for at in row.missing if is_filled[at]]:
-                    reasons[index] = (
-                        f"{self._columns[emptied[0]].label} would be emptied, as the value has no field"
-                        f" {'.'.join(row.missing[emptied[0]])}: write it, as null to empty the column,"
-                        " or give the job --accept missing-as-null"
-                    )
+                    why = (_DEFAULT if row.has_defaults else _ABSENT) % ".".join(row.missing[emptied[0]])
+                    reasons[index] = f"{self._columns[emptied[0]].label} would be emptied, as {why}"
         return reasons
 
     def _filled(self, connection: sql.Connection, rows: Sequence[Incomplete]) -> Sequence[Any]:

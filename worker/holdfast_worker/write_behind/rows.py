@@ -11,30 +11,29 @@ from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
 from holdfast._shared.documents import document, patches
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, UNLOADED, joined_key
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.write_behind.cells import Column, Misfit, converter_of
-from holdfast_worker.write_behind.json_values import Marked, json_text, json_value
+from holdfast_worker.write_behind.json_values import MISSING, Marked, json_text, json_value, python_json_text
 from holdfast_worker.write_behind.mapping import RISKS, SECTIONS, Mapping, Source
 
 _DOCUMENT: Final = (document.PLAIN, document.DEFLATED)
 _INTEGER: Final = re.compile(r"\s*[+-]?\d{1,100}\s*", re.ASCII)
 _BAD_ESCAPE: Final = re.compile(rb"%(?!2F|25)")
-_TAKE_TEXT: Final = ("text", "padded", "untyped", "loose")
+_TAKE_TEXT: Final = ("text", "padded", "untyped", "loose", "hex uuid")
 """These kinds of columns get a whole value as it is. Others get what it means as JSON."""
 _TAKE_LITERALS: Final = ("exact", "other", "range")
 """These also get it as it is, unless it is a string of JSON or null."""
 _STRICT: Final = Mapping("", accepts=())
-_MISSING: Final = object()
 
 
 class Incomplete(list[Any]):
     """The cells of a value that lacks fields. missing: their paths, by the index of their cell."""
 
-    def __init__(self, cells: list[Any], missing: dict[int, tuple[str, ...]]) -> None:
+    def __init__(self, cells: list[Any], missing: dict[int, tuple[str, ...]], *, has_defaults: bool) -> None:
         super().__init__(cells)
-        self.missing = missing
+        self.missing, self.has_defaults = missing, has_defaults
 
 
 class Rows:
@@ -52,6 +51,8 @@ class Rows:
         targets: Sequence[tuple[Source, Column]],
     ) -> None:
         self.unsafe = _risks(mapping, keys, targets) if mapping.accepts is None else []
+        if not mapping.allows("other-spellings"):
+            keys, targets = [*map(_as_orm, keys)], [(source, _as_orm(each)) for source, each in targets]
         self._keys, self._skipped = keys, b"" if mapping.keeps_prefix else prefix
         self._mapping, self._devices = mapping, mapping.devices
         self._targets = [(source.path, column, converter_of(column)) for source, column in targets]
@@ -77,9 +78,7 @@ class Rows:
     def key_of(self, cells: Sequence[str | bytes]) -> bytes:
         """The reverse of `key_cells`."""
         parts = [cell.encode() if isinstance(cell, str) else cell for cell in cells]
-        if len(parts) > 1:
-            parts = [part.replace(b"%", b"%25").replace(b"/", b"%2F") for part in parts]
-        return self._skipped + b"/".join(parts)
+        return self._skipped + (joined_key(parts) if len(parts) > 1 else parts[0])
 
     def cells(self, key: bytes, value: bytes, *, may_be_loaded: bool = False) -> list[Any]:
         """Those of the key, and one for each source. Raises Misfit."""
@@ -96,7 +95,7 @@ class Rows:
                 cells.append(self._whole(value or (json_text(root).encode() if root else b""), column))
                 continue
             field = root[path[0]] if len(path) == 1 and path[0] in root else self._field(root, path, column)
-            if field is _MISSING:
+            if field is MISSING:
                 field, missing[len(cells)] = None, path
             try:
                 cells.append(None if field is None else convert(field, column, self._mapping))
@@ -108,7 +107,7 @@ class Rows:
                     cells[at] = str(datetime.fromisoformat(cells[at]))
         # A document has no nulls: to write one deletes the field.
         if missing and not self._devices and (may_be_loaded or not self._mapping.allows("missing-as-null")):
-            return Incomplete(cells, missing)
+            return Incomplete(cells, missing, has_defaults=UNLOADED in value)
         return cells
 
     def _check_is_empty(self, value: bytes) -> None:
@@ -122,11 +121,11 @@ class Rows:
             if type(value) is dict:
                 if name not in value:
                     self._check_spelling(value, path, depth, column)
-                    return _MISSING
+                    return MISSING
                 value = value[name]
             elif type(value) is list and name.isdecimal():
                 value = value[int(name)] if int(name) < len(value) else None
-            elif value is not None:
+            elif value is not None and value is not MISSING:
                 raise Misfit(f"the field {'.'.join(path[:depth])} is {shown(value)}, and no JSON object")
         return value
 
@@ -150,8 +149,12 @@ class Rows:
                     is_bytes = marked.is_base64 or kind == "bytes"
                     return convert(marked if is_bytes else marked.text, column, self._mapping)
                 value = value.removeprefix(AS_TEXT)
+            if self._mapping.accepts is None and value[:1] == b'"' == value[-1:] and kind in _TAKE_TEXT:
+                self._note_quotes(column)
             if kind == "bytes":
                 return value
+            if kind == "django json":
+                return python_json_text(_parsed(value))
             text = _decoded(value)
             content: Any = text
             if kind in ("json", "loose json"):
@@ -164,6 +167,11 @@ class Rows:
             return None if content is None else convert(content, column, self._mapping)
         except Misfit as why:
             raise _misfit(column, f"the value {why}") from None
+
+    def _note_quotes(self, column: Column) -> None:
+        """No schema shows this risk, and most jobs with a column of text never meet it."""
+        if (risk := _risk("json-strings", column)) not in self.unsafe:
+            self.unsafe.append(risk)
 
     def _device(self, key: bytes, value: bytes) -> dict[str, Any]:
         name = key.decode(errors="replace")
@@ -178,6 +186,10 @@ class Rows:
         return {"name": name, "created": _iso(found.record.created_ms), "heard": _iso(found.heard_ms)} | root
 
 
+def _as_orm(column: Column) -> Column:
+    return column._replace(kind=column.orm_kind or column.kind)
+
+
 def _key_cell(name: bytes, column: Column) -> str | bytes:
     if column.kind == "bytes":
         return name
@@ -188,11 +200,17 @@ def _key_cell(name: bytes, column: Column) -> str | bytes:
         elif column.type == "uuid" and column.kind == "exact":
             UUID(text)
         else:
-            converter_of(column)(text, column, _STRICT)
+            _check_key(text, column)
     except (Misfit, ValueError) as why:
         given = shown(name.decode(errors="replace"))
         raise _misfit(column, f"the key {given} {why if type(why) is Misfit else 'is no UUID'}") from None
     return text
+
+
+def _check_key(text: str, column: Column) -> None:
+    cell = converter_of(column)(text, column, _STRICT)
+    if cell != text and column.kind == column.orm_kind:
+        raise Misfit(f"is {shown(cell)} to an ORM: write that, or give the job --accept other-spellings")
 
 
 def _letters(name: str) -> str:
@@ -241,9 +259,14 @@ def _risks(mapping: Mapping, keys: Sequence[Column], targets: Sequence[tuple[Sou
         "missing-as-null": [each for each in fields if not each.is_required],
         "text-as-bytes": [each for each in fields if each.kind == "bytes"],
         "json-strings": [each for each in fields if each.kind.endswith("json")],
+        "other-spellings": [each for each in (*keys, *(each for _, each in targets)) if each.orm_kind],
         "converted-values": [each for _, each in targets if each.is_doubtful and each.kind != "interval"],
     }
-    return [f"{RISKS[risk]}, as in {found[0].label}" for risk, found in columns.items() if found]
+    return [_risk(risk, found[0]) for risk, found in columns.items() if found]
+
+
+def _risk(name: str, column: Column) -> str:
+    return f"{RISKS[name]}, as in {column.label} (risk {name})"
 
 
 def _iso(time_ms: int) -> str | None:

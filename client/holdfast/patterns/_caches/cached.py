@@ -16,6 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.protocol.argument_types import invalid, real
+from holdfast._shared.row_json import joined_key
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import Key, Seconds, full_key, listed
@@ -41,7 +42,7 @@ from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import CACHE_TIMEOUT_S, is_outage
 from holdfast.patterns._values.codec import Codec
 
-K = TypeVar("K", bound=Key)
+K = TypeVar("K", bound=Key | tuple[Key, ...])
 V = TypeVar("V")
 
 KEYS_AT_ONCE: Final = 1000
@@ -206,8 +207,15 @@ class Cached(Generic[K, V]):
                 return
         raise PatternError(f"the cluster does not take the values ({loads.obstacle}): warm again later")
 
+    def _name(self, key: K) -> bytes:
+        """Only rows have tuples as keys. Elsewhere, `invalidate((1, 2))` is a mistake for two keys."""
+        if isinstance(key, tuple) and len(key) > 1 and self._settings.write_behind:
+            parts = [full_key(b"", part, "a part of the key") for part in key]
+            return full_key(self._settings.prefix, joined_key(parts))
+        return full_key(self._settings.prefix, key)
+
     def _wanted(self, key: K, tags: Iterable[Key] = ()) -> Wanted:
-        name, tags_of = full_key(self._settings.prefix, key), self._settings.tags
+        name, tags_of = self._name(key), self._settings.tags
         if tags_of is None and tags == ():
             return Wanted(name, key)
         own = tag_keys.names_of(tags_of(key)) if tags_of else ()
@@ -306,7 +314,8 @@ class Cached(Generic[K, V]):
         name = self._row_key(key, "wait")
         if tags:
             raise invalid("tags", "cannot be stored with `write_behind`: the table gets the value as it is")
-        caller, prepared = self._caller(), writer.prepare_behind(name, value, self._codec, ttl, settings)
+        caller = self._caller()
+        prepared = await writer.prepare_behind(caller, name, value, self._codec, ttl, settings)
         await caller.run(writer.write_behind(caller.cluster, name, prepared, wait=wait))
 
     async def remove(self, key: K, *, wait: bool = False) -> None:
@@ -322,7 +331,7 @@ class Cached(Generic[K, V]):
     def _row_key(self, key: K, asked: str) -> bytes:
         if not self._settings.write_behind:
             raise invalid(asked, "is for a cache with `write_behind=True`; this one changes no rows")
-        return full_key(self._settings.prefix, key)
+        return self._name(key)
 
     async def write(self, key: K, value: V) -> None:
         """Calls `store`, then invalidates the key. Raises StoreError, InvalidationError.
@@ -332,7 +341,7 @@ class Cached(Generic[K, V]):
         if self._settings.write_behind:
             await self.set(key, value)
             return
-        caller, name = self._caller(), full_key(self._settings.prefix, key)
+        caller, name = self._caller(), self._name(key)
         if self._store is None:
             raise invalid("store", "is not given: pass it to Cached, or use `writing`")
         source = self._reader.loads_of(caller.cluster).source
@@ -372,7 +381,7 @@ class Cached(Generic[K, V]):
 
     def _scope(self, keys: Iterable[K]) -> Scope:
         prefix = self._settings.prefix
-        return Scope(prefix, frozenset(full_key(prefix, key) for key in keys))
+        return Scope(prefix, frozenset(map(self._name, keys)))
 
     async def _invalidate(self, scope: Scope, arguments: Iterable[object] = ()) -> None:
         await self._writer.invalidate(self._writing_caller(), scope, arguments)

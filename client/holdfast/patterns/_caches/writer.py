@@ -34,6 +34,7 @@ from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import log
 from holdfast.patterns._values.codec import Codec
+from holdfast.patterns._values.unloaded import unwritten
 
 COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled lands within this time
 
@@ -157,11 +158,16 @@ class Writer:
             raise StoreError(f"the store of {key!r} raised {problem!r}") from problem
 
 
-def prepare_behind(key: bytes, value: Any, codec: Codec, ttl: Ttl, settings: Settings) -> tuple[bytes, int]:
+async def prepare_behind(
+    caller: Caller, key: bytes, value: Any, codec: Codec, ttl: Ttl, settings: Settings
+) -> tuple[bytes, int]:
     """The value as the table gets it, without a header, and its time to live. Raises BadValueError."""
     if value is None:
         raise invalid("value", "may not be None with `write_behind`: to delete the row, use `remove`")
     data, ttl = codec.encode_bare(value, key), settings.ttl_of if ttl is None else ttl
+    if doubts := codec.unloaded.doubts(value):
+        stored = await caller.run(caller.cluster.client.get(key))
+        data = codec.encode_bare(value, key, unwritten(doubts, stored.value or b""))
     own_ms = 0 if ttl is None else max(TTL_MS_MIN, fresh_ms(ttl(value) if callable(ttl) else ttl))
     return data, Entry(data, own_ms).lifetime_ms(key, settings)
 

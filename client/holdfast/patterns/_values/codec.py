@@ -5,22 +5,28 @@ from __future__ import annotations
 import functools
 import logging
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, NewType, get_origin
 
 from holdfast._shared.cached_values import ABSENT, ESCAPED, RESERVED
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast.patterns._errors import BadValueError, ChangedValueWarning
+from holdfast.patterns._values import rows
 from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes, has_equality, native_base
 from holdfast.patterns._values.default import DefaultSerializer
 from holdfast.patterns._values.return_types import ReturnType, annotation_of
 from holdfast.patterns._values.serializers import JSON, NOT_COMPARED, Serializer, as_bytes
 from holdfast.patterns._values.standard_types import Unsupported
+from holdfast.patterns._values.unloaded import Unloaded
 
 log = logging.getLogger("holdfast.patterns")
 
 _FOR_CALLS_MAX: Final = 1000
 _CURE: Final = "return a dataclass, a pydantic model or standard types, or pass `serializer=PICKLE`"
+_CURE_OF_ROW: Final = (
+    "give `load` a return type that has the type of each field, such as a dataclass, a TypedDict or a"
+    " pydantic model, and write such a value; or pass that type or your own functions as `serializer`"
+)
 
 
 class Encoded(NamedTuple):
@@ -60,6 +66,7 @@ class Codec:
         self._own: Serializer[Any] | None = serializer if is_own else None
         self._type, self._function, self._is_batch = serializer, function, is_batch
         self._reloads = is_row and function is not None
+        self._is_row, self.unloaded = is_row, Unloaded()
         self._warned: set[str] = set()
         self._for_calls: dict[tuple[Any, int], Codec] = {}
 
@@ -98,7 +105,7 @@ class Codec:
             return Encoded(ABSENT, None)
         return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
-    def encode_bare(self, value: Any, key: bytes) -> bytes:
+    def encode_bare(self, value: Any, key: bytes, unloaded: Sequence[rows.FieldPath] = ()) -> bytes:
         """For a table: without marks, and by default as plain JSON. Raises BadValueError."""
         if self._own is not None:
             data, why = self._by_own(self._own, value, key).data, "its serializer would lose a part of it"
@@ -108,10 +115,10 @@ class Codec:
                 f"{_named(value, key)} is not written: {'it begins as a mark' if data else why}"
             )
         try:
-            return self._default.dumps_plain(value)
+            data = self._default.dumps_plain(value)
+            return rows.write(value, unloaded) if unloaded else data
         except Exception as problem:
-            cure = "give `load` a return type, or pass that type or your own functions as `serializer`"
-            message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {cure}"
+            message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {_CURE_OF_ROW}"
             raise BadValueError(message) from problem
 
     def decode(self, data: bytes) -> Any:
@@ -122,6 +129,10 @@ class Codec:
             value = self._default.loads(data)
             if self._reloads and self._default.has_filled_in(data, value):
                 raise ValueError("a default would replace what its row has")
+            if self._is_row and data.startswith(RESERVED):
+                self.unloaded.note_loaded(value)
+            elif self._is_row:
+                self.unloaded.note_written(value, data)
             return value
         if data.startswith(RESERVED) and not data.startswith(ESCAPED):
             raise ValueError("another serializer has stored it")
@@ -130,6 +141,8 @@ class Codec:
     def _by_default(self, value: Any, key: bytes) -> Encoded:
         try:
             data = self._default.dumps(value)
+            if self._is_row:
+                self.unloaded.note_loaded(value)
             return Encoded(data, self._default.loads(data))
         except Exception as problem:
             reason = _reason(problem)

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import dataclasses
+import functools
+import operator
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Any, Final
 
 import msgspec
 
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, UNLOADED
 from holdfast.patterns._values.classes import attributes
 
+FieldPath = tuple[str, ...]
 _BINARY: Final = (bytes, bytearray, memoryview)
 
 
@@ -22,9 +27,12 @@ class _Written:
         self.data = data
 
 
-def write(value: Any) -> bytes:
+def write(value: Any, unloaded: Iterable[FieldPath] = ()) -> bytes:
     """May raise any exception."""
     plain = msgspec.to_builtins(value, builtin_types=(*_BINARY, datetime, _Written), enc_hook=_of_model)
+    for *parents, name in unloaded:
+        with contextlib.suppress(KeyError, TypeError):  # a Struct may omit it, or be an array
+            functools.reduce(operator.getitem, parents, plain)[name] = _Written(UNLOADED)
     return msgspec.json.encode(_marked(plain))
 
 
