@@ -11,9 +11,11 @@ from contextlib import aclosing, asynccontextmanager, closing
 
 import holdfast
 import pytest
+from click.testing import CliRunner
 from holdfast import HoldfastError, Reason, Step
 from holdfast._admin.jobs import Jobs
 from holdfast.patterns import BlockingCached
+from holdfast_cli.app import root
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import Run, StoppedError
 from holdfast_worker.write_behind import delivery
@@ -306,7 +308,8 @@ def test_a_new_parent_gets_no_child_of_a_removed_one_that_was_never_stored(site,
         client.changes.wait("p/a")
         stored(client, "p/a", "a")
         for key in children:
-            site.run(f"write-behind retry {name}/{key[0]}", status=None)
+            retry = f"--endpoints {site.cluster.endpoints} -o json write-behind retry {name}/{key[0]}"
+            assert json.loads(CliRunner().invoke(root, retry).stdout) == {"stored": 0, "refused": 1}
             assert site.sql(f"SELECT * FROM {name}_{key[0]} WHERE key = 'child'") == []
             with pytest.raises(HoldfastError, match="write the key again"):
                 client.changes.wait(key)

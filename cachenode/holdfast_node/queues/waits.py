@@ -125,6 +125,12 @@ class QueueWaits:
                     if not (names := await self._unconfirmed(shard, request, place, left_s)):
                         return
                     message = f"the write still waits for consumer {', '.join(names)}"
+                    reasons = (
+                        queue.refusal_of(place)
+                        for queue in shard.state.queues.values()
+                        if queue.consumer.stores
+                    )
+                    message += "".join(f" ({each})" for each in reasons if each)
                     late = error(Reason.DEADLINE, f"{message}: {wait_advice(request.namespace)}")
                 elif not call.is_forwarded and (address := self._other_node(entry)):
                     await self._forward(address, request, min(left_s, 4 * REVIEW_S), call)

@@ -30,4 +30,4 @@ def check(mapping: Mapping, traits: Traits, endangered: Sequence[str]) -> list[s
         raise Unusable(
             f"{'; '.join(found[risk] for risk in refused)}. Change that, or give the job {options}"
         )
-    return list(found.values()) if is_old else []
+    return [f"{text} (risk {risk})" for risk, text in found.items()] if is_old else []

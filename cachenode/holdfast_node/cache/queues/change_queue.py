@@ -173,11 +173,14 @@ class ChangeQueue:
     def doubts(self, key: bytes, record: bytes) -> bool:
         """Whether the row may lack the key's present record although no change of it waits."""
         _, revision, deadline_ms = HEADER.unpack_from(record)
-        if revision <= self.forgotten_revision or self.discarded.get(key) is not None:
+        if (
+            revision <= max(self.forgotten_revision, self.first_revision)
+            or self.discarded.get(key) is not None
+        ):
             return True
-        # After a merge only `copy_revision` is that of the latest source. A copy that is still to come would
+        # After a merge only `copy_revision` is that of the latest source. A repeated copy is meant to
         # store the key over its row, unless it has a deadline.
-        is_older = revision <= max(self.first_revision, self.copy_revision)
+        is_older = revision <= self.copy_revision
         return is_older and (deadline_ms > 0 or any(key in span for span in self.copied))
 
     def verdict(self, keys: Buckets, key: bytes, revision: int) -> str | None:

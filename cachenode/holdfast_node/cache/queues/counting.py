@@ -15,7 +15,7 @@ from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import CACHED, DELETE, GET, INCREMENT, REMOVAL, TOUCH, Op
 from holdfast_node.cache.operations import integer_of
 from holdfast_node.cache.queues.change_queue import ChangeQueue, QueuedKeyspace
-from holdfast_node.cache.results import OpResult
+from holdfast_node.cache.results import OpResult, QueuedChange
 
 _NO_NUMBER: Final = OpResult(
     int(Reason.WRONG_TYPE),
@@ -58,13 +58,18 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
         for queue, change in pending.items():
             if change and change.marks and change.marks[2]:
                 counts.append(Count(queue, step.key, *change.marks[1:3]))
-            elif change.copied if change else record is None or queue.doubts(step.key, record):
+            elif _is_doubtful(queue, change) if change else record is None or queue.doubts(step.key, record):
                 counts.append(Count(queue, step.key, start))
     if op.txn is None or not steps:
         return changed[0] if changed else op, counts
     taken = tuple(changed)
     txn = op.txn._replace(then=taken) if steps is op.txn.then else op.txn._replace(otherwise=taken)
     return op._replace(txn=txn), counts
+
+
+def _is_doubtful(queue: ChangeQueue, change: QueuedChange) -> bool:
+    """The row may be newer than a copied key, or than a change from before a recovery."""
+    return change.copied or change.revision <= queue.first_revision
 
 
 def _first_increments(space: QueuedKeyspace, steps: tuple[Op, ...]) -> Iterator[tuple[int, bytes | None]]:

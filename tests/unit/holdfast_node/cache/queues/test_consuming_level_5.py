@@ -123,8 +123,8 @@ def test_discarded_keys_that_are_forgotten_count_as_unknown(state, monkeypatch):
 
 
 @pytest.mark.parametrize(("ttl_ms", "is_copied"), [(9000, False), (9000, True), (0, True), (0, False)])
-def test_an_increment_trusts_an_older_key_only_if_the_copy_would_still_store_it(ttl_ms, is_copied):
-    """A copy replaces no row by a key with a time to live, and it may have skipped others."""
+def test_an_increment_trusts_no_key_that_is_older_than_the_queue(ttl_ms, is_copied):
+    """A copy replaces no row by a key with a time to live, and it may skip others."""
     state = State(Policy())
     state.apply(commands.encode_level(STAMP, 5))
     apply(state, operation("increment", b"n", by=3, ttl_ms=ttl_ms))
@@ -133,7 +133,15 @@ def test_an_increment_trusts_an_older_key_only_if_the_copy_would_still_store_it(
         confirm(state, revision=state.revision)
     apply(state, operation("increment", b"n", by=1))
 
-    assert bool(take(state).changes.changes[0].marks) == bool(ttl_ms or is_copied)
+    assert take(state).changes.changes[0].marks == (0, 3, state.revision, False)
+
+
+def test_an_increment_trusts_no_change_from_before_a_recovery(state):
+    """A later one may have been stored, and lost."""
+    state.queues[JOB.id].first_revision = put(state, b"n", b"3").revision
+    apply(state, operation("increment", b"n", by=1))
+
+    assert take(state).changes.changes[0].marks == (0, 3, state.revision, False)
 
 
 def test_a_merge_makes_no_older_key_trusted():
