@@ -1,4 +1,4 @@
-"""Two clusters with a worker each, and one SQLite file: whose a table is, and which side is newer."""
+"""Two clusters with a worker each, and one database: whose a table is, and which side is newer."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ import json
 import shlex
 import shutil
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 
 import holdfast
+import psycopg
 import pytest
 from click.testing import CliRunner
 from holdfast._shared.job_keys import WORKERS
@@ -18,15 +19,19 @@ from holdfast_chaos.regions.judge import Observed
 from holdfast_cli.app import root
 from holdfast_worker import procedures
 
+from examples.settings_service import postgres
 from tests import warm
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.test_write_behind import EAGER_WORKER
 from tests.release.working import other_cluster, sql
 
+WORKER = f"import holdfast_worker.write_behind.claim as claim; claim.STILL_S = 0.1{EAGER_WORKER}"
+
 
 class Region:
-    def __init__(self, name, cluster, home):
-        self.name, self.cluster, self.home, self.worker = name, cluster, home, None
+    def __init__(self, name, cluster, home, url=None):
+        """url: of PostgreSQL, in place of a SQLite file."""
+        self.name, self.cluster, self.home, self.url, self.worker = name, cluster, home, url, None
 
     def __call__(self, line, fails=False):
         """Returns all that the command prints."""
@@ -40,11 +45,11 @@ class Region:
         words = ["worker", "--endpoints", self.cluster.endpoints, "--http", "127.0.0.1:0"]
         words += [
             "--database",
-            f"db=sqlite:///{self.home}/rows.db",
+            f"db={self.url or f'sqlite:///{self.home}/rows.db'}",
             "--cluster",
             f"{other.name}={other.cluster.endpoints}",
         ]
-        self.worker = warm.Popen([sys.executable, "-c", EAGER_WORKER, *words], imports=warm.WORKER)
+        self.worker = warm.Popen([sys.executable, "-c", WORKER, *words], imports=warm.WORKER)
         eventually(self._has_worker, "the worker has started")
 
     def _has_worker(self):
@@ -70,30 +75,50 @@ class Region:
         with self.client(name) as client:
             for key, value in values.items():
                 client.remove(key) if value is None else client.put(key, value)
-                if waits:
-                    client.changes.wait(key)
+            for key in values if waits else ():
+                client.changes.wait(key)
 
     def keys(self, name):
         with self.client(name) as client:
             return {item.key.decode(): item.value.decode() for item in client.scan()}
 
     def rows(self, name):
-        return dict(sql(self.home / "rows.db", f"SELECT * FROM {name}"))
+        return dict(self.sql(f"SELECT key, value FROM {name}"))
+
+    def sql(self, statement):
+        if self.url is None:
+            return sql(self.home / "rows.db", statement)
+        with psycopg.connect(self.url) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall() if cursor.description else []
 
 
-@pytest.fixture(scope="module")
-def regions(tmp_path_factory):
-    home = tmp_path_factory.mktemp("copies")
-    sql(home / "rows.db", "PRAGMA journal_mode = WAL")
+@contextmanager
+def two_regions(home, url=None):
     with ExitStack() as stack:
-        eu = Region("eu", stack.enter_context(closing(ProcessCluster(home / "eu", nodes=1))), home)
-        us = Region("us", stack.enter_context(closing(other_cluster(home / "us"))), home)
+        eu = Region("eu", stack.enter_context(closing(ProcessCluster(home / "eu", nodes=1))), home, url)
+        us = Region("us", stack.enter_context(closing(other_cluster(home / "us"))), home, url)
         for here, other in ((eu, us), (us, eu)):
             here.cluster.start(init=True)
             here(f"context add {here.name}")
             here.start_worker(other)
             stack.callback(here.stop_worker)
         yield eu, us
+
+
+@pytest.fixture(scope="module")
+def regions(tmp_path_factory):
+    home = tmp_path_factory.mktemp("copies")
+    sql(home / "rows.db", "PRAGMA journal_mode = WAL")
+    with two_regions(home) as both:
+        yield both
+
+
+@pytest.fixture(scope="module")
+def url():
+    """Of PostgreSQL. Without that, the tests use SQLite."""
+    with postgres.Postgres() if postgres.IS_INSTALLED else nullcontext() as server:
+        yield server and server.url.replace("+psycopg", "")
 
 
 def test_the_table_of_a_job_in_another_cluster_is_taken_only_on_request(regions):
@@ -116,7 +141,7 @@ def test_the_table_of_a_job_in_another_cluster_is_taken_only_on_request(regions)
     assert "--take-over" in eu("write-behind resolve owned --trust cache", fails=True)
 
 
-def test_after_a_promotion_the_newer_side_wins_and_a_counter_that_began_again_is_listed(regions):
+def test_after_a_promotion_the_newer_side_wins_and_writes_that_saw_older_keys_are_listed(regions):
     """The table is ahead of the mirror. Writes after the promotion come before the job."""
     eu, us = regions
     eu("namespace create shop")
@@ -129,10 +154,14 @@ def test_after_a_promotion_the_newer_side_wins_and_a_counter_that_began_again_is
     with us.client("shop") as client:
         client.put("later", "sent")
         client.increment("count")
-    assert "1 key (count)" in us.create("shop", "--copy --take-over", fails=True)
+    assert "2 keys (count, later)" in us.create("shop", "--copy --take-over", fails=True)
+    us.sql("UPDATE shop SET value = 'sent' WHERE key = 'later'")
+    us.write("shop", waits=False, paid="open and packed")
+    assert "1 key (paid)" in us("write-behind resolve shop --unclear database", fails=True)
+    us.write("shop", waits=False, paid="paid")
     us("write-behind resolve shop --unclear database")
     assert us.rows("shop") == {"paid": "paid", "kept": "open", "later": "sent", "count": "500"}
-    assert us.keys("shop") == {"kept": "open", "later": "sent"}
+    assert us.keys("shop") == {"paid": "paid", "kept": "open", "later": "sent"}
 
 
 def test_a_destination_that_no_worker_has_leaves_no_queue(regions, monkeypatch):
@@ -175,20 +204,45 @@ def test_no_row_goes_back_and_no_mirrored_write_is_missing_on_the_way_there_and_
 
 
 @pytest.mark.slow
-def test_a_copy_beside_its_living_source_does_not_take_the_table_and_knows_of_a_removal(regions):
-    """Removals came after the promotion, and before the job. The new `b` must not inherit a column."""
+def test_a_copy_beside_its_paused_source_does_not_take_the_table_and_knows_of_a_removal(regions):
+    """Removals came after the promotion, and before the job. New rows must not inherit a column."""
     eu, us = regions
     eu("namespace create apart")
     sql(eu.home / "rows.db", "CREATE TABLE apart (key TEXT PRIMARY KEY, value TEXT, is_admin INT)")
     eu.create("apart")
-    eu.write("apart", a="v1", b="v1")
+    eu.write("apart", a="v1", b="v1", c="v1", d="v1")
     us("mirror create apart --from eu")
     us("mirror delete apart")
     us("mirror promote apart --force")
-    us.write("apart", waits=False, a=None, b=None)
-    us.write("apart", waits=False, b="v2")
-    assert "which is running" in us.create("apart", fails=True)
-    assert "2 keys (a, b)" in us.create("apart", "--take-over", fails=True)
+    us.write("apart", waits=False, a=None, b=None, c=None, d=None)
+    us.write("apart", waits=False, b="v2", c="v1")
+    eu("job pause apart --wait 30s")
+    assert "which may still exist" in us.create("apart", fails=True)
+    assert "c: if it was removed" in us.create("apart", "--take-over", fails=True)
+    us.write("apart", waits=False, a=None, b=None, c=None, d="v2")
+    us.write("apart", waits=False, b="v2", c="v1")
+    assert "1 key (d)" in us("write-behind resolve apart", fails=True)
+
+
+@pytest.mark.slow
+def test_a_planned_promotion_leaves_no_key_unclear(regions):
+    """Keys have left the cache after the job's last look. One is older than the job, and one discarded."""
+    eu, us = regions
+    eu("namespace create level")
+    eu.sql("CREATE TABLE level (key TEXT PRIMARY KEY, value TEXT CHECK (value <> 'bad'), other INT)")
+    eu.write("level", waits=False, early="v1")
+    eu.create("level")
+    eu.write("level", waits=False, discarded="bad")
+    eu.write("level", evicted="v1", kept="v1")
+    eventually(lambda: "CHECK" in eu("write-behind refused level"), "the write is refused")
+    eu("write-behind discard level --all")
+    us("mirror create level --from eu")
+    eu("job pause level --wait 30s")
+    eu("del evicted -n level")
+    us("mirror promote level --planned")
+    us.create("level")
+    assert us.rows("level") == {"evicted": "v1", "kept": "v1"}
+    assert us.keys("level") == {"early": "v1", "discarded": "bad", "kept": "v1"}
 
 
 @pytest.mark.slow
@@ -238,11 +292,13 @@ def test_a_source_that_ends_its_mirror_accepts_writes_and_the_advice_to_the_copy
 
 
 @pytest.mark.slow
-def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path):
-    """One table is ahead of the backup, and one behind it. Later writes are newer than both."""
+def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path, url):
+    """One table is ahead of the backup, and one behind it. The original may only be paused."""
     with ExitStack() as stack:
         old, new = (
-            Region(name, stack.enter_context(closing(ProcessCluster(tmp_path / name, nodes=1))), tmp_path)
+            Region(
+                name, stack.enter_context(closing(ProcessCluster(tmp_path / name, nodes=1))), tmp_path, url
+            )
             for name in ("old", "new")
         )
         old.cluster.start(init=True)
@@ -256,7 +312,7 @@ def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path):
         old("job pause behind --wait 30s")
         old.write("behind", waits=False, changed="v2", added="v2")
         old(f"backup create {tmp_path}/backups")
-        old.write("ahead", changed="v2", other=None)
+        old.write("ahead", changed="v2", other=None, later="v2")
         old.stop_worker()
 
         new(f"backup restore {tmp_path}/backups --other-cluster")
@@ -264,16 +320,21 @@ def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path):
         stack.callback(new.stop_worker)
         for name in books.TABLES:
             new.write(name, waits=False, later="v3")
-            new(f"write-behind resolve {name}")
+        for _ in range(2):
+            assert "which may still exist" in new("write-behind resolve behind", fails=True)
+        new("write-behind resolve behind --take-over")
+        assert "1 key (later)" in new("write-behind resolve ahead --take-over", fails=True)
+        new("write-behind resolve ahead --unclear cache")
         assert (new.rows("ahead"), new.keys("ahead")) == ({"changed": "v2", "later": "v3"}, {"later": "v3"})
         assert new.rows("behind") == {"changed": "v2", "other": "v1", "added": "v2", "later": "v3"}
 
 
 @pytest.mark.slow
-def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path):
+def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path, url):
     """The survivor has the disk of a moment at which a write was queued. The table has a later one."""
     with closing(ProcessCluster(tmp_path / "nodes", nodes=3)) as cluster, ExitStack() as stack:
-        here, node, data = Region("here", cluster, tmp_path), cluster.nodes[1], cluster.home / "node-1/data"
+        here = Region("here", cluster, tmp_path, url)
+        node, data = cluster.nodes[1], cluster.home / "node-1/data"
         cluster.start(init=True)
         here.start_worker(here)
         stack.callback(here.stop_worker)
@@ -305,6 +366,7 @@ def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path):
         here.start_worker(here)
         assert here.keys("t") == dict.fromkeys(("removed", "kept", "later", "queued"), "v1")
         here.write("t", waits=False, later="v3")
-        here("write-behind resolve t")
+        assert "1 key (later)" in here("write-behind resolve t", fails=True)
+        here("write-behind resolve t --unclear cache")
         assert here.rows("t") == {"queued": "v2", "kept": "v1", "later": "v3"}
         assert here.keys("t") == {"kept": "v1", "later": "v3"}

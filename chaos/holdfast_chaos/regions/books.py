@@ -55,9 +55,9 @@ class Books:
     async def promote(self) -> None:
         """After the loss of eu."""
         await self._run("us", f"mirror promote {NAMESPACE} --force --timeout 2s")
-        for table in TABLES:
-            await self._write("us", table, is_stored=False, later="v3")
         await self._create("us", "ahead")
+        await self._write("us", "ahead", later="v3")
+        await self._write("us", "behind", is_stored=False, later="v3")
         # The key that eu had removed may also have been evicted, so that job stops and lists it.
         await self._create("us", "behind", fails=True)
         await self._run("us", f"del behind/removed --remove -n {NAMESPACE}")

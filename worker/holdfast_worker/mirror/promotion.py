@@ -27,7 +27,7 @@ from holdfast_worker.mirror.clusters import Clusters, Stored, for_all, refusal
 from holdfast_worker.mirror.job import fence_old_primary
 from holdfast_worker.mirror.pages import Pages
 from holdfast_worker.mirror.side import Role, Side, consumer_in, lag_s
-from holdfast_worker.mirror.unstored import unstored
+from holdfast_worker.mirror.unstored import positions, unstored
 from holdfast_worker.procedures import ProcedureError, RequestError, UnfinishedError
 
 SILENT_S: Final = 3.0
@@ -47,6 +47,7 @@ class Mirror:
         is_fenced: the source refuses writes.
         ranges: how complete each was at the promotion. Empty for a source that takes writes again.
         storing: in a handover, the consumers of the source that write to a database.
+        positions: see `Settings`.
     """
 
     here: Side
@@ -57,6 +58,7 @@ class Mirror:
     is_fenced: bool = False
     ranges: Sequence[MirrorRange] = ()
     storing: Sequence[str] = ()
+    positions: tuple[tuple[str, int], ...] = ()
 
     @property
     def name(self) -> str:
@@ -224,6 +226,7 @@ async def _wait_until_stored(mirror: Mirror) -> None:
     assert mirror.source is not None, "it was checked"
     if why := await unstored(mirror.source, is_fenced=True):
         raise UnfinishedError(why)
+    mirror.positions = await positions(mirror.source)
 
 
 async def _fence(mirror: Mirror) -> None:
@@ -253,7 +256,8 @@ async def _promote(clusters: Clusters, mirror: Mirror, *, force: bool) -> None:
         mirror.is_drained |= stored.settings.drained
         mirror.is_fenced |= stored.entry.phase == "done"
         if stored.entry.phase != "done":  # a stopped or paused job must start again, to tell the old primary
-            settings = asdict(replace(stored.settings, drained=mirror.is_drained))
+            reached = mirror.positions or stored.settings.positions
+            settings = asdict(replace(stored.settings, drained=mirror.is_drained, positions=reached))
             try:
                 await clusters.jobs.change(stored.entry.job, settings=settings, paused=False)
             except HoldfastError as problem:

@@ -33,6 +33,8 @@ class Settings:
         fence_after_ms: the source refuses writes while the mirror is silent for so long. 0: never.
         drained: the mirror was promoted with all writes of the source.
         source_home: `Namespace.home` of the source. None: 0.3.0 has written the job.
+        positions: with `drained`: the term of each write-behind job of the source, and the position at which
+            its table had all writes.
     """
 
     source: str
@@ -44,6 +46,7 @@ class Settings:
     fence_after_ms: int = 0
     drained: bool = False
     source_home: int | None = None
+    positions: tuple[tuple[str, int], ...] = ()
 
     @property
     def pinned(self) -> Consumer:

@@ -6,6 +6,7 @@ import asyncio
 import time
 from typing import Final
 
+import msgspec
 from holdfast._admin.jobs import POLL_S, Jobs
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.retry import NOT_YET
@@ -14,6 +15,7 @@ from holdfast.changes import ChangePage, Consumer
 from holdfast.errors import DeadlineError, RefusedError
 
 from holdfast_worker.mirror.side import Side
+from holdfast_worker.write_behind.settings import KIND, State
 
 STORE_S: Final = 30.0
 """For each consumer."""
@@ -25,6 +27,18 @@ async def unstored(source: Side, *, is_fenced: bool = False) -> str:
         if consumer.stores and (why := await _unstored(source, consumer, is_fenced=is_fenced)):
             return f"at the source of {source.namespace}, {why}"
     return ""
+
+
+async def positions(source: Side) -> tuple[tuple[str, int], ...]:
+    """For `Settings.positions`, once nothing is unstored behind the fence."""
+    jobs, found = Jobs(source.client), []
+    queues = {(each.incarnation, each.id) for each in await source.client.changes.list()}
+    for job in (each.job for each in await jobs.entries(source.namespace) if each.job.kind == KIND):
+        settings, state = job.settings, msgspec.convert(await jobs.state(job), State)
+        has_queue = (settings.get("incarnation"), settings.get("consumer_id")) in queues
+        if has_queue and state.term == settings.get("term") and not state.is_copying:
+            found.append((state.term, state.position))
+    return tuple(found)
 
 
 async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str:
@@ -41,7 +55,7 @@ async def _unstored(source: Side, consumer: Consumer, *, is_fenced: bool) -> str
             return f"{who} has refused the write of {bytes_text(refused[0].key[:80])}. {advice}"
         is_empty = not (queued.changes or refused)
         is_late = time.monotonic() >= deadline
-        # The next job learns from the table's position that nothing is missing, so that must be written too.
+        # The next job learns from the table's position that this one is fenced, so that must be written too.
         complete_ms = _complete_ms(entry)
         is_noted = complete_ms is not None and complete_ms > first.complete_ms
         if is_empty and (is_noted or complete_ms is None or is_late):

@@ -39,6 +39,7 @@ class Ages:
         ranges: where each begins, and the revision as of which it has its keys. None: it is not known.
         is_own: the keys have kept their revisions, so none is older than its row.
         is_confirmed: the table has had every write that is not queued.
+        is_level: at a planned promotion the table had every write, and it has had no other since.
         is_queue_newer: every queued change is newer than its row.
         promoted: keys above this revision were written after a promotion.
         has_removals: since then, a removal has found no job.
@@ -50,6 +51,7 @@ class Ages:
     ranges: Sequence[tuple[bytes, int | None]] = ((b"", None),)
     is_own: bool = False
     is_confirmed: bool = False
+    is_level: bool = False
     is_queue_newer: bool = False
     promoted: int = UNBOUNDED
     has_removals: bool = False
@@ -70,11 +72,20 @@ class Ages:
         if not self._has(key.key):
             return Current.NEITHER
         found = Current.BOTH if self.is_own else self._of_range(place, low, high)
+        if found is Current.BOTH and not self.copies:  # the former job would have left it too
+            return found
         if not (self.is_whole or key.ttl_ms):
             found &= ~Current.ROW
         if found is Current.KEY and not (self.is_whole or self.copies):
             return Current.NEITHER
         return found
+
+    def may_be_stale(self, place: bytes, newer: Change) -> bool:
+        """Whether a write may have been made from a key that was older than its row."""
+        _, low, high = self.reach.at(place)
+        if self.is_own or (self.is_confirmed and are_related(newer.revision, high)):
+            return False
+        return Current.KEY not in self._of_range(place, low, high)
 
     def may_be_removed(self, place: bytes, key: bytes) -> bool:
         """Whether the table may have missed a removal of the key."""
@@ -89,6 +100,8 @@ class Ages:
         return self.has_removals or Current.ROW not in self._of_range(place, *self.reach.at(place)[1:])
 
     def _of_range(self, place: bytes, low: int, high: int) -> Current:
+        if self.is_level:
+            return Current.BOTH
         if self.is_confirmed:
             return Current.ROW
         revision = self.ranges[bisect_right(self.ranges, place, key=START) - 1][1]
@@ -97,4 +110,4 @@ class Ages:
         return Current((high <= revision) * Current.KEY.value + (low >= revision) * Current.ROW.value)
 
     def _has(self, key: bytes) -> bool:
-        return self.reach.lacks is not None and key not in self.reach.lacks
+        return self.is_level or (self.reach.lacks is not None and key not in self.reach.lacks)

@@ -16,25 +16,28 @@ from typing import Final
 
 import msgspec
 from holdfast._admin.clients import cluster_of
+from holdfast._admin.jobs import Jobs
 from holdfast._shared.text import bytes_text, count_text
 from holdfast.changes import ChangePage, Consumer, Refusals
 from holdfast.keys import KeyRange
 from holdfast.v1.types_pb2 import Mirror
 from msgspec.structs import replace
 
+from holdfast_worker.mirror import side
 from holdfast_worker.mirror.side import Side
 from holdfast_worker.run import Run, StoppedError
 from holdfast_worker.write_behind.ages import Ages, are_related
 from holdfast_worker.write_behind.comparing import UNCLEAR_MAX, Comparison, pages_of
 from holdfast_worker.write_behind.position import Notes, Position, identity
-from holdfast_worker.write_behind.reach import Reach
+from holdfast_worker.write_behind.reach import Heir, Reach
 from holdfast_worker.write_behind.reading import position_of
 from holdfast_worker.write_behind.settings import Settings, State
 from holdfast_worker.write_behind.storing import Storing
 
 STILL_S: Final = 3.0
 """A job that runs changes its notes sooner."""
-LACKS_MAX: Final = 100
+LACKS_MAX, LACKS_BYTES_MAX = 100, 8192
+"""Every transaction writes these keys."""
 SHOWN_CHARACTERS_MAX: Final = 1024
 
 
@@ -122,11 +125,12 @@ class Claim:
             )
         if lives is False or self._settings.takes_over:
             return
-        if not notes.incarnation and seen.term == self.state.term:
+        is_former_term = seen.term == self.state.term and not self._settings.may_be_clone
+        if is_former_term and not notes.incarnation:
             return
         is_source = 0 < notes.incarnation == self._promoted_from and seen.job.startswith(f"{job.namespace}/")
         why = "may still exist"
-        if is_source or is_this_job:
+        if is_former_term or (is_source and await self._mirror()):
             if is_source and notes.is_fenced:
                 return
             await asyncio.sleep(STILL_S)
@@ -138,6 +142,13 @@ class Claim:
             f"table {self._label} belongs to {seen.owner}, which {why}. Check the destination. To stop that"
             " job and take its table, repeat the command with --take-over"
         )
+
+    async def _mirror(self) -> side.Settings | None:
+        """Of the job that fences the source of this promoted mirror. None: it was deleted."""
+        found = await Jobs(self._run.client).get(self._run.job.namespace, side.KIND)
+        if found is None or found.job.kind != side.KIND:
+            return None
+        return msgspec.convert(found.job.settings, side.Settings)
 
     # ---- which side is newer ----
 
@@ -173,18 +184,22 @@ class Claim:
         is_related = any(are_related(revision, part.high) for part in reach.parts)
         return is_related and self._is_of(reach, self._settings.incarnation)
 
-    async def _ages(self, reach: Reach) -> Ages:
+    async def _ages(self, reach: Reach, position: int) -> Ages:
+        """position: of the table, when the former job ended."""
         settings, past, client = self._settings, self._settings.past, self._run.client
         is_same_queue = past is not None and past.consumer_id == settings.consumer_id and not past.restored
         is_whole, copies = reach.whole == settings.layout, settings.copy != "none"
         ages = partial(Ages, is_queue_newer=not is_same_queue, is_whole=is_whole, copies=copies)
+        follows = past is not None and is_same_queue and reach.consumer_id == past.consumer_id
+        is_confirmed = past is not None and follows and past.incarnation > 0 and position >= past.position
         if self._is_own(reach):
-            return ages(reach=reach, ranges=await self._revisions(), is_own=True, is_queue_newer=True)
+            now = await self._revisions()
+            return ages(reach=reach, ranges=now, is_own=True, is_confirmed=is_confirmed, is_queue_newer=True)
         if past is not None and self._is_of(reach, past.incarnation):
             if past.restored:
                 return ages(reach=reach, ranges=past.restored)
-            if is_same_queue and reach.consumer_id == past.consumer_id:
-                return ages(reach=reach, is_confirmed=self._table.position >= past.position)
+            if follows:
+                return ages(reach=reach, is_confirmed=is_confirmed)
         shards = (await Side(client).status()).ranges if self._promoted_from else ()
         if not shards or not all(each.promoted_revision for each in shards):
             return ages()
@@ -195,7 +210,9 @@ class Claim:
             ranges += [(each.places.start, each.revision) for each in shard.parts] or [
                 (shard.places.start, None)
             ]
+        mirror = await self._mirror()
         return ages(
+            is_level=mirror is not None and (reach.term, position) in mirror.positions,
             reach=reach, ranges=ranges, promoted=max(each.promoted_revision for each in shards),
             has_removals=any(each.has_unstored_removals for each in shards),
         )  # fmt: skip
@@ -208,35 +225,46 @@ class Claim:
         return found
 
     async def _compare(self, before: Reach) -> None:
-        run, state = self._run, self.state
+        run, state, settings = self._run, self.state, self._settings
+        heir = Heir(settings.incarnation, settings.consumer_id, self._table.position)
+        if before.heir and before.heir[:2] != heir[:2]:
+            before = Reach(term=before.term)
+        heir = before.heir or heir
         await self._copy_again()
+        ages = await self._ages(before, heir.position)
         found = Comparison(
-            run.client, self._consumer, self._storing, self._settings, await self._ages(before)
+            run.client, self._consumer, self._storing, settings, ages, is_repeated=state.is_clear
         )
         await found.compare_keys(lambda done: run.report(doing=f"comparing with {self._label}", done=done))
         if not state.is_clear:  # or it would find the keys that it has deleted
             await found.find_removals()
-        listed = sorted(found.unclear.items())[:UNCLEAR_MAX]
+        if not (found.unclear or found.alike):
+            state.newer = len(found.newer)
+            state.older += await found.delete_older()
+        await self._check_is_clear([*sorted(found.unclear.items()), *sorted(found.alike.items())])
+        self._comparison = found
+        self._publish(reach=replace(before, heir=heir))
+
+    async def _check_is_clear(self, unclear: list[tuple[bytes, str]]) -> None:
+        state, listed = self.state, unclear[:UNCLEAR_MAX]
         state.unclear = {bytes_text(key)[:SHOWN_CHARACTERS_MAX]: why for key, why in listed}
         state.is_clear |= not listed
         await self.save()
         if listed:
-            count = "more than " * (len(found.unclear) > len(listed)) + count_text(len(listed), "key")
+            count = "more than " * (len(unclear) > len(listed)) + count_text(len(listed), "key")
             some = ", ".join(key[:40] for key in list(state.unclear)[:3]) + ", ..." * (len(listed) > 3)
             raise StoppedError(
                 f"it cannot tell which side is right for {count} ({some}), and stores nothing. `holdfast"
-                f" write-behind resolve {run.job.path}` compares again and lists them. Before that, write or"
-                " remove each, or add --unclear cache|database"
+                f" write-behind resolve {self._run.job.path}` compares again and lists them. Correct the keys"
+                " or rows that you know, and add --unclear cache|database for the others"
             )
-        state.newer = len(found.newer)
-        state.older += await found.delete_older()
-        self._comparison = found
 
     # ---- the notes ----
 
     async def handle(self, store: Callable[[ChangePage], Awaitable[Refusals]], page: ChangePage) -> Refusals:
         """Stores a page, which may be empty."""
         assert page.message is not None, "a node has sent it"
+        is_fenced = page.message.is_fenced
         refusals: Refusals = {}
         if page.changes or page.is_copy:
             newest = max((each.revision for each in page.changes), default=0)
@@ -250,7 +278,7 @@ class Claim:
             self._lacks.update(refusals)
         for span, revision in _spans(page):
             self._reach = self._reach.stored(span, revision)
-        self._publish(is_fenced=page.message.is_fenced)
+        self._publish(is_fenced=is_fenced)
         return refusals
 
     def note_stored(self, keys: Iterable[bytes]) -> None:
@@ -263,7 +291,8 @@ class Claim:
         state, self._lacked = self.state, ()
         # Only the next round proves that the last pages of a copy are confirmed, and will not come again.
         if has_ended := state.is_copying and complete_ms > self._copied_ms:
-            state.is_copying, state.compares, state.whole = False, False, self._settings.layout
+            state.whole = self._settings.layout * (self._comparison is None or self._comparison.is_whole)
+            state.is_copying = state.compares = False
             self._comparison = None
         self._publish(complete_ms=complete_ms)
         return has_ended
@@ -274,6 +303,7 @@ class Claim:
             lacks = None
             if self._lacked is not None and len(self._lacks) + len(self._lacked) <= LACKS_MAX:
                 lacks = tuple(self._lacks.union(self._lacked))
+                lacks = lacks if sum(map(len, lacks)) <= LACKS_BYTES_MAX else None
             notes["reach"] = replace(self._reach, lacks=lacks, whole=self.state.whole)
         row.notes = replace(row.notes, **notes)
 

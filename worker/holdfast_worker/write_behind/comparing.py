@@ -1,6 +1,6 @@
 """Compares the keys of a job with the rows of a table that has a past. See docs/design/positions.md.
 
-Invariant: nothing is stored meanwhile, and nothing is deleted while a key is unclear.
+Invariant: nothing is stored meanwhile, and no deletion begins while a key is unclear.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ STEP_KEYS: Final = 500
 _REMOVED: Final = "it has a row, and may have been removed"
 _CACHED: Final = "it may be a newer write, or only a cached copy of its row"
 _COUNTER: Final = "it is newer, but may be a counter that began without the number of its row"
-_RENEWED: Final = "it is newer, but if it was removed in between, the other columns of its row must go"
+_RENEWED: Final = "if it was removed and written again, the other columns of its row must go"
+_STALE: Final = "it is a later write, but may have been made from a value that was older than its row"
+_QUEUED: Final = f"{_STALE}. It is queued, so write the right value to both, or give --unclear cache"
 _ONLY_HERE: Final = "the table is newer, but the key cannot be loaded from it"
 _DIFFERS: Final = "it differs from the table, and either may be newer"
 Verdict = Literal["store", "delete", "leave"]
@@ -48,21 +50,28 @@ async def pages_of(client: Client, consumer: Consumer, *, refused: bool) -> Asyn
 class Comparison:
     """The consumer must be at the start of a copy.
 
+    is_repeated: an earlier one has ended, so clients have not seen an older key since.
+
     Attributes:
         newer: the keys that the copy is to store, with their revisions.
         older: the same for keys and queued changes that must not reach the table.
         unclear: keys, with the reasons. The search ends beyond UNCLEAR_MAX.
+        alike: the same for unclear keys that do not differ from their rows. They must not hide the others.
+        is_whole: after the copy, the table has had all keys.
     """
 
     def __init__(
-        self, client: Client, consumer: Consumer, storing: Storing, settings: Settings, ages: Ages
-    ) -> None:
+        self, client: Client, consumer: Consumer, storing: Storing, settings: Settings, ages: Ages,
+        *, is_repeated: bool,
+    ) -> None:  # fmt: skip
         self._client, self._consumer, self._storing, self._ages = client, consumer, storing, ages
         self._mapping, self._winner = settings.mapping, settings.unclear
         self._units = map_of(client).units_of(client.namespace)
         self.newer: dict[bytes, int] = {}
         self.older: dict[bytes, int] = {}
         self.unclear: dict[bytes, str] = {}
+        self.alike: dict[bytes, str] = {}
+        self.is_whole, self._is_repeated = True, is_repeated
         self._queued: set[bytes] = set()
         self._deletions: dict[bytes, int] = {}
 
@@ -76,17 +85,23 @@ class Comparison:
                 if len(self.unclear) > UNCLEAR_MAX:
                     return
 
-    async def _compare(self, changes: Sequence[Change]) -> None:
-        asked = []
+    def _to_look_up(self, changes: Sequence[Change]) -> list[tuple[Change, Current]]:
+        asked: list[tuple[Change, Current]] = []
         for change in changes:
             place = self._units.placed(change.key)
             if _is_queued(change):
                 self._queued.add(change.key)
-                if (current := self._ages.of_queued(place, change)) is not Current.KEY:
+                current = self._ages.of_queued(place, change)
+                if current is not Current.KEY or self._may_be_stale(change) or self._may_be_renewed(change):
                     asked.append((change, current))
             elif (current := self._ages.of_key(place, change)) is not Current.BOTH:
                 asked.append((change, current))
-        if not asked:
+            elif not (self._ages.is_whole or change.ttl_ms):
+                self.is_whole = False
+        return asked
+
+    async def _compare(self, changes: Sequence[Change]) -> None:
+        if not (asked := self._to_look_up(changes)):
             return
         found = await self._storing.call(
             partial(likenesses, self._storing.table, [each for each, _ in asked])
@@ -102,25 +117,48 @@ class Comparison:
 
     def _verdict(self, change: Change, current: Current, likeness: Likeness) -> Verdict:
         if likeness == "same":
+            may_differ = Current.ROW not in current and self._ages.reach.term and self._may_be_renewed(change)
+            if may_differ and not self._winner and len(self.alike) <= UNCLEAR_MAX:
+                self.alike[change.key] = _RENEWED
             return "leave"
         if (change.value or b"").startswith(RESERVED):  # of `Cached`, which loads it again
             return "leave" if current is Current.KEY else "delete"
-        if likeness == "other" and current is Current.KEY and (doubt := self._doubt_about(change)):
-            return self._in_doubt(change, doubt)
+        if current is Current.KEY and (doubt := self._doubt_about(change, likeness)):
+            if not _is_queued(change):
+                return self._in_doubt(change, doubt)
+            # It is never dropped: whoever waits for it would take it for stored.
+            if not self._winner or (self._winner, doubt) == ("database", _QUEUED):
+                self.unclear[change.key] = doubt
         if likeness == "impossible" or current is Current.KEY:
             return "store"  # what is impossible is refused then, with its reason
         if current is Current.ROW and self._can_be_loaded(change, likeness):
             return "delete"
         return self._in_doubt(change, _ONLY_HERE if current is Current.ROW else _DIFFERS)
 
-    def _doubt_about(self, newer: Change) -> str:
-        """Only a queue knows how a value came about."""
-        if newer.ttl_ms:
-            return _CACHED
-        if (newer.value or b"").removeprefix(b"-").isdigit():
-            return _COUNTER
+    def _doubt_about(self, newer: Change, likeness: Likeness) -> str:
+        if likeness != "impossible" and self._may_be_stale(newer):
+            return _QUEUED if _is_queued(newer) else _STALE
+        if likeness != "other":
+            return ""
+        if not _is_queued(newer):  # only a queue knows how a value came about
+            if newer.ttl_ms:
+                return _CACHED
+            if (newer.value or b"").removeprefix(b"-").isdigit():
+                return _COUNTER
+        return _RENEWED * self._may_be_renewed(newer)
+
+    def _may_be_stale(self, change: Change) -> bool:
+        return self._builds_on_row(change) and self._ages.may_be_stale(self._units.placed(change.key), change)
+
+    def _may_be_renewed(self, change: Change) -> bool:
         has_others = not (self._storing.table.statements.fills_all or self._mapping.only_updates)
-        return _RENEWED * (has_others and self._ages.may_be_removed(self._units.placed(newer.key), newer.key))
+        place = self._units.placed(change.key)
+        return has_others and self._builds_on_row(change) and self._ages.may_be_removed(place, change.key)
+
+    def _builds_on_row(self, change: Change) -> bool:
+        """False also if an earlier comparison has settled that."""
+        is_settled = self._is_repeated and (_is_queued(change) or not self._winner)
+        return change.value is not None and not (change.removed_at or is_settled)
 
     def _in_doubt(self, change: Change, reason: str) -> Verdict:
         if self._winner == "database":
@@ -161,17 +199,23 @@ class Comparison:
                     self.unclear[key] = _REMOVED
 
     async def delete_older(self) -> int:
-        """Returns how many keys. One that was written meanwhile stays."""
-        client, keys, count = self._client, list(self._deletions.items()), 0
+        """Returns how many keys. One that was written meanwhile stays, and may be unclear now."""
+        client, keys, missed = self._client, list(self._deletions.items()), set[bytes]()
         for at in range(0, len(keys), STEP_KEYS):
             some = keys[at : at + STEP_KEYS]
             calls = (client.txn([Compare.revision(key, old)], [Step.delete(key)]) for key, old in some)
-            count += sum(map(bool, await asyncio.gather(*calls)))
+            results = zip(some, await asyncio.gather(*calls), strict=True)
+            missed.update(key for (key, _), is_deleted in results if not is_deleted)
+        if missed:
+            async for page in pages_of(client, self._consumer, refused=False):
+                await self._compare(
+                    [each for each in page.changes if each.key in missed and _is_queued(each)]
+                )
         async for page in pages_of(client, self._consumer, refused=True):
             kept = {each.key: each.refusal for each in page.changes if not self._is_older(each)}
             if len(kept) < len(page.changes):
-                await client.changes.confirm(page, kept)
-        return count
+                await client.changes.confirm(page, kept, discard=True)
+        return len(keys) - len(missed)
 
     def to_store(self, changes: Sequence[Change]) -> tuple[Change, ...]:
         """Those of a page that may reach the table."""

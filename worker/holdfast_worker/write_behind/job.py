@@ -65,7 +65,7 @@ class WriteBehind:
         # A table that is dropped later is not created again: its rows would be missing without a word.
         creates = settings.creates_table and run.state.get("term") != settings.term
         self._table = Table(run.destination.url, settings.mapping, prefix, creates=creates)
-        self._storing = Storing(self._table, settings.copy)
+        self._storing = Storing(self._table, "overwrite" if settings.unclear == "cache" else settings.copy)
         self._claim = Claim(run, settings, self._consumer, self._storing)
         self._delivery = Delivery(run, self._consumer, self._storing, self._store)
         self._figures: dict[str, object] = {}

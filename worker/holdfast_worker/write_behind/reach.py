@@ -24,12 +24,21 @@ class Part(NamedTuple):
     high: int = UNBOUNDED
 
 
+class Heir(NamedTuple):
+    """A queue whose changes the table gets from this position on."""
+
+    incarnation: int
+    consumer_id: int
+    position: int
+
+
 class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The first five fields say whose revisions these are.
 
     Attributes:
         whole: see `State`.
         lacks: keys that are set aside, for which `low` does not hold. None: too many to name.
+        heir: its job has compared, and stores rows of which `parts` know nothing. They hold for no other.
     """
 
     term: str = ""
@@ -40,6 +49,7 @@ class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     whole: int = 0
     lacks: tuple[bytes, ...] | None = ()
     parts: tuple[Part, ...] = (Part(),)
+    heir: Heir | None = None
 
     def at(self, place: bytes) -> Part:
         return self.parts[bisect_right(self.parts, place, key=START) - 1]

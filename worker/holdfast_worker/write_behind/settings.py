@@ -53,6 +53,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         is_new: the term is the job's first.
         begins_empty: the prefix had no key when the term began.
         takes_over: the term may begin although the table belongs to a job of another cluster.
+        may_be_clone: the job comes from a backup, and its original may still exist.
         past: the term begins with a comparison of keys and rows. A first term decides that by the position.
         unclear: the side that wins where the comparison cannot tell. None: the job stops.
         restored: of the images in the backup. `holdfast restore` adds it.
@@ -70,6 +71,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     is_new: bool = False
     begins_empty: bool = False
     takes_over: bool = False
+    may_be_clone: bool = False
     past: Past | None = None
     unclear: Winner | None = None
     restored: Revisions = ()
@@ -95,7 +97,7 @@ class State(msgspec.Struct, kw_only=True):
         whole: the `Settings.layout` in which the table has had all keys. 0: it may lack some.
         compares: the comparison, or its copy, has not ended.
         unclear: the keys for which it has stopped the job, as text, with the reasons.
-        is_clear: it has once found none.
+        is_clear: it has once found none, and has deleted the older keys.
         newer: how many keys it has found to store.
         older: how many it has deleted.
     """

@@ -150,21 +150,35 @@ async def resolve(
         tracker.note("warning: the job had no queue, so keys that were written meanwhile are not stored")
     elif trust == "both" and state.is_copying:
         tracker.note("warning: the job's copy had not ended, and its remaining keys are not stored")
-    past = _past(settings, state, has_queue=old is not None) if trust == "newer" else None
+    past = _past(settings, state, old) if trust == "newer" else None
     copy = settings.copy if past and (state.is_copying or state.term != settings.term) else "none"
     settings = msgspec.structs.replace(
         settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
-        copy="overwrite" if "cache" in (trust, unclear) else copy, copy_number=consumer.copy_number + 1,
+        copy="overwrite" if trust == "cache" else copy, copy_number=consumer.copy_number + 1,
         is_new=False, begins_empty=trust == "database", takes_over=takes_over, past=past, unclear=unclear,
-        restored=(),
+        restored=(), may_be_clone=_may_be_clone(settings, state, old, consumer),
     )  # fmt: skip
     needed = FORMAT if past else job.format
     return await tracker.jobs.change(job, settings=_plain(settings), paused=False, format=needed)
 
 
-def _past(settings: Settings, state: State, *, has_queue: bool) -> Past:
-    if not has_queue:  # so later writes cannot be told from the others
+def _may_be_clone(settings: Settings, state: State, old: Consumer | None, new: Consumer) -> bool:
+    """A recovery keeps the queue, and its operator has confirmed that the other nodes are off."""
+    is_restored = new.incarnation != settings.incarnation and not _is_recovered(settings, old)
+    return is_restored or (settings.may_be_clone and state.term != settings.term)
+
+
+def _is_recovered(settings: Settings, queue: Consumer | None) -> bool:
+    if queue is None or settings.restored:
+        return False
+    return queue.id == settings.consumer_id and queue.incarnation != settings.incarnation
+
+
+def _past(settings: Settings, state: State, queue: Consumer | None) -> Past:
+    if queue is None:  # so later writes cannot be told from the others
         return Past()
+    if _is_recovered(settings, queue) and (state.compares or state.term != settings.term):
+        return Past(consumer_id=settings.consumer_id)
     if state.compares or (state.term != settings.term and (settings.past or settings.is_new)):
         return settings.past if settings.past and not settings.restored else Past()
     if state.term != settings.term:  # the queue may have had a gap before this term
