@@ -6,7 +6,6 @@ import asyncio
 import time
 from typing import Final
 
-import msgspec
 from holdfast._admin.jobs import POLL_S, Jobs
 from holdfast._shared.jobs.entries import Entry
 from holdfast._shared.retry import NOT_YET
@@ -15,7 +14,6 @@ from holdfast.changes import ChangePage, Consumer
 from holdfast.errors import DeadlineError, RefusedError
 
 from holdfast_worker.mirror.side import Side
-from holdfast_worker.write_behind.settings import KIND, State
 
 STORE_S: Final = 30.0
 """For each consumer."""
@@ -33,11 +31,12 @@ async def positions(source: Side) -> tuple[tuple[str, int], ...]:
     """For `Settings.positions`, once nothing is unstored behind the fence."""
     jobs, found = Jobs(source.client), []
     queues = {(each.incarnation, each.id) for each in await source.client.changes.list()}
-    for job in (each.job for each in await jobs.entries(source.namespace) if each.job.kind == KIND):
-        settings, state = job.settings, msgspec.convert(await jobs.state(job), State)
+    for job in (each.job for each in await jobs.entries(source.namespace) if each.job.consumer):
+        settings, state = job.settings, await jobs.state(job)
         has_queue = (settings.get("incarnation"), settings.get("consumer_id")) in queues
-        if has_queue and state.term == settings.get("term") and not state.is_copying:
-            found.append((state.term, state.position))
+        is_begun = "position" in state and state.get("term") == settings.get("term")
+        if has_queue and is_begun and not state.get("is_copying"):
+            found.append((state["term"], state["position"]))
     return tuple(found)
 
 
