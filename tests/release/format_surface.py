@@ -14,7 +14,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.Seal ahead_ms": 5,
     "messages holdfast_node.v1.Head promoted_revision": 5,
     "messages holdfast_node.v1.Head has_unstored_removals": 5,
-    "layouts <QqQ": 5,
+    "layouts <QqQ?": 5,
     "enums holdfast.v1.Right.Permission PERMISSION_CONSUME": 5,
     "messages holdfast_node.v1.Queue forgotten_revision": 5,
     "messages holdfast_node.v1.Queue leases": 5,
@@ -32,7 +32,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.Take reader": 5,
     "messages holdfast.v1.Take lease_ms": 5,
     "messages holdfast.v1.Take peek": 5,
-    "layouts <QQqQ": 5,
+    "layouts <QQqQ?": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
     "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
     "messages holdfast_node.v1.DiskReport": 5,

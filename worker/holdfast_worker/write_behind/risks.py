@@ -21,6 +21,7 @@ def check(mapping: Mapping, traits: Traits, endangered: Sequence[str]) -> list[s
         # Other jobs refuse these at the write.
         "cascades": is_old and removes and endangered and f"cascades into {', '.join(endangered)}",
         "changing-triggers": is_old and traits.may_alter and "has a trigger that can change its rows",
+        "spreading-triggers": is_old and traits.interferes and "has triggers, rules or policies",
     }
     found = {
         risk: f"table {mapping.label} {cause}, so {RISKS[risk]}" for risk, cause in causes.items() if cause

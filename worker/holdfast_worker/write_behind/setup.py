@@ -156,7 +156,7 @@ async def resolve(
         settings, consumer_id=consumer.id, incarnation=consumer.incarnation, term=new_term(),
         copy="overwrite" if trust == "cache" else copy, copy_number=consumer.copy_number + 1,
         is_new=False, begins_empty=trust == "database", takes_over=takes_over, past=past, unclear=unclear,
-        restored=(), may_be_clone=_may_be_clone(settings, state, old, consumer),
+        restored=(), may_be_clone=trust == "newer" and _may_be_clone(settings, state, old, consumer),
     )  # fmt: skip
     needed = FORMAT if past else job.format
     return await tracker.jobs.change(job, settings=_plain(settings), paused=False, format=needed)

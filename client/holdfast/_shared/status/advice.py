@@ -60,8 +60,8 @@ _WARNINGS: Final = {
     ),
     "job-failing": "`holdfast job show {job} -n {namespace}` has the details.",
     "job-unsafe": (
-        "Remove the cause or accept it, and repeat `holdfast write-behind create` with `--replace`."
-        " `holdfast job show {job} -n {namespace}` has its settings."
+        "Repeat `holdfast write-behind create` with `--replace`. The job then refuses this, unless you add"
+        " `--accept RISK`. `holdfast job show {job} -n {namespace}` has its settings."
     ),
     "job-lags": "Check its destination and its worker: `holdfast job show {job} -n {namespace}`.",
     "mirror-behind": (
