@@ -25,7 +25,7 @@ from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.test_write_behind import EAGER_WORKER
 from tests.release.working import other_cluster, sql
 
-WORKER = f"import holdfast_worker.write_behind.claim as claim; claim.STILL_S = 0.1{EAGER_WORKER}"
+WORKER = f"from holdfast_worker.write_behind.copies import claim; claim.STILL_S = 0.1{EAGER_WORKER}"
 
 
 class Region:

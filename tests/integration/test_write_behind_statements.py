@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from holdfast import EventKind
 from holdfast.changes import Change
-from holdfast_worker.write_behind.dialect import Stage, Unusable
+from holdfast_worker.write_behind.database.dialect import Stage, Unusable
 from holdfast_worker.write_behind.position import Notes
 
 from tests.integration import test_write_behind_tables as tables

@@ -20,8 +20,9 @@ from holdfast import EventKind
 from holdfast.changes import Change
 from holdfast.patterns._values.codec import Codec
 from holdfast.v1.device_record_pb2 import DeviceRecord
-from holdfast_worker.write_behind import reading, storing
-from holdfast_worker.write_behind.dialect import Unusable
+from holdfast_worker.write_behind import storing
+from holdfast_worker.write_behind.copies import reading
+from holdfast_worker.write_behind.database.dialect import Unusable
 from holdfast_worker.write_behind.mapping import Mapping, column_of, fields_of, table_of
 from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
@@ -696,7 +697,7 @@ def test_transactions_grow_again_after_one_was_cancelled(database):
 @postgresql
 def test_a_locked_row_holds_up_no_other(database, monkeypatch):
     """Its write or removal is put off. A locked table puts off no row."""
-    monkeypatch.setattr("holdfast_worker.write_behind.postgresql.LOCK_MS", 20)
+    monkeypatch.setattr("holdfast_worker.write_behind.database.postgresql.LOCK_MS", 20)
     database(KEY_AND_VALUE, "INSERT INTO t VALUES ('a', 'old'), ('b', 'old'), ('c', 'old')")
     worker, page = database.worker(), {"a": "new", "b": None, "c": "new", "d": "new"}
     with database.engine.connect() as other:

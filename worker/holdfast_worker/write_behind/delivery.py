@@ -23,8 +23,8 @@ from holdfast.changes import Change, ChangePage, Consumer, Refusals
 from holdfast.errors import HoldfastError
 
 from holdfast_worker.run import Run
-from holdfast_worker.write_behind.dialect import Refusal, Stage
-from holdfast_worker.write_behind.links import Name
+from holdfast_worker.write_behind.database.dialect import Refusal, Stage
+from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.marks import Sweep, marks_of
 from holdfast_worker.write_behind.order import OUTLIVED, Order
 from holdfast_worker.write_behind.peers import Peers

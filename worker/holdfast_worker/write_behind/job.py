@@ -21,9 +21,9 @@ from holdfast.errors import HoldfastError, Reason
 
 from holdfast_worker.destinations import Database
 from holdfast_worker.run import RetryError, Run
-from holdfast_worker.write_behind.claim import Claim, undecided
+from holdfast_worker.write_behind.copies.claim import Claim, undecided
+from holdfast_worker.write_behind.database.dialect import Refusal, Stage, Unusable
 from holdfast_worker.write_behind.delivery import Delivery, outages_pass
-from holdfast_worker.write_behind.dialect import Refusal, Stage, Unusable
 from holdfast_worker.write_behind.mapping import RISKS
 from holdfast_worker.write_behind.settings import MARKS_LEVEL, Settings
 from holdfast_worker.write_behind.storing import Storing

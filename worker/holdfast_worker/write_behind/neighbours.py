@@ -12,12 +12,12 @@ from typing import Final
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Rejected, Stage, Traits, Unusable
-from holdfast_worker.write_behind.links import Event, Name, reach
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Stage, Traits, Unusable
+from holdfast_worker.write_behind.database.links import Event, Name, reach
+from holdfast_worker.write_behind.database.statements import Refused, Row, Statements, Verb
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.position import POSITIONS, Position, positions_in
-from holdfast_worker.write_behind.statements import Refused, Row, Statements, Verb
+from holdfast_worker.write_behind.values.cells import Column
 
 FEW_ROWS: Final = 8
 """So many may take a transaction each, which gives them the database's own reasons."""

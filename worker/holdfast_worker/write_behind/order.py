@@ -19,8 +19,8 @@ import msgspec
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage
 
-from holdfast_worker.write_behind.dialect import OF_REMOVAL, Refusal, Stage
-from holdfast_worker.write_behind.links import Name
+from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Stage
+from holdfast_worker.write_behind.database.links import Name
 
 LOST_MS: Final = 60_000
 """A row that no page has had for so long was taken out of the queue by somebody else."""

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 from holdfast._admin.jobs import Jobs
 from holdfast.client import Client
 
-from holdfast_worker.write_behind.dialect import Refusal
-from holdfast_worker.write_behind.links import Name
+from holdfast_worker.write_behind.database.dialect import Refusal
+from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.neighbours import Neighbours
 from holdfast_worker.write_behind.position import POSITIONS, Position
 from holdfast_worker.write_behind.settings import KIND

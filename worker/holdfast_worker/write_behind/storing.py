@@ -13,10 +13,10 @@ from holdfast._shared.documents.store import DELETED_PREFIX, SCHEMA_KEY
 from holdfast._shared.threads import in_new_thread
 from holdfast.changes import Change
 
-from holdfast_worker.write_behind.cells import Misfit
-from holdfast_worker.write_behind.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
-from holdfast_worker.write_behind.statements import Row, Verb
+from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, Rejected, Stage, Unusable
+from holdfast_worker.write_behind.database.statements import Row, Verb
 from holdfast_worker.write_behind.table import Table
+from holdfast_worker.write_behind.values.cells import Misfit
 
 T = TypeVar("T")
 

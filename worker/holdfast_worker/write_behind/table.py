@@ -17,18 +17,18 @@ from typing import Any, Final, get_args
 import sqlalchemy as sql
 
 from holdfast_worker.database_urls import url_of
-from holdfast_worker.write_behind import layout, risks
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Rejected, Unusable
-from holdfast_worker.write_behind.links import Name
+from holdfast_worker.write_behind.database import layout, risks
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Unusable
+from holdfast_worker.write_behind.database.links import Name
+from holdfast_worker.write_behind.database.postgresql import Postgresql
+from holdfast_worker.write_behind.database.read_back import ReadBack
+from holdfast_worker.write_behind.database.sqlite import Sqlite
+from holdfast_worker.write_behind.database.statements import Refused, Row, Statements, Verb
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.marks import Mark
 from holdfast_worker.write_behind.neighbours import Neighbours
 from holdfast_worker.write_behind.position import POSITIONS, Position, PositionRow
-from holdfast_worker.write_behind.postgresql import Postgresql
-from holdfast_worker.write_behind.read_back import ReadBack
-from holdfast_worker.write_behind.rows import Rows
-from holdfast_worker.write_behind.sqlite import Sqlite
-from holdfast_worker.write_behind.statements import Refused, Row, Statements, Verb
+from holdfast_worker.write_behind.values.rows import Rows
 
 ROW_LOCK_MS: Final = 200
 """How long a row waits for another transaction, before it is put off."""

@@ -9,7 +9,7 @@ from holdfast import EventKind
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage
 from holdfast.units import EVERYWHERE
-from holdfast_worker.write_behind.dialect import Refusal
+from holdfast_worker.write_behind.database.dialect import Refusal
 from holdfast_worker.write_behind.order import Order, Tries
 
 

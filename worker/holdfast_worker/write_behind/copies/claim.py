@@ -26,11 +26,11 @@ from msgspec.structs import replace
 from holdfast_worker.mirror import side
 from holdfast_worker.mirror.side import Side
 from holdfast_worker.run import Run, StoppedError
-from holdfast_worker.write_behind.ages import Ages, are_related
-from holdfast_worker.write_behind.comparing import UNCLEAR_MAX, Comparison, pages_of
+from holdfast_worker.write_behind.copies.ages import Ages, are_related
+from holdfast_worker.write_behind.copies.comparing import UNCLEAR_MAX, Comparison, pages_of
+from holdfast_worker.write_behind.copies.reading import position_of
 from holdfast_worker.write_behind.position import Notes, Position, identity
 from holdfast_worker.write_behind.reach import Heir, Reach
-from holdfast_worker.write_behind.reading import position_of
 from holdfast_worker.write_behind.settings import Settings, State
 from holdfast_worker.write_behind.storing import Storing
 

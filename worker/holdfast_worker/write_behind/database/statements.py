@@ -14,11 +14,11 @@ from typing import Any, Final, Literal, NamedTuple
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Rejected, Stage, Traits
-from holdfast_worker.write_behind.links import Parent
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Stage, Traits
+from holdfast_worker.write_behind.database.links import Parent
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.marks import Mark
+from holdfast_worker.write_behind.values.cells import Column
 
 Verb = Literal["remove", "write", "update", "add", "find"]
 """What happens to a row. `write` is `update` or `add`, whichever applies. `find` only expects a row."""

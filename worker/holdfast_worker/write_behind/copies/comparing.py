@@ -19,8 +19,8 @@ from holdfast.client import Client
 from holdfast.keys import KeyRange
 from holdfast.units import EVERYWHERE
 
-from holdfast_worker.write_behind.ages import Ages, Current
-from holdfast_worker.write_behind.reading import Likeness, keys_after, likenesses
+from holdfast_worker.write_behind.copies.ages import Ages, Current
+from holdfast_worker.write_behind.copies.reading import Likeness, keys_after, likenesses
 from holdfast_worker.write_behind.settings import Settings
 from holdfast_worker.write_behind.storing import Storing, is_data
 

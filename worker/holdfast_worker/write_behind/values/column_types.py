@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.cells import Column
+from holdfast_worker.write_behind.values.cells import Column
 
 _ATTRIBUTES: Final = """
     SELECT attname, atttypid, atttypmod,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.dialect import Dialect, Unusable
+from holdfast_worker.write_behind.database.dialect import Dialect, Unusable
 from holdfast_worker.write_behind.mapping import RISKS, Mapping, Source
+from holdfast_worker.write_behind.values.cells import Column
 
 
 def definition(mapping: Mapping, dialect: Dialect) -> str:

@@ -15,14 +15,14 @@ from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from holdfast_worker.write_behind.json_values import (
+from holdfast_worker.write_behind.mapping import Mapping
+from holdfast_worker.write_behind.values.json_values import (
     Marked,
     from_base64,
     json_text,
     json_value,
     python_json_text,
 )
-from holdfast_worker.write_behind.mapping import Mapping
 
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,6})?")
 _NUMBER_TO_SQLITE: Final = re.compile(r"\s*[+-]?(\d++\.?\d*|\.\d+)([eE][+-]?\d+)?\s*", re.ASCII)

@@ -18,10 +18,10 @@ from typing import Any, ClassVar, Final
 import msgspec
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind import column_types
-from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.dialect import Dialect, Refusal, Traits, Unusable
-from holdfast_worker.write_behind.links import Event, Link, Name, Parent
+from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Traits, Unusable
+from holdfast_worker.write_behind.database.links import Event, Link, Name, Parent
+from holdfast_worker.write_behind.values import column_types
+from holdfast_worker.write_behind.values.cells import Column
 
 LOCK_MS: Final = 2000
 """How long a transaction waits for its table and its position row."""

@@ -11,8 +11,8 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.cells import Column
-from holdfast_worker.write_behind.links import Event, Link, Name, Parent
+from holdfast_worker.write_behind.database.links import Event, Link, Name, Parent
+from holdfast_worker.write_behind.values.cells import Column
 
 OF_REMOVAL: Final = "the key's earlier removal must be stored or discarded first: "
 """Begins the reason of a write that is refused for the removal before it."""

@@ -10,11 +10,11 @@ from holdfast._shared.protocol.arguments import key_bytes
 from holdfast.changes import Change
 from holdfast.errors import HoldfastError
 
-from holdfast_worker.write_behind.cells import Misfit
-from holdfast_worker.write_behind.dialect import Rejected
+from holdfast_worker.write_behind.database.dialect import Rejected
+from holdfast_worker.write_behind.database.statements import Row
 from holdfast_worker.write_behind.position import Position
-from holdfast_worker.write_behind.statements import Row
 from holdfast_worker.write_behind.table import Table
+from holdfast_worker.write_behind.values.cells import Misfit
 
 Likeness = Literal["same", "other", "missing", "impossible"]
 """Of the row of a change. A removal without a row is the same. impossible: no row can have the key."""

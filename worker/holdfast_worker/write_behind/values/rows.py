@@ -14,9 +14,15 @@ from holdfast._shared.documents import document, patches
 from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, UNLOADED, joined_key
 from holdfast.errors import HoldfastError
 
-from holdfast_worker.write_behind.cells import Column, Misfit, converter_of
-from holdfast_worker.write_behind.json_values import MISSING, Marked, json_text, json_value, python_json_text
 from holdfast_worker.write_behind.mapping import RISKS, SECTIONS, Mapping, Source
+from holdfast_worker.write_behind.values.cells import Column, Misfit, converter_of
+from holdfast_worker.write_behind.values.json_values import (
+    MISSING,
+    Marked,
+    json_text,
+    json_value,
+    python_json_text,
+)
 
 _DOCUMENT: Final = (document.PLAIN, document.DEFLATED)
 _INTEGER: Final = re.compile(r"\s*[+-]?\d{1,100}\s*", re.ASCII)

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 import sqlalchemy as sql
 
-from holdfast_worker.write_behind.cells import Column, literal_text
-from holdfast_worker.write_behind.dialect import Dialect
-from holdfast_worker.write_behind.json_values import json_text
+from holdfast_worker.write_behind.database.dialect import Dialect
 from holdfast_worker.write_behind.mapping import Mapping
-from holdfast_worker.write_behind.rows import Incomplete, shown
+from holdfast_worker.write_behind.values.cells import Column, literal_text
+from holdfast_worker.write_behind.values.json_values import json_text
+from holdfast_worker.write_behind.values.rows import Incomplete, shown
 
 _GIVEN: Final = "jsonb_array_elements(CAST(%s AS jsonb)) WITH ORDINALITY AS given(cells, place)"
 _ABSENT: Final = (

@@ -10,7 +10,7 @@ from holdfast.changes import Change
 from holdfast.keys import KeyRange
 from holdfast.types import EventKind
 from holdfast_worker.write_behind import reach as reaches
-from holdfast_worker.write_behind.ages import Ages, Current
+from holdfast_worker.write_behind.copies.ages import Ages, Current
 from holdfast_worker.write_behind.reach import Part, Reach
 
 KEYS = [bytes([letter]) for letter in b"abcdefgh"]

@@ -1,0 +1,1 @@
+"""The SQL of each database, and what its schemas show."""

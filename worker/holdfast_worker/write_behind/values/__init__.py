@@ -1,0 +1,1 @@
+"""From keys and values to the cells of rows."""
