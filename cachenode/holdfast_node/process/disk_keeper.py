@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
+from holdfast_raft.platform.disk import describe_path
 from holdfast_raft.wal.wal import WalOptions
 
 from holdfast_node.cache.state import State
@@ -137,8 +138,9 @@ class DiskKeeper:
         out = [node for node in members if node in self.reports and self.reports[node].is_out]
         if not out or 2 * len({*members} - {*out} - silent) > len(members):
             return ""
-        node = self._core.node if self._core.node in out else out[0]
-        return self.reports[node].shortage(node)
+        if (me := self._core.node) not in out:
+            return self.reports[out[0]].shortage(out[0])
+        return f"{self.reports[me].shortage(me)} ({describe_path(self._core.driver.store.disk, '')})"
 
 
 def disk_footprints(state: State) -> list[Footprint]:

@@ -104,7 +104,7 @@ def write(space: MirroredKeyspace, op: Op) -> OpResult:
 
 
 def note_removals(space: MirroredKeyspace, op: Op) -> None:
-    """For a write to a promoted mirror. A job that is created later must know that it has missed a removal."""
+    """For a write to a promoted mirror. A later job must know that it has missed a removal."""
     storing = [each for each in space.policy.consumers if each.stores]
     for step in (*op.txn.then, *op.txn.otherwise) if op.txn else (op,):
         if step.meaning == REMOVAL and not any(each.wants(step.key) for each in storing):
