@@ -161,14 +161,14 @@ READER_BUGS = (
         "A confirmation ends the marks of a key that it refuses.",
         _RULE,
         "A marked key is written between a page and the confirmation that refuses it.",
-        (Edit(_QUEUE, "elif key not in refusals:", "elif key:"),),
+        (Edit(_QUEUE, "elif key not in refusals:", "elif key not in ():"),),
     ),
     Bug(
         "marks-not-joined",
         "A merge loses the marks of its sources.",
         _RULE,
         "A merge while a marked write is queued.",
-        (Edit(_QUEUE, "self.marks.joined(following.marks)", "Buckets()"),),
+        (Edit(_QUEUE, "self.marks.joined(following.marks)", "type(self.marks)()"),),
     ),
     Bug(
         "restart-not-marked",
@@ -177,7 +177,9 @@ READER_BUGS = (
         "A counter is stored, evicted and incremented.",
         (
             Edit(
-                "holdfast_node.cache.queues.counting", "counts.append(Count(queue, step.key, start))", "pass"
+                "holdfast_node.cache.queues.counting",
+                "counts.append(Count(queue, step.key, start))",
+                "counts.extend(())",
             ),
         ),
     ),
@@ -186,7 +188,7 @@ READER_BUGS = (
         "The targets of a split have no leases.",
         _RULE,
         "The second reader asks first after a split.",
-        (Edit(_QUEUE, "self.leases.cut(span)", "Leases()"),),
+        (Edit(_QUEUE, "self.leases.cut(span)", "type(self.leases)()"),),
     ),
     Bug(
         "former-reader-confirms",

@@ -15,7 +15,17 @@ METHODS = {
     for name in re.findall(r"rpc (\w+)\(", proto.read_text())
 }
 # With these a node says which method it is serving, to check a right or to write the audit log.
-SERVING = {"grants", "authorize", "recorded", "methods_of", "_check", "_clear", "_add_age", "_enter_as_admin"}
+SERVING = {
+    "grants",
+    "authorize",
+    "recorded",
+    "methods_of",
+    "_check",
+    "_clear",
+    "_add_age",
+    "_authorize",
+    "_receipt",
+}
 
 
 def names_a_method(node: ast.AST) -> bool:

@@ -14,8 +14,8 @@ from holdfast._shared.consumers import (
     LEASE_MS_MAX,
     LEASE_MS_MIN,
     READER_BYTES_MAX,
-    job_kind_of,
 )
+from holdfast._shared.jobs.kinds import job_kind_of
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange

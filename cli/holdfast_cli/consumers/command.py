@@ -194,7 +194,7 @@ def drop(options: Options, name: str, discard: bool, namespace: str) -> None:
 
 
 def _is_of_job(consumer: str) -> bool:
-    from holdfast._shared.consumers import job_kind_of  # help pages do not load the SDK
+    from holdfast._shared.jobs.kinds import job_kind_of  # help pages do not load the SDK
 
     return bool(job_kind_of(consumer))
 

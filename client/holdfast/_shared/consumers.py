@@ -40,13 +40,6 @@ def settings_problem(consumer: Any) -> tuple[str, str] | None:
     return None
 
 
-def job_kind_of(consumer: str) -> str:
-    """The kind of job whose consumers have such names; '': none."""
-    from holdfast._shared.jobs.kinds import KINDS  # most programs never need the jobs
-
-    return next((kind for kind in KINDS if consumer.startswith((f"{kind}.", f"{kind}-"))), "")
-
-
 def has_consumers_text(namespace: str, consumers: Sequence[str]) -> str:
     """Why a namespace must not be deleted or replaced."""
     return (

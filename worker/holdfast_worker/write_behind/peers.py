@@ -23,7 +23,7 @@ class Peers:
 
     async def find_unclaimed(self, tables: Iterable[Name]) -> None:
         """Such a job has a queue but no position. Read the positions afterwards: it may just be claiming."""
-        neighbours, found = self._neighbours, {}
+        neighbours, found = self._neighbours, dict[Name, Position]()
         if not neighbours.without_position(tables):
             return
         jobs, wanted = Jobs(self._client), neighbours.without_position(neighbours.linked)

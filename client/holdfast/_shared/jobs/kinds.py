@@ -34,3 +34,8 @@ GIVEN_AS: Final = {
     "broker": ("broker", "mqtt://HOST:PORT"),
 }
 """Each type, which is also a flag of the worker -> the setting with its address, and the form of that."""
+
+
+def job_kind_of(consumer: str) -> str:
+    """The kind of job whose consumers have such names; '': none."""
+    return next((kind for kind in KINDS if consumer.startswith((f"{kind}.", f"{kind}-"))), "")
