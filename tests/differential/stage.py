@@ -94,7 +94,8 @@ class HeldJob:
 
     async def create(self, prefix, mapping) -> str:
         """Returns why the job is refused, if it is."""
-        job = Job(namespace=self._client.namespace, name=mapping.table, kind="write-behind", destination="db")
+        space = self._client.namespace  # each lane has a database of its own, and so a destination
+        job = Job(namespace=space, name=mapping.table, kind="write-behind", destination=space)
         request = setup.Request(
             mapping=mapping, prefix=prefix.encode(), copy=False, creates_table=False, queue_bytes=None,
             waits=False
