@@ -13,6 +13,7 @@ from holdfast.changes import Change, ChangePage
 from holdfast_worker.procedures import ProcedureError, Tracker
 
 RETRY_S: Final = 300.0
+RELEASE_S: Final = 30.0
 
 
 async def listed(tracker: Tracker, job: Job, limit: int) -> list[Change]:
@@ -26,7 +27,24 @@ async def listed(tracker: Tracker, job: Job, limit: int) -> list[Change]:
 
 
 async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
-    """Returns how many, and takes them out of `keys`. None: all. Needs no worker."""
+    """Returns how many, and takes them out of `keys`. None: all. Needs no worker.
+
+    The job is paused meanwhile: a try that is under way could still store a write, or set it aside again.
+    """
+    jobs, entry = tracker.jobs, await tracker.jobs.get(job.namespace, job.name)
+    pauses = entry is not None and not entry.job.paused and entry.phase != "stopped"
+    try:
+        if pauses:
+            await jobs.change(job, paused=True)
+        if (entry := await jobs.wait(job, lambda entry: not entry.holder, RELEASE_S)) and entry.holder:
+            raise ProcedureError(f"job {job.path} is still at work, so nothing was discarded: try again")
+        return await _discard(tracker, job, keys)
+    finally:
+        if pauses:
+            await jobs.change(job, paused=False)
+
+
+async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
     count = 0
     async for page in _pages(tracker, job):
         kept = {
