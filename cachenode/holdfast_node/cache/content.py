@@ -10,6 +10,7 @@ from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.mirror.mirror_state import NO_MIRROR_STATE, MirroredKeyspace
 from holdfast_node.cache.policy import Mirror, Policy
 from holdfast_node.cache.queues.change_queue import QueuedKeyspace
+from holdfast_node.cache.queues.lost import LostWrites
 from holdfast_node.limits import EVICT_KEYS_MAX, EVICT_VISITS_MAX
 
 
@@ -19,6 +20,7 @@ class Content(QueuedKeyspace, MirroredKeyspace):
     def __init__(self, policy: Policy) -> None:
         super().__init__(policy)
         self.mirrored, self.is_read_only = NO_MIRROR_STATE, False
+        self.lost = LostWrites()
         self.follow_consumers({})
 
     def begin_entry(self, stamp_ms: int) -> None:

@@ -20,10 +20,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import reduce
 from itertools import islice
 from operator import attrgetter
 
 from holdfast.keys import KeyRange
+from holdfast.units import EVERYWHERE
 
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding.commands import RestoredKeys
@@ -32,6 +34,7 @@ from holdfast_node.cache.keyspace.history import History
 from holdfast_node.cache.mirror.mirror_state import MirrorState
 from holdfast_node.cache.op import INT64_MAX
 from holdfast_node.cache.policy import Policy
+from holdfast_node.cache.queues.lost import LostWrites
 from holdfast_node.cache.sessions import Sessions
 from holdfast_node.feature_levels import REAL_TIME_LEVEL
 
@@ -48,6 +51,7 @@ def cut(space: Content, start: bytes, end: bytes, source: int) -> Content:
     part.history = space.history.cut(start, end, source, space.level)
     part.mirrored = space.mirrored.cut(KeyRange(start, end))
     part.queues = {number: queue.cut(KeyRange(start, end)) for number, queue in space.queues.items()}
+    part.lost = space.lost.cut(KeyRange(start, end))
     shares = zip(space.policy.slice, part.used(), space.used(), strict=True)
     sizes = [granted * own // max(1, used) for granted, own, used in shares]
     part.policy = space.policy.with_slice(sizes, space.policy.budget_bytes)
@@ -60,9 +64,11 @@ def joined(
     aheads_ms: Sequence[int],
     groups: Sequence[int],
     policy: Policy,
+    spans: Sequence[KeyRange] = (),
 ) -> tuple[Content, Sessions]:
     """Neighbouring ranges as one, given in key order with `ahead_ms` of their seals and their groups.
 
+    spans: their ranges. Without them, what holds for one range is assumed for all.
     Raises ValueError if they are in another order.
     """
     sizes = map(sum, zip(*(space.granted() for space in spaces), strict=True))
@@ -85,11 +91,12 @@ def joined(
                     queue.copy_revision = whole.revision = whole.revision + 1
             else:  # no earlier page was of its keys
                 queue.copy_revision = whole.revision
-    for number, queue in whole.queues.items():  # a higher one would be after writes that another source has
-        firsts = [
-            each.queues[number].first_revision if number in each.queues else each.revision for each in spaces
-        ]
-        queue.first_revision = min(firsts)
+    sources = list(zip(spans or [EVERYWHERE] * len(spaces), spaces, strict=True))
+    for number, queue in whole.queues.items():
+        queue.begin_at([(span, it.queues.get(number), it.revision) for span, it in sources], whole.level)
+    whole.lost = reduce(LostWrites.joined, (space.lost for space in spaces))
+    for space in spaces:  # it may have been sealed before it learned of a drop
+        whole.note_dropped(space.queues)
     whole.history = History.joined(
         [(space.history, group, space.revision) for space, group in zip(spaces, groups, strict=True)],
         whole.revision,
@@ -153,6 +160,7 @@ def copy_steps(old: Content, new: Content, start: bytes, end: bytes, revision: i
     new.stamp_ms, new.level = old.stamp_ms, old.level
     new.revision = new.history.oldest_revision = revision
     new.mirrored = replace(old.mirrored.cut(KeyRange(start, end)), promoted_revision=0)
+    new.lost = old.lost.cut(KeyRange(start, end))
     for number, queue in old.queues.items():  # a write may be all that is left of an evicted key
         new.queues[number] = queue.cut(KeyRange(start, end))
         new.queues[number].copy_again(revision)

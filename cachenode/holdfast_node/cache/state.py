@@ -206,7 +206,7 @@ class State:
     def has_missed(self, consumer: str, key: bytes, revision: int) -> bool:
         """`ChangeQueue.has_missed` of the consumer with this name."""
         queues = (queue for queue in self._space.queues.values() if queue.consumer.name == consumer)
-        return all(queue.has_missed(self._space.buckets, key, revision) for queue in queues)
+        return all(queue.has_missed(self._space.buckets, self._space.lost, key, revision) for queue in queues)
 
     def verdicts(self, key: bytes, revision: int) -> dict[str, str | None]:
         """`ChangeQueue.verdict` of each consumer that stores the key, by its name."""
@@ -643,7 +643,9 @@ class State:
         return part
 
     @staticmethod
-    def joined(states: Sequence[State], groups: Sequence[int], policy: Policy) -> State:
+    def joined(
+        states: Sequence[State], groups: Sequence[int], policy: Policy, spans: Sequence[KeyRange] = ()
+    ) -> State:
         """The initial state of a merge's target, from the sealed states of these groups, in key order.
 
         Takes time for the number of buckets, sessions and events, and for the keys and records whose times
@@ -653,7 +655,7 @@ class State:
         whole = State()
         spaces, tables = [state._space for state in states], [state._sessions for state in states]
         aheads_ms = [state.sealed.ahead_ms for state in states if state.sealed]
-        whole._space, whole._sessions = handover.joined(spaces, tables, aheads_ms, groups, policy)
+        whole._space, whole._sessions = handover.joined(spaces, tables, aheads_ms, groups, policy, spans)
         return whole
 
     def recovered(self, start: bytes, end: bytes, revision: int) -> tuple[State, Iterator[None]]:

@@ -382,7 +382,8 @@ def _state_of_target(sources: Sequence[LocalReplica], target: Target) -> Replica
     if len(sources) == 1:
         return sources[0].state.cut(target.start, target.end, sources[0].entry.group)
     states = [replica.state for replica in sources if isinstance(replica, Shard)]
-    return State.joined(states, [replica.entry.group for replica in sources], states[0].policy)
+    entries = [replica.entry for replica in sources]
+    return State.joined(states, [it.group for it in entries], states[0].policy, [it.range for it in entries])
 
 
 def _is_sealed_by(replica: LocalReplica, plan: int) -> bool:

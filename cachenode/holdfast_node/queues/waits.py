@@ -171,16 +171,14 @@ class QueueWaits:
             request.revision = revision  # later attempts wait for the same write
             await self._until([shard], is_decided, until - self._context.now(), after_confirm=True)
         verdicts = shard.state.verdicts(place, revision)
-        record = shard.state.get(place)
-        written = request.revision or (record.revision if record else 0)
         for name in before:
             verdict = verdicts.get(name, "")
             if verdict:
                 raise error(Reason.NOT_STORED, f"consumer {name} has refused the key: {verdict}")
-            if verdict == "" and shard.state.has_missed(name, place, written):
+            if verdict == "" and shard.state.has_missed(name, place, request.revision):
                 message = (
-                    f"consumer {name} may not have got the write: its queue was dropped, or began later,"
-                    " or many of its changes were discarded. Write the key again, and wait for that revision"
+                    f"consumer {name} may not have got the write: its queue was dropped, or began later, or"
+                    " many changes were discarded. Write the key again, and wait for that revision"
                 )
                 raise error(Reason.UNKNOWN_CONSUMER, message, field="revision")
         return [name for name in before if verdicts.get(name, "") is None]

@@ -82,6 +82,7 @@ class Head(_message.Message):
     RENEWED_MS_FIELD_NUMBER: _builtins.int
     PROMOTED_REVISION_FIELD_NUMBER: _builtins.int
     HAS_UNSTORED_REMOVALS_FIELD_NUMBER: _builtins.int
+    HAS_LOST_MORE_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     """Version of all chunks. A reader that does not know it refuses the snapshot."""
     revision: _builtins.int
@@ -104,6 +105,8 @@ class Head(_message.Message):
     promoted_revision: _builtins.int
     """Level 5. Of a promoted mirror, as in holdfast.v1.MirrorRange."""
     has_unstored_removals: _builtins.bool
+    has_lost_more: _builtins.bool
+    """Level 5. The shard has lost more writes than it names. See lost.py."""
     @_builtins.property
     def policy(self) -> _command_pb2.Policy: ...
     @_builtins.property
@@ -146,10 +149,11 @@ class Head(_message.Message):
         renewed_ms: _builtins.int = ...,
         promoted_revision: _builtins.int = ...,
         has_unstored_removals: _builtins.bool = ...,
+        has_lost_more: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy", "sealed", b"sealed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "has_unstored_removals", b"has_unstored_removals", "level", b"level", "mirrored", b"mirrored", "oldest_revision", b"oldest_revision", "policy", b"policy", "promoted_revision", b"promoted_revision", "queues", b"queues", "renewed_ms", b"renewed_ms", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors", "closed", b"closed", "floor", b"floor", "format", b"format", "hand", b"hand", "has_lost_more", b"has_lost_more", "has_unstored_removals", b"has_unstored_removals", "level", b"level", "mirrored", b"mirrored", "oldest_revision", b"oldest_revision", "policy", b"policy", "promoted_revision", b"promoted_revision", "queues", b"queues", "renewed_ms", b"renewed_ms", "revision", b"revision", "sealed", b"sealed", "sift_entries", b"sift_entries", "stamp_ms", b"stamp_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -204,6 +208,7 @@ class Queue(_message.Message):
     FIRST_REVISION_FIELD_NUMBER: _builtins.int
     FORGOTTEN_REVISION_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    LATER_FIRSTS_FIELD_NUMBER: _builtins.int
     copy_revision: _builtins.int
     """The revision at which the present copy began."""
     replaced_revision: _builtins.int
@@ -225,6 +230,10 @@ class Queue(_message.Message):
     def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReaderLease]:
         """Level 5. In order."""
 
+    @_builtins.property
+    def later_firsts(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueStart]:
+        """Level 5. After a merge, the ranges in which it began after `first_revision`."""
+
     def __init__(
         self,
         *,
@@ -238,14 +247,42 @@ class Queue(_message.Message):
         first_revision: _builtins.int = ...,
         forgotten_revision: _builtins.int = ...,
         leases: _abc.Iterable[Global___ReaderLease] | None = ...,
+        later_firsts: _abc.Iterable[Global___QueueStart] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision", "first_revision", b"first_revision", "forgotten_revision", b"forgotten_revision", "leases", b"leases", "reached", b"reached", "replaced_revision", b"replaced_revision", "round_ms", b"round_ms", "round_revision", b"round_revision", "since_ms", b"since_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "copy_revision", b"copy_revision", "first_revision", b"first_revision", "forgotten_revision", b"forgotten_revision", "later_firsts", b"later_firsts", "leases", b"leases", "reached", b"reached", "replaced_revision", b"replaced_revision", "round_ms", b"round_ms", "round_revision", b"round_revision", "since_ms", b"since_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Queue: _TypeAlias = Queue  # noqa: Y015
+
+@_typing.final
+class QueueStart(_message.Message):
+    """The queue may lack the changes of this range up to this revision."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    start: _builtins.bytes
+    end: _builtins.bytes
+    revision: _builtins.int
+    def __init__(
+        self,
+        *,
+        start: _builtins.bytes = ...,
+        end: _builtins.bytes = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "revision", b"revision", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueStart: _TypeAlias = QueueStart  # noqa: Y015
 
 @_typing.final
 class ReaderLease(_message.Message):
@@ -369,7 +406,7 @@ class Records(_message.Message):
     marks: _builtins.bool
     """Level 5. They are the marks of queued changes."""
     discarded: _builtins.bool
-    """Level 5. They name the keys whose last change was discarded."""
+    """Level 5. They name the keys whose last change was discarded. Without `consumer`: see lost.py."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property

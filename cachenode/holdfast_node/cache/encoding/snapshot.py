@@ -50,6 +50,7 @@ _Owner = tuple[int, int]
 """Of records: the id of a consumer, and the index among the `parts` of its queue."""
 _KEYS: _Owner = (0, 0)
 _QUEUED, _REFUSED, _MARKS, _DISCARDED = range(4)
+_LOST: _Owner = (0, _DISCARDED)
 
 
 class CorruptImageError(ValueError):
@@ -84,7 +85,9 @@ class Image:
         ]
         self._leases = [queue.leases for queue in space.queues.values()]
         self._forgotten = [queue.forgotten_revision for queue in space.queues.values()]
-        held = {_KEYS: space.buckets}
+        self._later_firsts = [queue.later_firsts for queue in space.queues.values()]
+        self._has_lost_more = space.lost.is_incomplete
+        held = {_KEYS: space.buckets} | ({_LOST: space.lost.keys} if space.lost.keys.key_count else {})
         for number, queue in space.queues.items():
             # Below feature level 5 the digest must not name the parts that came with it.
             held |= {
@@ -193,6 +196,10 @@ class Image:
             queue.forgotten_revision = forgotten
             for (start, end), reader, revision, until_ms in leases:
                 queue.leases.add(start=start, end=end, reader=reader, revision=revision, until_ms=until_ms)
+        for queue, firsts in zip(head.queues, self._later_firsts, strict=True):
+            for (start, end), revision in firsts:
+                queue.later_firsts.add(start=start, end=end, revision=revision)
+        head.has_lost_more = self._has_lost_more
         for (start, end), progress in self._mirrored.ranges:
             head.mirrored.add(start=start, end=end, **progress._asdict())
         head.renewed_ms = self._mirrored.renewed_ms
@@ -267,6 +274,8 @@ class Image:
             digest.update(repr((self.policy.consumers, self.policy.queue_bytes_max, self._queues)).encode())
         if any(self._leases) or any(self._forgotten):
             digest.update(ascii((self._leases, self._forgotten)).encode())
+        if any(self._later_firsts) or self._has_lost_more:
+            digest.update(ascii((self._later_firsts, self._has_lost_more)).encode())
         if self.policy.mirror.role:
             digest.update(repr((self.policy.mirror, self._mirrored)).encode())
         if promoted := self._mirrored.promoted_revision:
@@ -444,6 +453,9 @@ class Builder:
                 Lease(KeyRange(each.start, each.end), each.reader, each.revision, each.until_ms)
                 for each in stored.leases
             )
+            queue.later_firsts = tuple(
+                (KeyRange(it.start, it.end), it.revision) for it in stored.later_firsts
+            )
             queue.age = QueueAge(stored.since_ms, stored.round_ms, stored.round_revision, stored.reached)
         ranges = (
             CopiedRange(
@@ -454,6 +466,7 @@ class Builder:
         space.mirrored = MirrorState(
             tuple(ranges), head.renewed_ms, head.promoted_revision, head.has_unstored_removals
         )
+        space.lost.is_incomplete = head.has_lost_more
         space.revision = head.revision
         space.stamp_ms = head.stamp_ms
         space.hand = head.hand
@@ -481,7 +494,7 @@ class Builder:
         if any(len(record) < HEADER_BYTES for record in records):
             raise ValueError("a record has no header")
         if not part.consumer:
-            self.space.buckets.append(keys, records)
+            (self.space.lost.keys if part.discarded else self.space.buckets).append(keys, records)
         elif (queue := self.space.queues.get(part.consumer)) is not None:
             at = (
                 _REFUSED

@@ -24,8 +24,8 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import accumulate, islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, chain, islice
 from operator import add
 from typing import Final, NamedTuple
 
@@ -41,6 +41,7 @@ from holdfast_node.cache.keyspace.history import DELETED, PUT, TOUCHED, Change
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues.leases import Leases
+from holdfast_node.cache.queues.lost import LostWrites
 from holdfast_node.cache.queues.marks import ASIDE_MARKS, Marks
 from holdfast_node.cache.results import ChangePage, QueuedChange, QueueFigures
 from holdfast_node.feature_levels import MARKS_LEVEL
@@ -98,6 +99,7 @@ class ChangeQueue:
         copied: disjoint, in order, and not adjacent.
         copy_revision: where the present copy began. An earlier page was not part of it.
         first_revision: the queue may lack the changes up to it.
+        later_firsts: after a merge, the ranges in which it began at a higher revision.
         replaced_revision: when a change last replaced one that was set aside. An earlier page may have
             skipped a key that is queued now.
         discarded: the keys whose last change was given up. They do not count for `bytes_max`.
@@ -116,6 +118,7 @@ class ChangeQueue:
         "discarded",
         "first_revision",
         "forgotten_revision",
+        "later_firsts",
         "leases",
         "marks",
         "records",
@@ -130,6 +133,7 @@ class ChangeQueue:
         self.marks, self.discarded, self.leases = Buckets(), Buckets(), Leases()
         self.copied: tuple[KeyRange, ...] = () if consumer.copies else (EVERYWHERE,)
         self.copy_revision = self.first_revision = revision
+        self.later_firsts: tuple[tuple[KeyRange, int], ...] = ()
         self.replaced_revision = self.forgotten_revision = self.confirmations = 0
         self.age = QueueAge()
         # For keys that had changed again when they were confirmed: range, revision and refusals of the latest
@@ -196,16 +200,32 @@ class ChangeQueue:
         page_revision, refusal = max(pages, default=(-1, ""))
         return refusal if page_revision >= revision and not refusal.startswith(NOT_YET) else None
 
-    def has_missed(self, keys: Buckets, key: bytes, revision: int) -> bool:
+    def first_revision_at(self, key: bytes) -> int:
+        """The queue may lack the key's changes up to this one."""
+        return max([self.first_revision, *(at for span, at in self.later_firsts if key in span)])
+
+    def has_missed(self, keys: Buckets, lost: LostWrites, key: bytes, revision: int) -> bool:
         """Whether the consumer may never get the key's write of this revision, because it came too early.
 
         revision: 0 if it is not known.
         """
-        if not revision:
-            return self.forgotten_revision > 0
-        if revision <= self.forgotten_revision:
+        record = keys.get(key)
+        _, present, deadline_ms = HEADER.unpack_from(record) if record else (0, 0, 0)
+        is_copied = self.consumer.copies and present and not deadline_ms  # or the job may keep the row
+        if lost.has(key, present if is_copied else 0):
             return True
-        return revision <= self.first_revision and not (self.consumer.copies and keys.get(key) is not None)
+        if not (revision := revision or present):
+            return self.forgotten_revision > 0 or lost.is_incomplete
+        return revision <= self.forgotten_revision or (
+            revision <= self.first_revision_at(key) and not is_copied
+        )
+
+    def unstored(self) -> Iterator[tuple[bytes, int]]:
+        """The keys whose last change is not stored, each with its revision."""
+        for key, record in chain(self.records.items(), self.discarded.items()):
+            yield key, HEADER.unpack_from(record)[1]
+        for key, record in self.refused.items():
+            yield key, _ASIDE.unpack_from(record, HEADER_BYTES)[0]
 
     def figures(self, keys: Buckets, span: KeyRange, now_ms: int) -> QueueFigures:
         """keys, span, now_ms: of the shard. Takes time for the number of buckets while a copy goes on."""
@@ -481,6 +501,7 @@ class ChangeQueue:
         part.bytes_max, part.age, part.replaced_revision = self.bytes_max, self.age, self.replaced_revision
         part.marks, part.discarded = self.marks.cut(*span), self.discarded.cut(*span)
         part.first_revision, part.forgotten_revision = self.first_revision, self.forgotten_revision
+        part.later_firsts = _within(self.later_firsts, span)
         part.leases = self.leases.cut(span)
         if self.consumer.copies:
             part.copied = _united(copied.intersect(span) for copied in self.copied)
@@ -500,6 +521,22 @@ class ChangeQueue:
             self.copied = _united((*self.copied, *following.copied))
         self.copy_revision = max(self.copy_revision, following.copy_revision)
         self.replaced_revision = max(self.replaced_revision, following.replaced_revision)
+
+    def begin_at(self, sources: Sequence[tuple[KeyRange, ChangeQueue | None, int]], level: int) -> None:
+        """sources: of a merge, each with its range, its queue if it has one, and its revision."""
+        firsts = [(span, queue.first_revision if queue else revision) for span, queue, revision in sources]
+        self.first_revision = min(revision for _, revision in firsts)
+        if level >= MARKS_LEVEL:
+            firsts += [each for _, queue, _ in sources if queue for each in queue.later_firsts]
+            self.later_firsts = tuple(
+                (span, revision)
+                for revision in sorted({at for _, at in firsts} - {self.first_revision})
+                for span in _united(span for span, at in firsts if at == revision)
+            )
+
+
+def _within(firsts: Iterable[tuple[KeyRange, int]], span: KeyRange) -> tuple[tuple[KeyRange, int], ...]:
+    return tuple((part, at) for each, at in firsts if not (part := each.intersect(span)).is_empty())
 
 
 def _remove_up_to(records: Buckets, span: KeyRange, revision: int) -> tuple[int, bytes]:
@@ -580,6 +617,7 @@ class QueuedKeyspace(Keyspace):
     """By the id of the consumer, in the order of the policy."""
     has_full_queue: bool
     """A queue that refuses writes was full when this entry began."""
+    lost: LostWrites
     _queued_events: int  # those of the history that the queues have had
 
     def follow_consumers(self, before: dict[int, ChangeQueue]) -> None:
@@ -593,6 +631,14 @@ class QueuedKeyspace(Keyspace):
                 self.revision += 1  # so that no earlier page counts as a part of the new copy
                 queue.copy_again(self.revision)
             queue.bytes_max = min(consumer.bytes_max, policy.queue_bytes_max or consumer.bytes_max)
+        self.note_dropped(before)
+
+    def note_dropped(self, before: Mapping[int, ChangeQueue]) -> None:
+        """before: the queues under an earlier policy."""
+        for number, queue in before.items() if self.level >= MARKS_LEVEL else ():
+            if queue.consumer.stores and number not in self.queues:
+                self.lost.add(queue.unstored())
+                self.lost.is_incomplete |= queue.forgotten_revision > 0
 
     def storing(self, key: bytes) -> list[ChangeQueue]:
         """The queues of the consumers that store the key."""
@@ -609,9 +655,22 @@ class QueuedKeyspace(Keyspace):
         count, self._queued_events = len(events) - self._queued_events, len(events)
         return list(islice(reversed(events), max(0, count)))[::-1]  # a restore may have replaced the history
 
+    def note_touches(self, keys: Iterable[bytes]) -> None:
+        """These keys are about to lose their deadlines, for which a copy may have skipped them."""
+        for key in keys if self.level >= MARKS_LEVEL else ():
+            _, revision, deadline_ms = HEADER.unpack_from(self.buckets.get(key) or bytes(HEADER_BYTES))
+            if deadline_ms and any(revision <= each.first_revision_at(key) for each in self.storing(key)):
+                self.lost.add([(key, 0)])
+
+    def forget_lost(self, keys: Iterable[bytes]) -> None:
+        """These keys were written or removed."""
+        if self.lost.keys.key_count:
+            self.lost.forget(filter(self.storing, keys))
+
     def queue_changes(self) -> None:
         """Brings the queues up to date."""
         if len(self.history.events) != self._queued_events:
             changes = self.unqueued_changes()
             for queue in self.queues.values():
                 queue.add(changes, self.stamp_ms, self.level)
+            self.forget_lost(change[1] for change in changes if change[0] == PUT)

@@ -22,7 +22,18 @@ from holdfast.keys import KeyRange
 
 from holdfast_node.cache import operations
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
-from holdfast_node.cache.op import CACHED, COMPARE_AND_SET, DELETE, INCREMENT, PUT, REMOVAL, Confirm, Op, Take
+from holdfast_node.cache.op import (
+    CACHED,
+    COMPARE_AND_SET,
+    DELETE,
+    INCREMENT,
+    PUT,
+    REMOVAL,
+    TOUCH,
+    Confirm,
+    Op,
+    Take,
+)
 from holdfast_node.cache.policy import Consumer
 from holdfast_node.cache.queues import counting
 from holdfast_node.cache.queues.change_queue import ChangeQueue, PageLimit, QueuedKeyspace
@@ -94,6 +105,9 @@ def _held(queue: ChangeQueue, rival: Lease, now_ms: int) -> OpResult:
 
 def write(space: QueuedKeyspace, op: Op) -> OpResult:
     """Applies one write, as `operations.write` does in a shard without consumers."""
+    if op.kind == TOUCH or op.txn:
+        steps = (*op.txn.then, *op.txn.otherwise) if op.txn else (op,)
+        space.note_touches(step.key for step in steps if step.kind == TOUCH and not step.ttl_ms)
     if op.value == LOADING and not op.meaning and op.kind == COMPARE_AND_SET and space.storing(op.key):
         return _MARKER_WITHOUT_FLAG
     if (
@@ -237,6 +251,7 @@ def _queue_by_meaning(
         queue.add(uncached if queue.consumer.stores else changes, space.stamp_ms, space.level)
         for key in removed if queue.consumer.stores else ():
             queue.add_removal(key, space.revision, space.stamp_ms, hides_write=hiding.get(key, False))
+    space.forget_lost([*removed, *(each[1] for each in uncached if each[0] == PUT_EVENT)])
     return result
 
 

@@ -69,7 +69,7 @@ def prepared(space: QueuedKeyspace, op: Op, steps: tuple[Op, ...]) -> tuple[Op, 
 
 def _is_doubtful(queue: ChangeQueue, change: QueuedChange) -> bool:
     """The row may be newer than a copied key, or than a change from before a recovery."""
-    return change.copied or change.revision <= queue.first_revision
+    return change.copied or change.revision <= queue.first_revision_at(change.key)
 
 
 def _first_increments(space: QueuedKeyspace, steps: tuple[Op, ...]) -> Iterator[tuple[int, bytes | None]]:

@@ -10,7 +10,7 @@ from holdfast_node.cache import handover
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.op import TAKE, Op, Take
 from holdfast_node.cache.policy import Consumer, Policy
-from holdfast_node.cache.queues import change_queue
+from holdfast_node.cache.queues import change_queue, lost
 from holdfast_node.cache.queues.leases import LEASES_MAX
 from holdfast_node.cache.state import State
 
@@ -167,3 +167,69 @@ def test_a_removal_says_whether_it_has_replaced_a_write(state, hides):
     put(state := copy_of(state), b"k", b"2")
 
     assert take(state).changes.changes[0].marks == (removed_at, 0, 0, hides)
+
+
+def with_consumers(state, *consumers):
+    state._space.set_policy(Policy(consumers=consumers))
+    return copy_of(state)
+
+
+def test_a_merge_keeps_where_the_queue_began_in_each_range():
+    """The same revision is older than the queue in one, and newer in the other."""
+    spans, sources = [KeyRange(b"", b"m"), KeyRange(b"m", b"")], [State(Policy()), State(Policy())]
+    for each in sources:
+        each.apply(commands.encode_level(STAMP, 5))
+    early = put(sources[1], b"z", b"1").revision
+    sources = [with_consumers(each, JOB) for each in sources]
+    assert put(sources[0], b"a", b"1").revision == early
+    whole = State()
+    spaces, tables = [it._space for it in sources], [it._sessions for it in sources]
+    whole._space, _ = handover.joined(spaces, tables, [0, 0], [1, 2], sources[0].policy, spans)
+    whole._space = handover.cut(copy_of(whole)._space, b"a", b"", 3)
+
+    assert [whole.has_missed(JOB.name, key, early) for key in (b"a", b"z")] == [False, True]
+
+
+@pytest.mark.parametrize(("ttl_ms", "is_touched"), [(0, False), (0, True), (9000, False), (9000, True)])
+def test_a_copy_vouches_for_no_key_that_has_had_a_deadline(state, ttl_ms, is_touched):
+    """It keeps the row of such a key."""
+    state = with_consumers(state)
+    apply(state, operation("put", b"k", value=b"1", ttl_ms=ttl_ms))
+    state = with_consumers(state, JOB._replace(copies=True))
+    confirm(state, revision=state.revision)
+    if is_touched:
+        assert not apply(state, operation("touch", b"k"))[0].error
+
+    assert copy_of(state).has_missed(JOB.name, b"k", 0) == bool(ttl_ms)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_a_new_queue_knows_the_writes_that_a_dropped_one_has_lost(state, is_refused):
+    """Also when their keys are gone or loaded again; until a copy or a later change brings them."""
+    keys = b"stored", b"gone", b"loaded", b"copied", b"written", b"removed"
+    confirm(state, revision=put(state, keys[0], b"1").revision)
+    for key in keys[1:]:
+        put(state, key, b"1")
+    if is_refused:
+        refuse(state, *keys[1:])
+    for key in {*keys} - {b"copied"}:
+        apply(state, operation("delete", key))
+    state = with_consumers(with_consumers(state), JOB._replace(id=2, copies=True))
+    apply(state, operation("put", b"loaded", value=b"0", cached=True))
+    put(state, b"written", b"2")
+    apply(state, operation("delete", b"removed", removes=True))
+
+    assert [key for key in keys if state.has_missed(JOB.name, key, 0)] == [b"gone", b"loaded"]
+
+
+def test_after_too_many_lost_writes_an_absent_key_needs_a_revision(state, monkeypatch):
+    """The shard cannot name them all."""
+    monkeypatch.setattr(lost, "KEYS_MAX", 1)
+    for key in (b"a", b"b"):
+        put(state, key, b"1")
+        apply(state, operation("delete", key))
+    state = with_consumers(with_consumers(state), JOB._replace(id=2))
+    removed_at = apply(state, operation("delete", b"c", removes=True))[0].revision
+
+    assert state.has_missed(JOB.name, b"b", 0)
+    assert not state.has_missed(JOB.name, b"c", removed_at)

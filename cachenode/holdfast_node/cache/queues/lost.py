@@ -1,0 +1,56 @@
+"""Remembers the keys whose last write may never reach a database, although no queue has it.
+
+A queue that is dropped takes its changes with it. A copy leaves the row of a key that has a deadline, and a
+touch can remove that deadline afterwards. Without this, Wait would find nothing against such a key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from holdfast.keys import KeyRange
+
+from holdfast_node.cache.keyspace.bucket import HEADER
+from holdfast_node.cache.keyspace.buckets import Buckets
+
+KEYS_MAX: Final = 10_000
+
+
+class LostWrites:
+    """Those of a shard, from feature level 5.
+
+    Attributes:
+        keys: each with the revision of a record that a copy would store, or 0.
+        is_incomplete: there were more than KEYS_MAX.
+    """
+
+    __slots__ = ("is_incomplete", "keys")
+
+    def __init__(self, keys: Buckets | None = None, *, is_incomplete: bool = False) -> None:
+        self.keys, self.is_incomplete = Buckets() if keys is None else keys, is_incomplete
+
+    def add(self, writes: Iterable[tuple[bytes, int]]) -> None:
+        """Takes time for at most KEYS_MAX."""
+        for key, revision in writes:
+            if self.keys.key_count >= KEYS_MAX:
+                self.is_incomplete = True
+                return
+            self.keys.set(key, HEADER.pack(0, revision, 0))
+
+    def forget(self, keys: Iterable[bytes]) -> None:
+        """A queue has got later changes of these."""
+        for key in keys:
+            self.keys.remove(key)
+
+    def has(self, key: bytes, revision: int) -> bool:
+        """revision: of the key's record if a copy stores it, else 0."""
+        record = self.keys.get(key)
+        return record is not None and not 0 < revision == HEADER.unpack_from(record)[1]
+
+    def cut(self, span: KeyRange) -> LostWrites:
+        return LostWrites(self.keys.cut(*span), is_incomplete=self.is_incomplete)
+
+    def joined(self, following: LostWrites) -> LostWrites:
+        is_incomplete = self.is_incomplete or following.is_incomplete
+        return LostWrites(self.keys.joined(following.keys), is_incomplete=is_incomplete)
