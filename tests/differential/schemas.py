@@ -6,6 +6,7 @@ look at `note`, `code` and `sold`. No job fills `stock`, so it tells an old row 
 
 from __future__ import annotations
 
+import random
 from dataclasses import dataclass, field
 
 from tests.differential import columns
@@ -19,7 +20,7 @@ TRAITS = {
     "skipping trigger": 0.1, "changing-triggers": 0.06, "soft-deletes": 0.01,
 }  # fmt: skip
 POSTGRESQL_TRAITS = {"policy": 0.15, "hidden-rows": 0.04}
-UNSAFE = {"soft-deletes", "hidden-rows"}
+UNSAFE = {"soft-deletes", "hidden-rows", "late-removals"}
 """The job must be refused, unless it accepts the risk of this name."""
 
 
@@ -149,9 +150,27 @@ def _choose_traits(table, rng):
     }
     if rng.random() < 0.15:
         table.accepts.add("cascades")
+    if _may_escape(table):
+        table.traits.add("late-removals")
+        if random.Random(str(table.keys)).random() < 0.9:
+            table.accepts.add("late-removals")
     in_json = {"fields": ("bytea", "BLOB", "bytea[]"), "whole": ("bytea[]",)}.get(table.form, ())
     if any(each.declared in in_json for each in table.filled.values()):
         table.accepts.add("base64")
+
+
+def _may_escape(table):
+    """Whether a write can take a row from a cascade of a job that does not accept that."""
+    parent = table.parent
+    if parent is table:
+        return table.on_delete.startswith(("CASCADE", "SET"))
+    if not table.has_job or table.form == "join" or table.on_delete != "CASCADE":
+        return False
+    while not parent.has_job or {"update only", "late-removals"} & (parent.traits - UNSAFE | parent.accepts):
+        if parent.on_delete != "CASCADE" or parent.parent is parent:
+            return False
+        parent = parent.parent
+    return True
 
 
 def definition(table) -> list[str]:

@@ -288,7 +288,43 @@ def family(site, name):
     link = f"REFERENCES {name}_p ON DELETE CASCADE"
     for table in "pc":
         site.sql(f"CREATE TABLE {name}_{table} (key TEXT PRIMARY KEY, value TEXT {link})")
-    return f"write-behind create {{0}} -n {name} --table {name}_{{0}} --prefix {{0}}/"
+    return f"write-behind create {{0}} -n {name} --table {name}_{{0}} --prefix {{0}}/ --accept late-removals"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("jobs", ["pc", "cp"])
+def test_jobs_are_refused_if_a_child_could_escape_a_cascade(site, jobs):
+    """It would keep `is_admin`. The second job is refused, until it accepts that or the first is deleted."""
+    site.sql(f"CREATE TABLE {jobs}_p (key TEXT PRIMARY KEY, value TEXT)")
+    link = f"REFERENCES {jobs}_p ON DELETE CASCADE"
+    site.sql(f"CREATE TABLE {jobs}_c (key TEXT PRIMARY KEY, value TEXT {link}, is_admin INT DEFAULT 0)")
+    first, second = (f"write-behind create {it} -n {jobs} --table {jobs}_{it} --prefix {it}/" for it in jobs)
+    with site.client(jobs):
+        site.run(first)
+        refused = CliRunner().invoke(root, f"--endpoints {site.cluster.endpoints} {second}")
+        assert (refused.exit_code, "--accept late-removals" in " ".join(refused.output.split())) == (1, True)
+        site.run(f"{second} --accept late-removals")
+        for name in jobs:
+            site.run(f"job delete {jobs}/{name} --confirm {name}")
+        site.run(second)
+
+
+@pytest.mark.slow
+def test_a_child_that_its_job_fills_whole_is_as_in_sql_after_a_late_removal(site):
+    """So such tables are not refused."""
+    site.sql("CREATE TABLE whole_p (key TEXT PRIMARY KEY, value TEXT)")
+    site.sql("CREATE TABLE whole_c (key TEXT PRIMARY KEY, value TEXT REFERENCES whole_p ON DELETE CASCADE)")
+    with site.client("whole") as client:
+        for name in "pc":
+            site.run(f"write-behind create {name} -n whole --table whole_{name} --prefix {name}/")
+        for key, value in (("p/a", ""), ("p/b", ""), ("c/child", "a")):
+            stored(client, key, value)
+        site.run("job pause whole/p")
+        client.remove("p/a")
+        stored(client, "c/child", "b")
+        site.run("job resume whole/p")
+        client.changes.wait("p/a")
+    assert site.sql("SELECT * FROM whole_p, whole_c") == [("b", "", "child", "b")]
 
 
 @pytest.mark.slow

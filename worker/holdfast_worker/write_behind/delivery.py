@@ -122,7 +122,7 @@ class Delivery:
             scan = _Scan()
             with outages_pass():
                 if children := self._table.neighbours.needs("remove"):  # without a job they refuse no removal
-                    await self._peers.ended((await self._look_around())[1], children)
+                    await self._peers.ended((await self.look_around())[1], children)
                 self._sweep.begin_scan(self._table.marks, self.order.tried_ms)
                 scan = await self._scan(beginning="")
                 self._table.marks -= self._sweep.end_scan(scan.complete_ms)
@@ -147,7 +147,7 @@ class Delivery:
         scan, row, neighbours = _Scan(), self._table.position_row, self._table.neighbours
         if self.order.is_waiting:
             await self._peers.find_unclaimed(neighbours.linked)
-        began_ms, positions = await self._look_around()
+        began_ms, positions = await self.look_around()
         others = {name: each.notes.tries for name, each in positions.items()}
         if await self._peers.ended(positions, self.order.needed(others)):
             return 0.0  # the next pass sees whether a new job has that table
@@ -162,9 +162,13 @@ class Delivery:
                 await self._store((), {})  # somebody waits for the notes
         return scan.wasted_s
 
-    async def _look_around(self) -> tuple[int, dict[Name, Position]]:
+    async def look_around(self) -> tuple[int, dict[Name, Position]]:
+        """As that of the table. Raises Unusable if this job is unsafe beside the others."""
         async with self.turn:
-            return await self._storing.call(self._table.look_around)
+            now_ms, positions = await self._storing.call(self._table.look_around)
+        if self._table.mapping.accepts is not None:  # older jobs report the risk `cascades`
+            await self._peers.check_cascades(positions)
+        return now_ms, positions
 
     async def _scan(self, beginning: str) -> _Scan:
         """Tries the rows whose reasons begin so."""

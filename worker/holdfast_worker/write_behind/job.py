@@ -75,7 +75,7 @@ class WriteBehind:
         await self._storing.close()
 
     async def run(self) -> None:
-        await self._claim.make()
+        await self._claim.make(self._delivery.look_around)
         self._state, handle = self._claim.state, partial(self._claim.handle, self._hand_in)
         self._works_at = time.monotonic() + DOUBT_S
         try:

@@ -15,6 +15,7 @@ TYPES: Final = ("text", "integer", "number", "boolean", "json", "timestamp", "by
 RISKS: Final = {
     "old-level": "below feature level 5, a write hides a queued removal, and an increment can reset its row",
     "missing-as-null": "a field that a value lacks or misspells empties its column",
+    "unloaded-defaults": "the default of a field that a loader of `Cached` leaves out replaces its column",
     "untyped-key": "a key is stored as text, so it misses a row that has it as a number",
     "base64": "a string for a binary column is decoded as base64, and a text column gets bytes as base64",
     "text-as-bytes": "a string for a binary column is stored as text, also if it is base64",
@@ -22,6 +23,7 @@ RISKS: Final = {
     "converted-values": "a type that the job does not know may store something other than it was given",
     "other-spellings": "a time, UUID or JSON is not spelled as the ORM does in SQLite, whose queries miss it",
     "cascades": "the database may delete or change rows whose keys stay, also one whose move was refused",
+    "late-removals": "a row that is written just after its parent's removal may escape the cascade",
     "soft-deletes": "a removal counts as stored though its row stays, and a later write gets that old row",
     "changing-triggers": "a write counts as stored though a trigger has put other values into its columns",
     "spreading-triggers": "a trigger may change rows of jobs behind their keys, and in another order",

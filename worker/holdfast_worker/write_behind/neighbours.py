@@ -6,14 +6,14 @@ check and the statement, and the worker needs no right on the other tables.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, abc
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 import sqlalchemy as sql
 
 from holdfast_worker.write_behind.database.dialect import Dialect, Refusal, Rejected, Stage, Traits, Unusable
-from holdfast_worker.write_behind.database.links import Event, Name, reach
+from holdfast_worker.write_behind.database.links import Event, Name, escapable, is_in_cycle, reach
 from holdfast_worker.write_behind.database.statements import Refused, Row, Statements, Verb
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.position import POSITIONS, Position, positions_in
@@ -34,6 +34,7 @@ class Neighbours:
         unclaimed: stands in for the positions of jobs that have never run.
         linked: the tables that it may need or change by foreign keys.
         is_in_cycle: its removals may, by way of other tables or not, have to wait for its own.
+        escapes: the tables from whose cascades its writes may take rows, unless it accepts that.
         doubts_parents: a transaction has failed, perhaps for the parents of many rows.
     """
 
@@ -57,7 +58,12 @@ class Neighbours:
         self._parents = frozenset(link.parent for link in links if link.child == own)
         self._visible_parents = self._dialect.parents(connection)
         self.linked = self._parents | self._of_removal.tables | self._of_write.tables
-        self.is_in_cycle = own in reach([link._replace(deletes=True) for link in links], own, None).tables
+        self.is_in_cycle = is_in_cycle(links, own)
+        mapping = self._mapping
+        accepts = "late-removals" in (mapping.accepts or ())
+        fills_all = statements.fills_all and not mapping.only_updates
+        found = () if accepts else escapable(links, own, [it.name for it in others], fills_all=fills_all)
+        self.escapes, self.allows_escapes = frozenset(found), accepts or mapping.only_updates
         must_count = traits.interferes or self._of_removal.events or self._of_write.events
         if must_count and not traits.can_count and self._mapping.accepts is not None:
             raise Unusable(_UNCOUNTED)
@@ -89,6 +95,20 @@ class Neighbours:
         """The tables of jobs that foreign keys may change."""
         reached = {name for name, _ in self._of_removal.events | self._of_write.events}
         return sorted(table for _, table in reached & {self.own, *jobs})
+
+    def escaping(self, others: abc.Mapping[Name, Position]) -> dict[Name, tuple[Name, Name]]:
+        """The jobs, also this one, with which it can miss a cascade: each with the parent and the child."""
+        own, found = self.own, dict[Name, tuple[Name, Name]]()
+        if own in self.escapes and not self.allows_escapes:
+            found[own] = own, own
+        for name, each in others.items():
+            if each.term in self.ended:
+                continue
+            if name in self.escapes and not each.notes.allows_escapes:
+                found[name] = name, own
+            elif own in each.notes.escapes and not self.allows_escapes:
+                found[name] = own, name
+        return found
 
     def needs(self, verb: Verb) -> frozenset[Name]:
         """The tables whose changes may let a row pass that has failed a foreign key."""

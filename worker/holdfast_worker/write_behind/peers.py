@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping
 from holdfast._admin.jobs import Jobs
 from holdfast.client import Client
 
-from holdfast_worker.write_behind.database.dialect import Refusal
+from holdfast_worker.write_behind.database.dialect import Refusal, Unusable
 from holdfast_worker.write_behind.database.links import Name
+from holdfast_worker.write_behind.mapping import RISKS
 from holdfast_worker.write_behind.neighbours import Neighbours
 from holdfast_worker.write_behind.position import POSITIONS, Position
 from holdfast_worker.write_behind.settings import KIND
@@ -51,6 +52,16 @@ class Peers:
             elif not found.notes.incarnation:
                 self._advice[name] = f"job {found.job} must run, on a worker newer than 0.3.0"
         return ended
+
+    async def check_cascades(self, positions: Mapping[Name, Position]) -> None:
+        """Raises Unusable if a cascade between this job's table and that of a job can be missed."""
+        await self.ended(positions, self._neighbours.escaping(positions))
+        for parent, child in self._neighbours.escaping(positions).values():
+            raise Unusable(
+                f"a removal in table {parent[1]} cascades into table {child[1]}, and jobs write both. So"
+                f" {RISKS['late-removals']}, and keep its other columns and its children. If your programs"
+                " move or remove children before their parent, give the job --accept late-removals"
+            )
 
     def advised(self, refusal: Refusal) -> Refusal:
         """If it needs a job that may never say how far it is. The way out is first: nodes cut reasons."""

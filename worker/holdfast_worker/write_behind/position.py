@@ -23,6 +23,7 @@ from holdfast._shared.jobs.records import Job
 from holdfast.client import Client
 
 from holdfast_worker.write_behind.database.dialect import Unusable
+from holdfast_worker.write_behind.database.links import Name
 from holdfast_worker.write_behind.order import Tries
 from holdfast_worker.write_behind.reach import Reach
 
@@ -41,6 +42,8 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         complete_ms: each change before this time of that cluster is stored, replaced or set aside.
         job: see `identity`.
         is_fenced: its namespace refuses writes, because a mirror may have taken over.
+        escapes: see `Neighbours`.
+        allows_escapes: it removes no rows, or accepts that children escape its cascades.
     """
 
     cluster: str = ""
@@ -48,6 +51,8 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     complete_ms: int = 0
     job: str = ""
     is_fenced: bool = False
+    escapes: frozenset[Name] = frozenset()
+    allows_escapes: bool = False
     reach: Reach = Reach()
     tries: Tries = Tries()
 

@@ -62,8 +62,8 @@ class Claim:
             namespace=run.job.namespace, prefix=settings.prefix,
         )  # fmt: skip
 
-    async def make(self) -> None:
-        """Raises StoppedError, Unusable."""
+    async def make(self, check: Callable[[], Awaitable[object]]) -> None:
+        """check: runs before the table is claimed. Raises StoppedError, Unusable."""
         settings, job, client = self._settings, self._run.job, self._run.client
         self._first = await client.changes.take(self._consumer, limit=1)  # fails if the queue has a gap
         found = await Side(client).describe()
@@ -75,9 +75,12 @@ class Claim:
             self._check_continuity(seen)
         elif seen is not None and seen.term != settings.term:
             await self._check_is_free(seen)
+        await check()
+        around = self._table.neighbours
         self._table.position_row.notes = Notes(
-            cluster=cluster_of(client).id, incarnation=settings.incarnation, job=identity(job)
-        )
+            cluster=cluster_of(client).id, incarnation=settings.incarnation, job=identity(job),
+            escapes=around.escapes, allows_escapes=around.allows_escapes,
+        )  # fmt: skip
         await self._storing.call(partial(self._table.claim, seen, job.path, settings.term))
         before = self._table.position_row.notes.reach
         if self.state.term != settings.term:
@@ -305,7 +308,8 @@ class Claim:
                 lacks = tuple(self._lacks.union(self._lacked))
                 lacks = lacks if sum(map(len, lacks)) <= LACKS_BYTES_MAX else None
             notes["reach"] = replace(self._reach, lacks=lacks, whole=self.state.whole)
-        row.notes = replace(row.notes, **notes)
+        around = self._table.neighbours
+        row.notes = replace(row.notes, escapes=around.escapes, allows_escapes=around.allows_escapes, **notes)
 
 
 def _spans(page: ChangePage) -> list[tuple[KeyRange, int]]:

@@ -44,6 +44,34 @@ class Reach(NamedTuple):
     events: frozenset[Event]
 
 
+def escapable(links: Sequence[Link], table: Name, columns: Iterable[str], *, fills_all: bool) -> set[Name]:
+    """The tables whose removals cascade into this one, and may give other rows if they run after a write.
+
+    columns: those that a write sets. fills_all: a write gives the same row as a deletion and an insertion.
+
+    A write can take a row away from a parent whose removal is still queued. The row then keeps its other
+    columns and its children. If the table refers to itself, its new rows cannot wait for such a removal.
+    """
+    tables = {link.parent for link in links}
+    if fills_all and table not in tables:
+        return set()
+    written, in_cycle = frozenset(map(str.lower, columns)), is_in_cycle(links, table)
+    found = {
+        link.parent
+        for link in links
+        if link.child == table
+        and ((link.deletes and link.columns & written) or (in_cycle and (link.deletes or link.clears)))
+    }
+    while more := {link.parent for link in links if link.deletes and link.child in found} - found:
+        found |= more
+    return found
+
+
+def is_in_cycle(links: Sequence[Link], table: Name) -> bool:
+    """Whether the table refers to itself, by way of other tables or not."""
+    return table in reach([link._replace(deletes=True) for link in links], table, None).tables
+
+
 def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> Reach:
     """Of an update of these columns. None: of a deletion."""
     tables: set[Name] = set()
