@@ -28,7 +28,7 @@ from holdfast.types import Reading
 
 
 class _Codec(Codec):
-    def decode(self, data: bytes) -> Any:
+    def decode(self, data: bytes, key: bytes | None = None) -> Any:  # noqa: ARG002 - it has no rows
         if (value := loads(data)) is MISSING:
             raise ValueError("it cannot be read")
         return value

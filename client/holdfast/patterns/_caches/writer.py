@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import math
 from collections.abc import Awaitable, Callable, Iterable
@@ -12,13 +13,13 @@ from typing import Any, Final
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
 from holdfast.client import Client
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, PermissionDeniedError, Reason, error
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
 from holdfast.patterns._caching import caching, is_stored
 from holdfast.patterns._errors import NotStoredError, StoreError, noted_on
 from holdfast.patterns._loading import loads, tags
-from holdfast.patterns._loading.entries import Entry, Wanted
+from holdfast.patterns._loading.entries import Entry, Wanted, entry_of
 from holdfast.patterns._loading.filler import Filler
 from holdfast.patterns._loading.loader import (
     call_in_thread,
@@ -33,8 +34,9 @@ from holdfast.patterns._outages.callers import Caller, ThreadCaller, from_anywhe
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import Scope
 from holdfast.patterns._outages.shards import log
+from holdfast.patterns._values import django_zone
 from holdfast.patterns._values.codec import Codec
-from holdfast.patterns._values.unloaded import unwritten
+from holdfast.patterns._values.unloaded import defaults
 
 COMMIT_S: Final = 1.0  # a commit that was under way when its task was cancelled lands within this time
 
@@ -165,11 +167,21 @@ async def prepare_behind(
     if value is None:
         raise invalid("value", "may not be None with `write_behind`: to delete the row, use `remove`")
     data, ttl = codec.encode_bare(value, key), settings.ttl_of if ttl is None else ttl
-    if doubts := codec.unloaded.doubts(value):
-        stored = await caller.run(caller.cluster.client.get(key))
-        data = codec.encode_bare(value, key, unwritten(doubts, stored.value or b""))
+    if codec.is_default and (own := defaults(value)):
+        doubts = codec.unloaded.doubts(key, own, await _cached(caller, key, codec))
+        data = codec.encode_bare(value, key, doubts) if doubts else data
+    data = django_zone.marked(data) if codec.is_default else data
     own_ms = 0 if ttl is None else max(TTL_MS_MIN, fresh_ms(ttl(value) if callable(ttl) else ttl))
     return data, Entry(data, own_ms).lifetime_ms(key, settings)
+
+
+async def _cached(caller: Caller, key: bytes, codec: Codec) -> tuple[Any, bytes] | None:
+    """The value of the key and its stored form, if this program can read them."""
+    with contextlib.suppress(PermissionDeniedError):
+        if entry := entry_of(await caller.run(caller.cluster.client.get(key))):
+            with contextlib.suppress(Exception):  # as for a hit
+                return None if (value := codec.decode(entry.data)) is None else (value, entry.data)
+    return None
 
 
 async def write_behind(

@@ -14,6 +14,7 @@ from holdfast.patterns._errors import BadValueError, ChangedValueWarning
 from holdfast.patterns._values import rows
 from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes, has_equality, native_base
 from holdfast.patterns._values.default import DefaultSerializer
+from holdfast.patterns._values.marks import FieldPath
 from holdfast.patterns._values.return_types import ReturnType, annotation_of
 from holdfast.patterns._values.serializers import JSON, NOT_COMPARED, Serializer, as_bytes
 from holdfast.patterns._values.standard_types import Unsupported
@@ -105,7 +106,7 @@ class Codec:
             return Encoded(ABSENT, None)
         return self._by_default(value, key) if self._own is None else self._by_own(self._own, value, key)
 
-    def encode_bare(self, value: Any, key: bytes, unloaded: Sequence[rows.FieldPath] = ()) -> bytes:
+    def encode_bare(self, value: Any, key: bytes, unloaded: Sequence[FieldPath] = ()) -> bytes:
         """For a table: without marks, and by default as plain JSON. Raises BadValueError."""
         if self._own is not None:
             data, why = self._by_own(self._own, value, key).data, "its serializer would lose a part of it"
@@ -121,18 +122,16 @@ class Codec:
             message = f"{_named(value, key)} cannot be written as JSON ({_reason(problem)}): {_CURE_OF_ROW}"
             raise BadValueError(message) from problem
 
-    def decode(self, data: bytes) -> Any:
-        """May raise any exception; the value then counts as missing."""
+    def decode(self, data: bytes, key: bytes | None = None) -> Any:
+        """key: whose value the program gets. May raise any exception; it then counts as missing."""
         if data == ABSENT:
             return None
         if self._own is None:
             value = self._default.loads(data)
             if self._reloads and self._default.has_filled_in(data, value):
                 raise ValueError("a default would replace what its row has")
-            if self._is_row and data.startswith(RESERVED):
-                self.unloaded.note_loaded(value)
-            elif self._is_row:
-                self.unloaded.note_written(value, data)
+            if self._is_row and key is not None:
+                self.unloaded.note(key, value, data)
             return value
         if data.startswith(RESERVED) and not data.startswith(ESCAPED):
             raise ValueError("another serializer has stored it")
@@ -142,7 +141,7 @@ class Codec:
         try:
             data = self._default.dumps(value)
             if self._is_row:
-                self.unloaded.note_loaded(value)
+                self.unloaded.note(key, value, data)
             return Encoded(data, self._default.loads(data))
         except Exception as problem:
             reason = _reason(problem)

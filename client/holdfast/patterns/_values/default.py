@@ -19,6 +19,7 @@ from holdfast._shared.cached_values import RESERVED
 from holdfast._shared.row_json import AS_TEXT
 from holdfast.patterns._values import rows, typed
 from holdfast.patterns._values.classes import digest, label_of
+from holdfast.patterns._values.marks import split_zone
 from holdfast.patterns._values.return_types import ReturnType
 from holdfast.patterns._values.serializers import JSON
 from holdfast.patterns._values.standard_types import SCALARS
@@ -97,7 +98,7 @@ class DefaultSerializer:
             return self._tagged.loads(data[len(TAGGED) :])
         if data.startswith(ROW):
             return self._convert(self._tagged.loads(data[len(ROW) :]))
-        return json.loads(data) if data.endswith(AS_IT_IS) else self._read(data)
+        return json.loads(data) if split_zone(data)[0].endswith(AS_IT_IS) else self._read(data)
 
     def _gives(self, data: bytes, tree: Tree) -> bool:
         try:

@@ -6,17 +6,16 @@ import base64
 import contextlib
 import dataclasses
 import functools
-import operator
-from collections.abc import Iterable
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final
 
 import msgspec
 
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, UNLOADED
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME
 from holdfast.patterns._values.classes import attributes
+from holdfast.patterns._values.marks import DEFAULT, FieldPath
 
-FieldPath = tuple[str, ...]
 _BINARY: Final = (bytes, bytearray, memoryview)
 
 
@@ -27,13 +26,25 @@ class _Written:
         self.data = data
 
 
-def write(value: Any, unloaded: Iterable[FieldPath] = ()) -> bytes:
-    """May raise any exception."""
+def write(value: Any, unloaded: Sequence[FieldPath] = ()) -> bytes:
+    """unloaded: the fields to mark, parents first. May raise any exception."""
     plain = msgspec.to_builtins(value, builtin_types=(*_BINARY, datetime, _Written), enc_hook=_of_model)
-    for *parents, name in unloaded:
-        with contextlib.suppress(KeyError, TypeError):  # a Struct may omit it, or be an array
-            functools.reduce(operator.getitem, parents, plain)[name] = _Written(UNLOADED)
+    for *parents, name in reversed(unloaded):
+        with contextlib.suppress(LookupError, TypeError, ValueError):  # a Struct may omit it, or be an array
+            fields = functools.reduce(_inside, parents, plain)
+            fields[name] = _Written(DEFAULT + msgspec.json.encode(_marked(fields[name])))
     return msgspec.json.encode(_marked(plain))
+
+
+def name_of(key: Any) -> str:
+    """A key of a dict, or an index, as a part of a path."""
+    return key if type(key) is str else str(msgspec.to_builtins(key, enc_hook=str))
+
+
+def _inside(plain: Any, name: str) -> Any:
+    if not isinstance(plain, dict):
+        return plain[int(name)]
+    return plain[name] if name in plain else {name_of(key): item for key, item in plain.items()}[name]
 
 
 def adds_fields(written: Any, stored: Any) -> bool:

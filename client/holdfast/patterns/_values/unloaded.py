@@ -1,7 +1,7 @@
-"""Finds the fields that a loader may leave to their default None, which must empty no column.
+"""Finds the fields that a loader may have left to their defaults. The job lets those change no column.
 
-Only pydantic's models record which fields they were given. For other classes, a field is in doubt while it
-has been None in every loaded value.
+A field is in doubt if it may have its default, and had the same in the key's cached value, where nobody has
+written it on purpose. If the key has left the cache, what this process has read stands in for that value.
 """
 
 from __future__ import annotations
@@ -9,14 +9,32 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
-import inspect
-import json
-import operator
+import sys
+from collections import OrderedDict
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
-from holdfast._shared.row_json import UNLOADED
-from holdfast.patterns._values.rows import FieldPath
+import msgspec
+
+from holdfast._shared.cached_values import RESERVED
+from holdfast.patterns._values import rows
+from holdfast.patterns._values.marks import DEFAULT, FieldPath, defaults_in
+from holdfast.patterns._values.standard_types import SCALARS
+
+MADE_MAX: Final = 50_000
+"""For how many fields of keys one cache remembers what may have been a computed default."""
+_LOADS_MAX: Final = 8  # of each
+_REQUIRED: Final = object()
+_MADE: Final = object()
+"""For a default that code computes, such as the time. Any content may be that."""
+_Defaults = dict[FieldPath, bytes | None]
+"""For each field that may have its default: its content if the default is computed."""
+
+
+class _Place(str):
+    """In a path: an index or a key, and no name of a field."""
+
+    __slots__ = ()
 
 
 class Unloaded:
@@ -25,58 +43,147 @@ class Unloaded:
     def __init__(self) -> None:
         self._empty: set[FieldPath] = set()
         self._filled: set[FieldPath] = set()
+        self._made: OrderedDict[int, tuple[int, ...]] = OrderedDict()
 
-    def note_loaded(self, value: Any) -> None:
-        for path, item in _optional(value):
-            (self._empty if item is None else self._filled).add(path)
+    def note(self, key: bytes, value: Any, data: bytes) -> None:
+        """The program gets this value, stored as `data`. Raises ValueError if doubts would be lost."""
+        unsure = _unsure(value, data)
+        if data.startswith(RESERVED):
+            self._filled.update(_field(path) for path, *_ in _optional(value) if path not in unsure)
+        elif len(unsure) < data.count(DEFAULT):
+            raise ValueError("this loader reads a field that the writer's may have left out")
+        for path, content in unsure.items():
+            if content is None:
+                self._empty.add(_field(path))
+            else:
+                place, made = hash((key, path)), hash(content)
+                earlier = [each for each in self._made.get(place, ()) if each != made]
+                self._made[place] = (made, *earlier)[:_LOADS_MAX]
+                if len(self._made) > MADE_MAX:
+                    self._made.popitem(last=False)
 
-    def note_written(self, value: Any, data: bytes) -> None:
-        """Takes over the doubts of the process that wrote it. Raises ValueError if they would be lost."""
-        if UNLOADED in data:
-            self._empty.update(paths := unwritten([path for path, _ in _optional(value)], data))
-            if len(paths) < data.count(UNLOADED):
-                raise ValueError("this loader reads a field that the writer's may have left out")
-
-    def doubts(self, value: Any) -> list[FieldPath]:
-        return [
-            path
-            for path, item in _optional(value)
-            if item is None and path in self._empty and path not in self._filled
-        ]
-
-
-def unwritten(paths: list[FieldPath], data: bytes) -> list[FieldPath]:
-    """Those to which the stored value of a key gives no content that somebody wrote, not even null."""
-    try:
-        root = json.loads(data.replace(UNLOADED, b"NaN"), parse_constant=lambda _: ...)
-    except (ValueError, RecursionError):  # it was loaded, or is absent
-        return paths
-    return [path for path in paths if _at(root, path) is ...]
-
-
-def _at(root: Any, path: FieldPath) -> Any:
-    with contextlib.suppress(KeyError, TypeError):
-        return functools.reduce(operator.getitem, path, root)
-    return ...
+    def doubts(self, key: bytes, own: _Defaults, cached: tuple[Any, bytes] | None) -> list[FieldPath]:
+        """own: `defaults` of a value that is written. cached: the key's value, and its stored form."""
+        unfilled = self._empty - self._filled
+        before = _unsure(*cached) if cached else {path: None for path in own if _field(path) in unfilled}
+        found = []
+        for path, content in own.items():
+            # Each load computes another default, and the program may hold an earlier one.
+            earlier = self._made.get(hash((key, path)), ()) if path in before or not cached else ()
+            if (path in before and before[path] == content) or hash(content) in earlier:
+                found.append(path)
+            else:
+                self._made.pop(hash((key, path)), None)
+        return found
 
 
-def _optional(value: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Any]]:
-    """The fields whose default is None, also in nested objects."""
-    for name, written, is_optional in _fields(value.__class__):
-        item = getattr(value, name, None)
-        if is_optional:
-            yield (*path, written), item
+def defaults(value: Any) -> _Defaults:
+    """Also in nested objects, which come after their parents."""
+    return {
+        path: _content(item) if default is _MADE else None
+        for path, item, default, _ in _optional(value)
+        if default is _MADE or item is default or (item == default) is True
+    }
+
+
+def _unsure(value: Any, data: bytes) -> _Defaults:
+    """The defaults of a cached value that neither its loader nor its writer is known to have given."""
+    is_loaded = data.startswith(RESERVED)
+    marked = set(() if is_loaded else defaults_in(data))
+    paths = {
+        path
+        for path, _, _, is_given in _optional(value)
+        if path in marked or is_given is False or (is_loaded and is_given is None)
+    }
+    return {path: content for path, content in defaults(value).items() if path in paths} if paths else {}
+
+
+def _field(path: FieldPath) -> FieldPath:
+    """The same for all items of a collection."""
+    return tuple(name for name in path if type(name) is not _Place)
+
+
+def _content(item: Any) -> bytes:
+    with contextlib.suppress(Exception):  # so it never reaches a row
+        return rows.write(item)
+    return b""
+
+
+def _optional(value: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Any, Any, bool | None]]:
+    """The fields with a default: path, content, default, and whether it was given, if that is recorded."""
+    if isinstance(value, dict | list | tuple):
+        for place, item in value.items() if isinstance(value, dict) else enumerate(value):
+            if type(item) not in SCALARS:
+                yield from _optional(item, (*path, _Place(rows.name_of(place))))
+    for name, written, default in _fields(value.__class__):
+        item, given = getattr(value, name, None), getattr(value, "__pydantic_fields_set__", None)
+        if default is not _REQUIRED:
+            yield (*path, written), item, default, None if given is None else name in given
         yield from _optional(item, (*path, written))
 
 
 @functools.lru_cache(maxsize=1024)
-def _fields(kind: Any) -> list[tuple[str, str, bool]]:
-    """For each: its name, its name in JSON, and whether its default is None."""
-    if names := getattr(kind, "__struct_fields__", ()):
-        given = inspect.signature(kind).parameters
-        pairs = zip(names, kind.__struct_encode_fields__, strict=True)
-        return [(name, written, given[name].default is None) for name, written in pairs]
-    fields = (
-        dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else getattr(kind, "__attrs_attrs__", ())
-    )
-    return [(field.name, field.name, field.default is None) for field in fields]
+def _fields(kind: Any) -> list[tuple[str, str, Any]]:
+    """For each: its name, its name in JSON, and its default."""
+    found: list[tuple[str, str, Any, Any]]  # the last is a factory
+    if declared := getattr(kind, "__pydantic_fields__", None) or _model_fields(kind):
+        absent: Any = _REQUIRED
+        found = [
+            (
+                name,
+                it.serialization_alias or name,
+                absent if it.is_required() else it.default,
+                it.default_factory,
+            )
+            for name, it in declared.items()
+        ]
+    elif hasattr(kind, "__struct_fields__"):
+        absent = msgspec.NODEFAULT
+        padded = (*[absent] * len(kind.__struct_fields__), *kind.__struct_defaults__)
+        last = padded[len(kind.__struct_defaults__) :]
+        found = [
+            (name, written, it, getattr(it, "factory", None))
+            for name, written, it in zip(
+                kind.__struct_fields__, kind.__struct_encode_fields__, last, strict=True
+            )
+        ]
+    elif dataclasses.is_dataclass(kind):
+        absent = dataclasses.MISSING
+        found = [
+            (it.name, it.name, it.default, None if it.default_factory is absent else it.default_factory)
+            for it in dataclasses.fields(kind)
+        ]
+    elif hasattr(kind, "__attrs_attrs__"):
+        absent = sys.modules["attr"].NOTHING
+        found = [
+            (
+                it.name,
+                it.name,
+                it.default,
+                getattr(it.default, "factory", it.default is not absent and it.converter),
+            )
+            for it in kind.__attrs_attrs__
+        ]
+    else:
+        return []
+    has_hook = hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")
+    return [
+        (
+            name,
+            written,
+            _REQUIRED if default is absent and not factory else _default(default, factory, has_hook),
+        )
+        for name, written, default, factory in found
+    ]
+
+
+def _model_fields(kind: Any) -> Any:
+    """Before pydantic 2.10, only its dataclasses have `__pydantic_fields__`."""
+    return kind.model_fields if hasattr(kind, "__pydantic_fields_set__") else None
+
+
+def _default(default: Any, factory: Any, has_hook: bool) -> Any:
+    """A hook may replace any default. The program's factories are not called: they may count or query."""
+    if has_hook or (factory and factory not in (list, dict, set)):
+        return _MADE
+    return factory() if factory else default

@@ -1,4 +1,4 @@
-"""Asks the database what a value alone does not show: whether it would empty a column, or be changed by it.
+"""Asks the database what a value alone does not show: whether it would reset a column, or be changed by it.
 
 Rows that have all their fields, in columns of known types, need no query.
 """
@@ -6,9 +6,11 @@ Rows that have all their fields, in columns of known types, need no query.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from datetime import datetime, time
 from decimal import Decimal
 from typing import Any, Final
 
@@ -17,7 +19,7 @@ import sqlalchemy as sql
 from holdfast_worker.write_behind.database.dialect import Dialect
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.values.cells import Column, literal_text
-from holdfast_worker.write_behind.values.json_values import json_text
+from holdfast_worker.write_behind.values.json_values import MISSING, json_text, json_value
 from holdfast_worker.write_behind.values.rows import Incomplete, shown
 
 _GIVEN: Final = "jsonb_array_elements(CAST(%s AS jsonb)) WITH ORDINALITY AS given(cells, place)"
@@ -28,6 +30,11 @@ _ABSENT: Final = (
 _DEFAULT: Final = (
     "the loader may have left out the field %s: load it, give it no default in its class,"
     " call `invalidate_all`, and write the key again with all its fields"
+)
+_RESET: Final = (
+    "would be reset, as the loader may have left out the field %s: load it, give it no default in its class,"
+    " call `invalidate_all`, and write the key again. If the loader fills every field,"
+    " give the job --accept unloaded-defaults"
 )
 _CONTENT: Final = re.compile(r"(-?\d*\.?\d+(?:[eE][+-]?\d{1,6})?)|(\w+|[^\0-\x7f])", re.ASCII)
 
@@ -57,7 +64,28 @@ class ReadBack:
                 if emptied := [at for at in row.missing if is_filled[at]]:
                     why = (_DEFAULT if row.has_defaults else _ABSENT) % ".".join(row.missing[emptied[0]])
                     reasons[index] = f"{self._columns[emptied[0]].label} would be emptied, as {why}"
+            reasons = dict(self._reset(connection, incomplete)) | reasons
         return reasons
+
+    def _reset(
+        self, connection: sql.Connection, rows: Sequence[tuple[int, Incomplete]]
+    ) -> Iterator[tuple[int, str]]:
+        """The rows in which a default would replace something else. `_filled` has locked them."""
+        dialect, table = self._dialect, f"{self._dialect.name} AS stored"
+        names = [f"stored.{dialect.quoted(column.name)}" for column in self._columns]
+        cells = [dialect.cell(at, column) for at, column in enumerate(self._columns)]
+        own = " AND ".join(f"{names[at]} = {cells[at]}" for at in range(len(self._keys)))
+        for at in {at for _, row in rows for at, _, _ in row.defaults}:
+            column = self._columns[at]
+            group = [(index, row) for index, row in rows if any(each[0] == at for each in row.defaults)]
+            other = f"FROM {table} WHERE {own} AND NOT ({dialect.same(column, names[at], cells[at])})"
+            text = f"(SELECT {f'CAST({names[at]} AS text)' if column.cast else names[at]} {other})"
+            given = [list(row) for _, row in group]
+            for place, stored in dialect.select(connection, given, f"EXISTS (SELECT 1 {other})", text):
+                index, row = group[place]
+                for _, field, inside in (each for each in row.defaults if each[0] == at):
+                    if not _keeps(_part(row[at], inside), _part(stored, inside)):
+                        yield index, f"{column.label} {_RESET % '.'.join(field)}"
 
     def _filled(self, connection: sql.Connection, rows: Sequence[Incomplete]) -> Sequence[Any]:
         """For each row that exists: its index, and for each column whether it has a value."""
@@ -77,6 +105,33 @@ class ReadBack:
         return connection.exec_driver_sql(
             query, (json_text([[*map(literal_text, key)] for key in keys]),)
         ).all()
+
+
+def _part(cell: Any, path: Sequence[str]) -> Any:
+    """What a cell has at a path, if it is a JSON object or array."""
+    if type(cell) is str and cell.lstrip().startswith(("{", "[")):
+        with contextlib.suppress(ValueError):
+            cell = json_value(json_text(json_value(cell.encode())).encode())  # without marks
+    for name in path:
+        if type(cell) is list and name.isdecimal():
+            cell = cell[int(name)] if int(name) < len(cell) else MISSING
+        elif type(cell) is dict:
+            cell = cell.get(name, MISSING)
+    return cell
+
+
+def _keeps(new: Any, old: Any) -> bool:
+    """Whether nothing of `old` is lost. Programs spell JSON and times in their own ways."""
+    if type(new) is type(old) is dict:
+        return all(name in new and _keeps(new[name], item) for name, item in old.items())
+    if type(new) is type(old) is list:
+        return len(new) == len(old) and all(map(_keeps, new, old))
+    if old is MISSING or new == old:
+        return True
+    for kind in (datetime, time):
+        with contextlib.suppress(ValueError, TypeError):
+            return ":" in new and ":" in old and kind.fromisoformat(new) == kind.fromisoformat(old)
+    return False
 
 
 def _changed(connection: sql.Connection, column: Column, cells: Sequence[Any]) -> Iterator[tuple[int, str]]:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 from holdfast_worker.write_behind.mapping import Mapping
 from holdfast_worker.write_behind.values.json_values import (
@@ -62,6 +63,7 @@ class Column(NamedTuple):
         delimiter: between the items of an array.
         parts: the fields of a composite type, or the type of a range's bounds.
         orm_kind: in SQLite, the kind that spells values as the ORM that made the column.
+        zone: in which the writer's Django keeps times in SQLite. Empty: none, or several. None: unknown.
     """
 
     name: str
@@ -78,6 +80,7 @@ class Column(NamedTuple):
     delimiter: str = ","
     parts: tuple[Column, ...] = ()
     orm_kind: str = ""
+    zone: str | None = None
 
     @property
     def label(self) -> str:
@@ -336,13 +339,32 @@ def _hex_uuid(value: Any, column: Column, job: Mapping) -> str:
 
 
 def _django_datetime(value: Any, column: Column, job: Mapping) -> str:
-    """In UTC, without a zone."""
+    """In the zone of Django's connection, without naming it."""
     moment = _parsed(datetime.fromisoformat, value, "2030-01-31T12:00:00Z")
     _time(value, column._replace(kind="timestamptz" if moment.tzinfo else "timestamp"), job)
+    if moment.tzinfo is None:
+        if column.zone:
+            raise Misfit("names no time zone, though Django has USE_TZ")
+        return str(moment)
+    if column.zone == "":
+        raise Misfit("would lose its time zone: Django has no USE_TZ, or databases in several zones")
+    if column.zone is None and moment.utcoffset():
+        raise Misfit("would lose its time zone: write it as Django stores it, without one")
     try:
-        return str(moment.astimezone(UTC).replace(tzinfo=None) if moment.tzinfo else moment)
+        stored = moment.astimezone(UTC if column.zone in (None, "UTC") else ZoneInfo(column.zone))
     except OverflowError:
         raise Misfit("is out of range") from None
+    if stored.fold:
+        raise Misfit(f"is in an hour that {column.zone} repeats, and Django would read the earlier one")
+    return str(stored.replace(tzinfo=None))
+
+
+def _sqlalchemy_time(value: Any, column: Column, job: Mapping) -> str:
+    """Always with six digits, and without a zone."""
+    if column.kind.endswith("datetime"):
+        moment = datetime.fromisoformat(_time(value, column._replace(kind="timestamp"), job))
+        return moment.replace(tzinfo=None).isoformat(" ", "microseconds")
+    return time.fromisoformat(_time(value, column, job)).replace(tzinfo=None).isoformat("microseconds")
 
 
 def _django_json(value: Any, column: Column, job: Mapping) -> str:
@@ -377,4 +399,5 @@ CONVERTERS: Final[dict[str, Converter]] = {
     "django datetime": _django_datetime,
     "django time": lambda *given: _time(*given).removesuffix("+00:00"),
     "django json": _django_json,
+    **dict.fromkeys(("sqlalchemy datetime", "sqlalchemy time"), _sqlalchemy_time),
 }

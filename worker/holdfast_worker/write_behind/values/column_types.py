@@ -50,6 +50,11 @@ _KINDS_OF_SQLITE: Final = (
     ("BOOL", "boolean"), ("JSON", "loose json"), ("NUM", "number"), ("DEC", "number"), ("", "loose"),
 )  # fmt: skip
 _KINDS_OF_DJANGO: Final = {"datetime": "django datetime", "time": "django time", "date": "date"}
+_KINDS_OF_SQLALCHEMY: Final = {
+    **dict.fromkeys(("DATETIME", "TIMESTAMP"), "sqlalchemy datetime"),
+    "TIME": "sqlalchemy time",
+    "DATE": "date",
+}
 
 
 def of_postgresql(connection: sql.Connection, relation: int, *, is_nested: bool = False) -> list[Column]:
@@ -144,5 +149,7 @@ def _orm_kind(column: Column, definition: str, has_django: bool) -> str:
         return "hex uuid"
     if f'(JSON_VALID("{column.name}") OR "{column.name}" IS NULL)' in definition:
         return "django json"
+    if " (\n\t" in definition and ", \n\t" in definition:  # as SQLAlchemy and Alembic lay it out
+        return _KINDS_OF_SQLALCHEMY.get(column.type, "")
     is_of_django = has_django and f'"{column.name}" {column.type} ' in definition
     return _KINDS_OF_DJANGO.get(column.type, "") if is_of_django else ""

@@ -13,6 +13,7 @@ from uuid import UUID
 from holdfast._shared.documents import document, patches
 from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, UNLOADED, joined_key
 from holdfast.errors import HoldfastError
+from holdfast.patterns._values.marks import DEFAULT, FieldPath, defaults_in, split_zone
 
 from holdfast_worker.write_behind.mapping import RISKS, SECTIONS, Mapping, Source
 from holdfast_worker.write_behind.values.cells import Column, Misfit, converter_of
@@ -32,14 +33,22 @@ _TAKE_TEXT: Final = ("text", "padded", "untyped", "loose", "hex uuid")
 _TAKE_LITERALS: Final = ("exact", "other", "range")
 """These also get it as it is, unless it is a string of JSON or null."""
 _STRICT: Final = Mapping("", accepts=())
+_Default = tuple[int, FieldPath, FieldPath]
 
 
 class Incomplete(list[Any]):
-    """The cells of a value that lacks fields. missing: their paths, by the index of their cell."""
+    """The cells of a value that lacks fields, or has defaults in their place.
 
-    def __init__(self, cells: list[Any], missing: dict[int, tuple[str, ...]], *, has_defaults: bool) -> None:
+    Attributes:
+        missing: the paths of fields, by the index of their cell.
+        defaults: for each, the index of its cell, its path, and the part of that inside the cell.
+    """
+
+    def __init__(
+        self, cells: list[Any], missing: dict[int, FieldPath], defaults: list[_Default], *, has_defaults: bool
+    ) -> None:
         super().__init__(cells)
-        self.missing, self.has_defaults = missing, has_defaults
+        self.missing, self.defaults, self.has_defaults = missing, defaults, has_defaults
 
 
 class Rows:
@@ -89,6 +98,7 @@ class Rows:
     def cells(self, key: bytes, value: bytes, *, may_be_loaded: bool = False) -> list[Any]:
         """Those of the key, and one for each source. Raises Misfit."""
         cells, missing = self.key_cells(key), {}
+        value, zone = split_zone(value)
         if self._devices:
             root = self._device(key, value)
             value = b""
@@ -96,7 +106,8 @@ class Rows:
             root = _object(value) if self._fields else {}
         if not self._targets:
             self._check_is_empty(value)
-        for path, column, convert in self._targets:
+        for path, plain, convert in self._targets:
+            column = plain if zone is None else plain._replace(zone=zone)
             if not path:
                 cells.append(self._whole(value or (json_text(root).encode() if root else b""), column))
                 continue
@@ -112,9 +123,29 @@ class Rows:
                 with contextlib.suppress(ValueError):
                     cells[at] = str(datetime.fromisoformat(cells[at]))
         # A document has no nulls: to write one deletes the field.
-        if missing and not self._devices and (may_be_loaded or not self._mapping.allows("missing-as-null")):
-            return Incomplete(cells, missing, has_defaults=UNLOADED in value)
+        is_checked = (
+            missing and not self._devices and (may_be_loaded or not self._mapping.allows("missing-as-null"))
+        )
+        defaults = self._defaults(value, cells) if DEFAULT in value else []
+        if is_checked or defaults:
+            return Incomplete(cells, missing if is_checked else {}, defaults, has_defaults=UNLOADED in value)
         return cells
+
+    def _defaults(self, value: bytes, cells: list[Any]) -> list[_Default]:
+        """A whole cell that is None counts as missing instead."""
+        try:
+            marked = defaults_in(value)
+        except (ValueError, RecursionError):  # not from `Cached`
+            return []
+        found = [
+            (at, field, field[len(path) :])
+            for at, (path, _, _) in enumerate(self._targets, len(self._keys))
+            for field in marked
+            if field[: len(path)] == path[: len(field)] and cells[at] is not None
+        ]
+        if found and self._mapping.accepts is None:
+            self._note("unloaded-defaults", self._targets[found[0][0] - len(self._keys)][1])
+        return [] if self._mapping.allows("unloaded-defaults") else found
 
     def _check_is_empty(self, value: bytes) -> None:
         with contextlib.suppress(Misfit):
@@ -156,7 +187,7 @@ class Rows:
                     return convert(marked if is_bytes else marked.text, column, self._mapping)
                 value = value.removeprefix(AS_TEXT)
             if self._mapping.accepts is None and value[:1] == b'"' == value[-1:] and kind in _TAKE_TEXT:
-                self._note_quotes(column)
+                self._note("json-strings", column)
             if kind == "bytes":
                 return value
             if kind == "django json":
@@ -174,9 +205,9 @@ class Rows:
         except Misfit as why:
             raise _misfit(column, f"the value {why}") from None
 
-    def _note_quotes(self, column: Column) -> None:
-        """No schema shows this risk, and most jobs with a column of text never meet it."""
-        if (risk := _risk("json-strings", column)) not in self.unsafe:
+    def _note(self, name: str, column: Column) -> None:
+        """For a risk that no schema shows, and that most jobs never meet."""
+        if (risk := _risk(name, column)) not in self.unsafe:
             self.unsafe.append(risk)
 
     def _device(self, key: bytes, value: bytes) -> dict[str, Any]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import pydantic
 import pytest
 from holdfast.patterns._values.codec import Codec
+from holdfast.patterns._values.marks import with_zone
 
 
 @dataclass
@@ -23,6 +24,12 @@ def test_other_readers_see_plain_json():
     """The marks for the job are white space."""
     written = Codec(User, None).encode_bare(User(b"\0\1\2"), b"k")
     assert json.loads(written) == {"avatar": "AAEC", "email": None}
+
+
+def test_the_mark_of_a_zone_changes_no_value():
+    """Also one that the return type must not convert."""
+    codec = Codec(tuple[str], None)
+    assert codec.decode(with_zone(codec.encode_bare(["2030-01-31"], b"k"), "UTC")) == ["2030-01-31"]
 
 
 def test_a_value_from_before_a_field_existed_is_a_miss():

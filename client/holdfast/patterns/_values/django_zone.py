@@ -1,0 +1,26 @@
+"""Tells the job in which zone the program's Django keeps times in SQLite. The file does not show that."""
+
+from __future__ import annotations
+
+import re
+import sys
+from typing import Final
+
+from holdfast.patterns._values.marks import with_zone
+
+_TIME: Final = re.compile(rb'"\d{4}-?\d\d-?\d\d')
+
+
+def marked(data: bytes) -> bytes:
+    """The JSON of a row, with the zone if it may have a time and the program uses Django with SQLite."""
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    if settings is None or not settings.configured or not _TIME.search(data):
+        return data
+    zones = {
+        each.get("TIME_ZONE") or "UTC"
+        for each in settings.DATABASES.values()
+        if re.search("sqlite|spatialite", each.get("ENGINE", ""))
+    }
+    if not zones:
+        return data
+    return with_zone(data, zones.pop() if settings.USE_TZ and len(zones) == 1 else "")
