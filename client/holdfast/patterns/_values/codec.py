@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple, NewType, get_origin
 
 from holdfast._shared.cached_values import ABSENT, ESCAPED, RESERVED
 from holdfast._shared.protocol.argument_types import wrong_type
+from holdfast._shared.row_json import FieldPath
 from holdfast.patterns._errors import BadValueError, ChangedValueWarning
 from holdfast.patterns._values import rows
 from holdfast.patterns._values.classes import GIVEN_FIELDS, attributes, has_equality, native_base
 from holdfast.patterns._values.default import DefaultSerializer
-from holdfast.patterns._values.marks import FieldPath
 from holdfast.patterns._values.return_types import ReturnType, annotation_of
 from holdfast.patterns._values.serializers import JSON, NOT_COMPARED, Serializer, as_bytes
 from holdfast.patterns._values.standard_types import Unsupported

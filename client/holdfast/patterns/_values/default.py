@@ -16,10 +16,9 @@ import json
 from typing import Any, Final
 
 from holdfast._shared.cached_values import RESERVED
-from holdfast._shared.row_json import AS_TEXT
+from holdfast._shared.row_json import AS_TEXT, split_zone
 from holdfast.patterns._values import rows, typed
 from holdfast.patterns._values.classes import digest, label_of
-from holdfast.patterns._values.marks import split_zone
 from holdfast.patterns._values.return_types import ReturnType
 from holdfast.patterns._values.serializers import JSON
 from holdfast.patterns._values.standard_types import SCALARS

@@ -6,7 +6,7 @@ import re
 import sys
 from typing import Final
 
-from holdfast.patterns._values.marks import with_zone
+from holdfast._shared.row_json import with_zone
 
 _TIME: Final = re.compile(rb'"\d{4}-?\d\d-?\d\d')
 

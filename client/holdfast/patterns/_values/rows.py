@@ -12,9 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME
+from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, DEFAULT, FieldPath
 from holdfast.patterns._values.classes import attributes
-from holdfast.patterns._values.marks import DEFAULT, FieldPath
 
 _BINARY: Final = (bytes, bytearray, memoryview)
 

@@ -17,8 +17,8 @@ from typing import Any, Final
 import msgspec
 
 from holdfast._shared.cached_values import RESERVED
+from holdfast._shared.row_json import DEFAULT, FieldPath, defaults_in
 from holdfast.patterns._values import rows
-from holdfast.patterns._values.marks import DEFAULT, FieldPath, defaults_in
 from holdfast.patterns._values.standard_types import SCALARS
 
 MADE_MAX: Final = 50_000

@@ -11,9 +11,18 @@ from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
 from holdfast._shared.documents import document, patches
-from holdfast._shared.row_json import AS_BASE64, AS_TEXT, AS_TIME, UNLOADED, joined_key
+from holdfast._shared.row_json import (
+    AS_BASE64,
+    AS_TEXT,
+    AS_TIME,
+    DEFAULT,
+    UNLOADED,
+    FieldPath,
+    defaults_in,
+    joined_key,
+    split_zone,
+)
 from holdfast.errors import HoldfastError
-from holdfast.patterns._values.marks import DEFAULT, FieldPath, defaults_in, split_zone
 
 from holdfast_worker.write_behind.mapping import RISKS, SECTIONS, Mapping, Source
 from holdfast_worker.write_behind.values.cells import Column, Misfit, converter_of

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 import pydantic
 import pytest
+from holdfast._shared.row_json import with_zone
 from holdfast.patterns._values.codec import Codec
-from holdfast.patterns._values.marks import with_zone
 
 
 @dataclass
