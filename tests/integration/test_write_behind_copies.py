@@ -41,7 +41,8 @@ class Region:
         assert bool(done.exit_code) == fails, f"{line}: {done.output}"
         return done.output
 
-    def start_worker(self, other):
+    def start_worker(self, other, faults=""):
+        """faults: a program that runs in its process first."""
         words = ["worker", "--endpoints", self.cluster.endpoints, "--http", "127.0.0.1:0"]
         words += [
             "--database",
@@ -49,7 +50,7 @@ class Region:
             "--cluster",
             f"{other.name}={other.cluster.endpoints}",
         ]
-        self.worker = warm.Popen([sys.executable, "-c", WORKER, *words], imports=warm.WORKER)
+        self.worker = warm.Popen([sys.executable, "-c", faults + WORKER, *words], imports=warm.WORKER)
         eventually(self._has_worker, "the worker has started")
 
     def _has_worker(self):
@@ -222,6 +223,32 @@ def test_a_copy_beside_its_paused_source_does_not_take_the_table_and_knows_of_a_
     us.write("apart", waits=False, a=None, b=None, c=None, d="v2")
     us.write("apart", waits=False, b="v2", c="v1")
     assert "1 key (d)" in us("write-behind resolve apart", fails=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("winner", ["cache", "database"])
+def test_without_notes_a_key_that_is_like_its_row_may_have_been_removed(regions, winner):
+    """A worker of 0.3.0 leaves none. Either side keeps the other column; the message says what resets it."""
+    eu, name = regions[0], f"alike_{winner}"
+    eu(f"namespace create {name}")
+    eu.sql(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value TEXT, is_admin INT DEFAULT 0)")
+    eu.create(name)
+    eu.write(name, kept="v1", renewed="v1")
+    eu(f"job delete {name} --confirm {name}")
+    eu.sql(f"UPDATE {name} SET is_admin = 1")
+    eu.sql(f"UPDATE holdfast_positions SET writer = 'old' WHERE table_name = '{name}'")
+    eu.write(name, waits=False, renewed=None)
+    eu.write(name, waits=False, renewed="v1")
+
+    said = eu.create(name, "--copy --take-over", fails=True)
+    assert "2 keys (kept, renewed)" in said
+    assert "remove the key and write it again" in said
+    eu.write(name, waits=False, renewed=None)
+    eu.write(name, waits=False, renewed="v1")
+    assert "1 key (kept)" in eu(f"write-behind resolve {name}", fails=True)
+    eu(f"write-behind resolve {name} --unclear {winner}")
+    assert eu.sql(f"SELECT * FROM {name} ORDER BY key") == [("kept", "v1", 1), ("renewed", "v1", 0)]
+    assert eu.keys(name) == {"kept": "v1", "renewed": "v1"}
 
 
 @pytest.mark.slow

@@ -30,7 +30,10 @@ STEP_KEYS: Final = 500
 _REMOVED: Final = "it has a row, and may have been removed"
 _CACHED: Final = "it may be a newer write, or only a cached copy of its row"
 _COUNTER: Final = "it is newer, but may be a counter that began without the number of its row"
-_RENEWED: Final = "if it was removed and written again, the other columns of its row must go"
+_RENEWED: Final = (
+    "if it was removed and written again, the other columns of its row must go. --unclear keeps them with"
+    " either side; to reset them, remove the key and write it again"
+)
 _STALE: Final = "it is a later write, but may have been made from a value that was older than its row"
 _QUEUED: Final = f"{_STALE}. It is queued, so write the right value to both, or give --unclear cache"
 _ONLY_HERE: Final = "the table is newer, but the key cannot be loaded from it"
@@ -117,7 +120,7 @@ class Comparison:
 
     def _verdict(self, change: Change, current: Current, likeness: Likeness) -> Verdict:
         if likeness == "same":
-            may_differ = Current.ROW not in current and self._ages.reach.term and self._may_be_renewed(change)
+            may_differ = Current.ROW not in current and self._may_be_renewed(change)
             if may_differ and not self._winner and len(self.alike) <= UNCLEAR_MAX:
                 self.alike[change.key] = _RENEWED
             return "leave"
