@@ -7,7 +7,8 @@ the extra `worker`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final
 
 import msgspec
@@ -115,6 +116,43 @@ class Tracker:
             problem = await self.problem_of(entry)
             raise ProcedureError(f"the change is saved, but job {job.path} is {entry.phase}: {problem}")
         return entry
+
+    async def pause(self, job: Job, wait_s: float) -> Entry:
+        """Waits until no worker runs the job. If the time is up before, the entry has a holder."""
+        if not job.paused:
+            await self.jobs.change(job, paused=True)
+        entry = await self.jobs.wait(job, lambda entry: entry.phase != "pausing", wait_s)
+        if entry is None or not entry.job.paused:
+            raise ProcedureError(f"job {job.path} was {'resumed' if entry else 'deleted'} meanwhile")
+        return entry
+
+    @asynccontextmanager
+    async def at_rest(self, job: Job, wait_s: float) -> AsyncIterator[Entry]:
+        """Pauses the job for the block, unless it is paused or has stopped. The entry is as from `pause`."""
+        if (entry := await self.jobs.get(job.namespace, job.name)) is None:
+            raise ProcedureError(f"job {job.path} was deleted meanwhile")
+        if entry.phase == "stopped":
+            yield entry._replace(holder="")  # its call has ended
+        elif entry.job.paused:
+            yield await self.pause(entry.job, wait_s)
+        else:
+            self.note(f"pausing the job; if this command is killed, run `holdfast job resume {job.path}`")
+            try:
+                yield await self.pause(entry.job, wait_s)
+            finally:
+                await self._resume(job)
+
+    async def _resume(self, job: Job) -> None:
+        """It ends also if it is cancelled once, as by Ctrl-C."""
+        resuming = asyncio.ensure_future(self.jobs.change(job, paused=False))
+        try:
+            try:
+                await asyncio.shield(resuming)
+            finally:
+                await resuming
+        except HoldfastError as problem:
+            advice = f"The job may still be paused: run `holdfast job resume {job.path}`"
+            raise UnfinishedError(f"{problem}. {advice}", problem) from None
 
     async def problem_of(self, entry: Entry) -> str:
         """As `explain`. A worker that the cluster starts gets time for that."""

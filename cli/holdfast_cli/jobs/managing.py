@@ -101,7 +101,7 @@ async def pause(options: Options, name: str, wait_s: float) -> None:
     async with tracking.open_tracker(options) as tracker:
         job = _unfinished(await tracker.find(name)).job
         options.note_cluster()
-        entry = await _pause(tracker.jobs, job, wait_s)
+        entry = await tracker.pause(job, wait_s)
     if entry.holder:
         raise CommandError(
             f"job {job.path} is not paused yet: worker {one_line(entry.holder)} is still at work after"
@@ -146,11 +146,7 @@ async def delete(options: Options, name: str, confirm: str | None) -> None:
             )
         options.note_cluster()
         discarded = await _drop_consumer(tracker.jobs, entry, is_confirmed=confirm is not None)
-        if (
-            entry.holder
-            and not entry.flaw
-            and (holder := (await _pause(tracker.jobs, job, RELEASE_S)).holder)
-        ):
+        if entry.holder and not entry.flaw and (holder := (await tracker.pause(job, RELEASE_S)).holder):
             note(f"warning: worker {one_line(holder)} is still ending its last step")
         await tracker.jobs.delete(job)
     count = "the changes" if discarded is None else f"about {count_text(discarded, 'change')}"
@@ -191,15 +187,6 @@ def _ask(job: Job, backlog: Backlog) -> None:
         raise click.UsageError(f"{loss}: let it deliver them, or discard them with --confirm {job.name}")
     if click.prompt(f"{loss}. Type its name to discard them", err=True) not in {job.name, job.path}:
         raise click.UsageError(f"that is not {job.name!r}: nothing was deleted")
-
-
-async def _pause(jobs: Jobs, job: Job, wait_s: float) -> Entry:
-    if not job.paused:
-        await jobs.change(job, paused=True)
-    entry = await jobs.wait(job, lambda entry: entry.phase != "pausing", wait_s)
-    if entry is None or not entry.job.paused:
-        raise CommandError(f"job {job.path} was {'resumed' if entry else 'deleted'} meanwhile")
-    return entry
 
 
 def _unfinished(entry: Entry) -> Entry:

@@ -191,15 +191,15 @@ def discard(
 ) -> None:
     """Gives up refused writes: they never reach the table.
 
-    The keys keep their values, so they differ from their rows until they are written or deleted. Exit code 1:
-    a key has no refused write.
+    The keys keep their values, so they differ from their rows until they are written or deleted. The job is
+    paused meanwhile. Exit code 1: a key has no refused write.
     """
     if bool(keys) == everything:
         raise click.UsageError("give keys, or --all")
     wanted = set(map(parse_bytes, keys))
-    count = run(
-        managing.discard(options, job_path(namespace, name), None if everything else wanted), writes=True
-    )
+    path = job_path(namespace, name)
+    continues = f"some writes may be discarded. If the job is still paused, run `holdfast job resume {path}`"
+    count = run(managing.discard(options, path, None if everything else wanted), continues=continues)
     print_line(options, {"discarded": count}, f"discarded {count_text(count, 'write')}")
     if wanted:
         note(f"no write is refused for: {', '.join(map(bytes_text, sorted(wanted)))}")
@@ -217,7 +217,8 @@ def discard(
 @click.option(
     "--unclear",
     type=click.Choice(["cache", "database"]),
-    help="The side that wins where `newer` cannot tell. A row without a key always stays.",
+    help="The side that wins where `newer` cannot tell. A row without a key always stays, and so do the"
+    " columns that the job does not fill.",
 )
 @_take_over_option
 @click.option("--confirm", metavar="NAME", help="With --trust database: the job's name.")

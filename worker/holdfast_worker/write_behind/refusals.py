@@ -10,7 +10,7 @@ from holdfast._shared.jobs.records import Job
 from holdfast._shared.retry import NOT_YET
 from holdfast.changes import Change, ChangePage
 
-from holdfast_worker.procedures import ProcedureError, Tracker
+from holdfast_worker.procedures import ProcedureError, Tracker, UnfinishedError
 
 RETRY_S: Final = 300.0
 RELEASE_S: Final = 30.0
@@ -31,17 +31,17 @@ async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
 
     The job is paused meanwhile: a try that is under way could still store a write, or set it aside again.
     """
-    jobs, entry = tracker.jobs, await tracker.jobs.get(job.namespace, job.name)
-    pauses = entry is not None and not entry.job.paused and entry.phase != "stopped"
-    try:
-        if pauses:
-            await jobs.change(job, paused=True)
-        if (entry := await jobs.wait(job, lambda entry: not entry.holder, RELEASE_S)) and entry.holder:
+    async with tracker.at_rest(job, RELEASE_S) as before:
+        if before.holder:
             raise ProcedureError(f"job {job.path} is still at work, so nothing was discarded: try again")
-        return await _discard(tracker, job, keys)
-    finally:
-        if pauses:
-            await jobs.change(job, paused=False)
+        count = await _discard(tracker, job, keys)
+        after = await tracker.jobs.get(job.namespace, job.name)
+        if after is None or after.revision != before.revision:
+            raise UnfinishedError(
+                f"job {job.path} was resumed or changed meanwhile, so a discarded write may have been stored:"
+                " look at its row"
+            )
+        return count
 
 
 async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
