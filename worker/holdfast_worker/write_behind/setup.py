@@ -136,6 +136,9 @@ async def resolve(
         queued = "an unknown number of writes" if count is None else count_text(count, "write")
         keys = f"all keys at {bytes_text(prefix)!r} of {job.namespace}"
         confirm(f"{keys}, and {queued} that the database does not have")
+    if settings.restored and (old is None or trust == "database"):
+        await _forget_images(tracker, job, settings)
+    if trust == "database":
         await client.changes.drop(job.consumer, discard=True)
     consumer = await client.changes.create(
         job.consumer,
@@ -162,6 +165,16 @@ async def resolve(
     return await tracker.jobs.change(job, settings=_plain(settings), paused=False, format=needed)
 
 
+async def _forget_images(tracker: Tracker, job: Job, settings: Settings) -> None:
+    """Only the queue that the restore has made tells later writes from the keys of the backup.
+
+    So this comes before another is made, which a repeated `resolve` could not tell from that one.
+    """
+    await tracker.jobs.change(
+        job, settings=_plain(msgspec.structs.replace(settings, restored=((b"", None),)))
+    )
+
+
 def _may_be_clone(settings: Settings, state: State, old: Consumer | None, new: Consumer) -> bool:
     """A recovery keeps the queue, and its operator has confirmed that the other nodes are off."""
     is_restored = new.incarnation != settings.incarnation and not _is_recovered(settings, old)
@@ -175,8 +188,8 @@ def _is_recovered(settings: Settings, queue: Consumer | None) -> bool:
 
 
 def _past(settings: Settings, state: State, queue: Consumer | None) -> Past:
-    if queue is None:  # so later writes cannot be told from the others
-        return Past()
+    if queue is None or (queue.id != settings.consumer_id and not settings.restored):
+        return Past()  # its own is gone, so later writes cannot be told from the others
     if _is_recovered(settings, queue) and (state.compares or state.term != settings.term):
         return Past(consumer_id=settings.consumer_id)
     if state.compares or (state.term != settings.term and (settings.past or settings.is_new)):
