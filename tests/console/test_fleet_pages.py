@@ -8,7 +8,10 @@ from pathlib import Path
 from urllib.parse import quote
 
 import holdfast_node
+import msgspec
 import pytest
+from holdfast._shared.job_keys import JOBS_NAMESPACE, STATUSES
+from holdfast._shared.jobs.records import Progress, Status
 from playwright.sync_api import expect
 
 from tests.console.browser import check_accessibility, new_page, unlock
@@ -295,6 +298,21 @@ def test_a_rollout_is_steered_and_a_bad_one_stops(page, node):
     expect(page.locator(".page-title .badge")).to_have_text("aborted")
     page.goto(node.url("jobs"))
     expect(row(page, "Jobs", "fleet/bad").locator(".badge")).to_have_text("ended")
+
+
+def test_a_job_that_can_store_wrong_rows_is_marked(page, node):
+    """The status is written as a worker does for a job of 0.3.0."""
+    node.run("write-behind create old --prefix old/ --table old -n cache --no-wait")
+    page.goto(node.url("jobs"))
+    expect(row(page, "Jobs", "cache/old").locator(".badge")).to_have_text(["waiting"])
+
+    progress = Progress(details={"unsafe": ["a removal cascades into table orders", MARKUP]})
+    status = Status(phase="running", generation=1, worker="w", since_ms=0, updated_ms=0, progress=progress)
+    node.put(f"{STATUSES}cache/old".encode(), msgspec.json.encode(status), JOBS_NAMESPACE)
+    page.reload()
+    expect(row(page, "Jobs", "cache/old").locator(".badge")).to_have_text(["waiting", "unsafe"])
+    expect(row(page, "Jobs", "cache/old")).to_contain_text(f"cascades into table orders. {MARKUP}")
+    check_accessibility(page)
 
 
 def test_a_rollout_is_steered_only_as_the_user_has_seen_it(page, node):

@@ -137,6 +137,7 @@ def _job_message(entry: Entry, problem: str) -> pb.Job:
         doing=progress.doing, done=_count(progress.done), total=_count(progress.total),
         lag_s=progress.lag_s, set_aside=_count(progress.set_aside), created_ms=job.created_ms,
         since_ms=status.since_ms if status else 0, updated_ms=status.updated_ms if status else 0,
+        risks=map(one_line, entry.risks),
     )  # fmt: skip
 
 

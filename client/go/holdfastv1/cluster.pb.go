@@ -998,9 +998,11 @@ type Job struct {
 	// Items that the destination has refused, and that wait for an operator.
 	SetAside *uint64 `protobuf:"varint,13,opt,name=set_aside,json=setAside,proto3,oneof" json:"set_aside,omitempty"`
 	// In ms since 1970: when it was created, when its last worker began a phase, and last reported. 0: never.
-	CreatedMs     uint64 `protobuf:"varint,14,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	SinceMs       uint64 `protobuf:"varint,15,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	UpdatedMs     uint64 `protobuf:"varint,16,opt,name=updated_ms,json=updatedMs,proto3" json:"updated_ms,omitempty"`
+	CreatedMs uint64 `protobuf:"varint,14,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	SinceMs   uint64 `protobuf:"varint,15,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	UpdatedMs uint64 `protobuf:"varint,16,opt,name=updated_ms,json=updatedMs,proto3" json:"updated_ms,omitempty"`
+	// How it can store wrong rows, for people, as in the finding job-unsafe. Empty: its worker has reported no risk.
+	Risks         []string `protobuf:"bytes,17,rep,name=risks,proto3" json:"risks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1145,6 +1147,13 @@ func (x *Job) GetUpdatedMs() uint64 {
 		return x.UpdatedMs
 	}
 	return 0
+}
+
+func (x *Job) GetRisks() []string {
+	if x != nil {
+		return x.Risks
+	}
+	return nil
 }
 
 // A running worker.
@@ -1322,7 +1331,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"g\n" +
 	"\x10ListJobsResponse\x12$\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x10.holdfast.v1.JobR\x04jobs\x12-\n" +
-	"\aworkers\x18\x02 \x03(\v2\x13.holdfast.v1.WorkerR\aworkers\"\xdb\x03\n" +
+	"\aworkers\x18\x02 \x03(\v2\x13.holdfast.v1.WorkerR\aworkers\"\xf1\x03\n" +
 	"\x03Job\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1342,7 +1351,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"created_ms\x18\x0e \x01(\x04R\tcreatedMs\x12\x19\n" +
 	"\bsince_ms\x18\x0f \x01(\x04R\asinceMs\x12\x1d\n" +
 	"\n" +
-	"updated_ms\x18\x10 \x01(\x04R\tupdatedMsB\a\n" +
+	"updated_ms\x18\x10 \x01(\x04R\tupdatedMs\x12\x14\n" +
+	"\x05risks\x18\x11 \x03(\tR\x05risksB\a\n" +
 	"\x05_doneB\b\n" +
 	"\x06_totalB\b\n" +
 	"\x06_lag_sB\f\n" +

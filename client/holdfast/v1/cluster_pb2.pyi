@@ -535,6 +535,7 @@ class Job(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     SINCE_MS_FIELD_NUMBER: _builtins.int
     UPDATED_MS_FIELD_NUMBER: _builtins.int
+    RISKS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     kind: _builtins.str
@@ -561,6 +562,10 @@ class Job(_message.Message):
     """In ms since 1970: when it was created, when its last worker began a phase, and last reported. 0: never."""
     since_ms: _builtins.int
     updated_ms: _builtins.int
+    @_builtins.property
+    def risks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """How it can store wrong rows, for people, as in the finding job-unsafe. Empty: its worker has reported no risk."""
+
     def __init__(
         self,
         *,
@@ -580,10 +585,11 @@ class Job(_message.Message):
         created_ms: _builtins.int = ...,
         since_ms: _builtins.int = ...,
         updated_ms: _builtins.int = ...,
+        risks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_done", b"_done", "_lag_s", b"_lag_s", "_set_aside", b"_set_aside", "_total", b"_total", "done", b"done", "lag_s", b"lag_s", "set_aside", b"set_aside", "total", b"total"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_done", b"_done", "_lag_s", b"_lag_s", "_set_aside", b"_set_aside", "_total", b"_total", "consumer", b"consumer", "created_ms", b"created_ms", "destination", b"destination", "doing", b"doing", "done", b"done", "kind", b"kind", "lag_s", b"lag_s", "name", b"name", "namespace", b"namespace", "phase", b"phase", "problem", b"problem", "set_aside", b"set_aside", "since_ms", b"since_ms", "total", b"total", "updated_ms", b"updated_ms", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_done", b"_done", "_lag_s", b"_lag_s", "_set_aside", b"_set_aside", "_total", b"_total", "consumer", b"consumer", "created_ms", b"created_ms", "destination", b"destination", "doing", b"doing", "done", b"done", "kind", b"kind", "lag_s", b"lag_s", "name", b"name", "namespace", b"namespace", "phase", b"phase", "problem", b"problem", "risks", b"risks", "set_aside", b"set_aside", "since_ms", b"since_ms", "total", b"total", "updated_ms", b"updated_ms", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__done: _TypeAlias = _typing.Literal["done"]  # noqa: Y015
     _WhichOneofArgType__done: _TypeAlias = _typing.Literal["_done", b"_done"]  # noqa: Y015

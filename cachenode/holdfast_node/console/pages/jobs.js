@@ -38,7 +38,17 @@ function jobName(job) {
     : text(pathOf(job));
 }
 
-function progress({ phase, doing, done, total, setAside, problem, sinceMs }) {
+function phaseBadges(job) {
+  return html`
+    <${Badge} tone=${PHASE_TONES[job.phase]}>${text(phaseOf(job))}<//>
+    ${" "}${job.risks?.length > 0 && html`<${Badge} tone="warn">unsafe<//>`}
+  `;
+}
+
+const unsafe = (risks) =>
+  `It can store wrong rows: ${risks.join(". ")}. Repeat the command that created it with \`--replace\`.`;
+
+function progress({ phase, doing, done, total, setAside, problem, risks, sinceMs }) {
   // What a job has last reported is over once it is done.
   if (phase === "done") return html`<span class="muted">ended <${Time} ms=${sinceMs} /></span>`;
   const share = `${format.count(done)} of ${format.count(total)}`;
@@ -47,6 +57,7 @@ function progress({ phase, doing, done, total, setAside, problem, sinceMs }) {
     ${total > 0 && html`<${Progress} label="Done" value=${done} max=${total}>${share}<//>`}
     ${setAside > 0 && html`<p class="toned tone-warn">${format.plural(setAside, "change")} set aside</p>`}
     ${problem && html`<p class="toned tone-warn"><${Message} value=${problem} /></p>`}
+    ${risks?.length > 0 && html`<p class="toned tone-warn"><${Message} value=${unsafe(risks)} /></p>`}
   `;
 }
 
@@ -60,11 +71,7 @@ function lagMs(job, consumers) {
 const jobColumns = (jobs, consumers) => [
   { title: "Job", cell: jobName, sort: pathOf },
   { title: "Kind", cell: (job) => text(job.kind), sort: (job) => job.kind },
-  {
-    title: "Phase",
-    cell: (job) => html`<${Badge} tone=${PHASE_TONES[job.phase]}>${text(phaseOf(job))}<//>`,
-    sort: phaseOf,
-  },
+  { title: "Phase", cell: phaseBadges, sort: phaseOf },
   { title: "Worker", cell: (job) => text(job.worker) },
   jobs.some((job) => job.destination) && { title: "Destination", cell: (job) => text(job.destination) },
   {
