@@ -192,16 +192,17 @@ def test_the_right_consume_reads_consumers_and_nothing_else(cluster):
     cluster.run("namespace create fed")
     owner = cluster.connect(cluster.user("feeder", "admin -n fed"), namespace="fed")
     with owner, cluster.connect(cluster.user("indexer", "consume -n fed"), namespace="fed") as client:
-        for name in ("search", "mirror.west"):
+        of_job = "mirror-west-5e1f"
+        for name in ("mirror-x", of_job):
             owner.changes.create(name)
         owner.put("k", "v")
         pages = []
-        client.changes.follow("search", pages.append, once=True)
+        client.changes.follow("mirror-x", pages.append, once=True)
         assert [change.value for page in pages for change in page.changes] == [b"v"]
         assert len(client.changes.list()) == 2
         for call, argument in (
-            (client.get, "k"), (client.changes.create, "other"), (client.changes.drop, "search"),
-            (client.changes.take, "mirror.west"), (client.changes.confirm, owner.changes.take("mirror.west")),
+            (client.get, "k"), (client.changes.create, "other"), (client.changes.drop, "mirror-x"),
+            (client.changes.take, of_job), (client.changes.confirm, owner.changes.take(of_job)),
         ):  # fmt: skip
             with pytest.raises(PermissionDeniedError):
                 call(argument)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
 
@@ -13,18 +14,27 @@ class Kind(NamedTuple):
         destination: the type of destination that its jobs need. Empty: none.
         format: the newest version of its settings that the module understands.
         deleted_by: the command that deletes its jobs with what they have in another cluster. Empty: none.
+        consumer: a regular expression for the names of its jobs' consumers. Empty: they have none.
     """
 
     module: str
     destination: str = ""
     format: int = 1
     deleted_by: str = ""
+    consumer: str = ""
 
 
 KINDS: Final = {
-    "write-behind": Kind("holdfast_worker.write_behind.job", "database", format=2),
+    "write-behind": Kind(
+        "holdfast_worker.write_behind.job", "database", format=2, consumer=r"write-behind\..+"
+    ),
     "rollout": Kind("holdfast_worker.rollout.job"),
-    "mirror": Kind("holdfast_worker.mirror.job", "cluster", deleted_by="holdfast mirror delete"),
+    "mirror": Kind(
+        "holdfast_worker.mirror.job",
+        "cluster",
+        deleted_by="holdfast mirror delete",
+        consumer="mirror-.*-[0-9a-f]+",
+    ),
     "mqtt": Kind("holdfast_worker.mqtt.job", "broker"),
 }
 
@@ -38,4 +48,5 @@ GIVEN_AS: Final = {
 
 def job_kind_of(consumer: str) -> str:
     """The kind of job whose consumers have such names; '': none."""
-    return next((kind for kind in KINDS if consumer.startswith((f"{kind}.", f"{kind}-"))), "")
+    named = (name for name, kind in KINDS.items() if kind.consumer and re.fullmatch(kind.consumer, consumer))
+    return next(named, "")
