@@ -255,7 +255,7 @@ class Trial:
     async def meddled(self):
         """Operators change devices during three rollouts. After their undos, only those changes remain."""
         self.names = self.names[:12]
-        await self._begin(lambda settings: settings)
+        await self._begin(lambda settings: {})  # an undo would restore what they have reported
         meddler = asyncio.create_task(self._meddle())
         group = {"standing": True, "selection": {"labels": {"site": "a"}}}
         plans = {"one": {}, "two": {}, "group": group}

@@ -72,6 +72,13 @@ async def ended(world, name, action):
     return await world.work(name)
 
 
+async def forget(world, field):
+    """Devices delete the field from their reports, when they have got the undo."""
+    await asyncio.sleep(5)
+    for name in list(world.history):
+        await world.sync(name, {field: None})
+
+
 async def spread(world, name, desired, **plan):
     """Gives all devices the change, and aborts it after they have fetched it."""
     await world.start(name, desired, **ALL, **plan)
@@ -424,6 +431,8 @@ async def test_a_write_by_hand_takes_a_field_over(world):
     await world.update("d01", desired={"level": None})
     await world.update("d02", desired={"mode": "eco"}, replace=True)
     await world.update("d03", desired={"other": 1})
+    world.devices = [asyncio.create_task(world.live(name)) for name in world.history]
+    world.devices.append(asyncio.create_task(forget(world, "mode")))
 
     found = await ended(world, "it", "undo")
 
@@ -501,6 +510,7 @@ async def test_an_undo_that_the_schema_refuses_says_so_and_can_be_repeated(world
     assert dict((await ended(world, "it", "undo")).counts) == {"refused": 1}
     assert "minimum" in (await world.outcomes("it", "refused"))["d00"]
     await set_schema(world, {})
+    world.devices = [asyncio.create_task(world.live("d00"))]
     assert dict((await ended(world, "it", "undo")).counts) == {"undone": 1}
 
 
@@ -620,3 +630,169 @@ async def test_a_document_remembers_a_limited_number_of_rollouts(world):
 
     assert len(Document("d00", *await world.keys.read(b"d00"), 0).record.marks) == marks.MARKS_MAX
     assert world.desired() == {"d00": {"level": number - 1}}
+
+
+# ---- devices that get only deltas, as over MQTT ----
+
+
+async def fetch(world, name="d"):
+    """Returns its delta."""
+    request = devices_pb2.DevicesGetRequest(device=name, fetch=True)
+    return json.loads((await methods.get(world.keys, request)).document.delta)
+
+
+async def send(world, name="d", **fields):
+    fields = {key: json.dumps(it) if type(it) is dict else it for key, it in fields.items()}
+    return await methods.update(world.keys, devices_pb2.DevicesUpdateRequest(device=name, **fields))
+
+
+async def obey(world, name="d"):
+    while True:
+        await send(world, name, reported=await fetch(world, name))
+        await asyncio.sleep(1)
+
+
+@in_world
+async def test_an_undo_restores_what_devices_reported_and_names_those_that_keep_the_value(world):
+    """One hangs, one has never reported the field, and one is offline throughout."""
+    for name in ("obeys", "hangs", "off"):
+        await world.update(name, reported={"interval": 600})
+    await world.update("unknown", reported={"other": 1})
+    world.devices = [asyncio.create_task(obey(world, name)) for name in ("obeys", "unknown")]
+    await world.start("it", {"interval": 1}, **ALL)
+    await world.work("it", 3)
+    await fetch(world, "hangs")
+    await world.change("it", "undo")
+
+    early = await world.work("it", DEADLINE_S / 2)
+    late = await world.work("it")
+
+    assert (early.state, dict(early.counts)) == ("undoing", {"undone": 2, "reverting": 2})
+    assert (late.state, list(await world.outcomes("it", "kept"))) == ("undone", ["hangs", "unknown"])
+    restored = {"interval": 600}
+    assert world.desired() == {"obeys": restored, "hangs": restored, "off": {}, "unknown": {}}
+    await send(world, "hangs", reported=await fetch(world, "hangs"))
+    assert list(await world.outcomes("it", "kept")) == ["unknown"]
+
+
+@pytest.mark.parametrize("order", [("one", "two"), ("two", "one")])
+@pytest.mark.parametrize("clears", [False, True])
+@in_world
+async def test_undos_in_any_order_end_at_the_first_report(world, order, clears):
+    """Also if the device clears `desired` after each change."""
+    await world.update("d", reported={"level": "own"})
+    for name in ("one", "two"):
+        await world.start(name, {"level": name})
+        await world.work(name, 1)
+        await send(
+            world, reported=await fetch(world), desired={"level": None} if clears else "", from_device=True
+        )
+        assert dict((await world.work(name)).counts) == {"succeeded": 1}
+    world.devices = [asyncio.create_task(obey(world))]
+
+    for name in order:
+        assert dict((await ended(world, name, "undo")).counts).keys() <= {"undone", "overridden"}
+
+    assert world.desired() == {"d": {"level": "own"}}
+
+
+@in_world
+async def test_an_undo_brings_back_no_value_that_another_undo_has_failed_to_remove(world):
+    """The device still reports it."""
+    await world.update("d", reported={"other": 1})
+    world.devices = [asyncio.create_task(obey(world))]
+    for name in ("one", "two"):
+        await world.start(name, {"level": name})
+        await world.work(name)
+        assert dict((await ended(world, name, "undo")).counts) == {"kept": 1}
+
+    assert world.desired() == {"d": {}}
+
+
+@in_world
+async def test_a_device_that_clears_a_value_before_it_has_fetched_it_has_acknowledged_nothing(world):
+    """Some firmware clears `desired` at each start."""
+    await world.update("d", reported={"level": 1})
+    await world.start("it", {"level": 9})
+    await world.work("it", 1)
+
+    await send(world, desired={}, replace_paths=["desired"], from_device=True)
+
+    assert list(await world.outcomes("it", "overridden")) == ["d"]
+
+
+@in_world
+async def test_a_deleted_value_that_a_device_still_reports_is_no_success(world):
+    """It is no failure either, as the device is alive."""
+    await world.update("d", desired={"level": 1}, reported={"level": 1})
+    world.devices = [asyncio.create_task(obey(world))]
+    await world.start("it", {"level": None})
+
+    found = await world.work("it")
+
+    assert (found.state, dict(found.counts)) == ("done", {"kept": 1})
+
+
+@in_world
+async def test_a_device_that_leaves_a_group_gets_its_own_value_until_it_joins_another(world):
+    """That value is no exception. One that does not report it is named."""
+    await world.start("oslo", {"tz": "oslo"}, **OSLO)
+    await world.start("rome", {"tz": "rome"}, **OSLO | {"selection": {"labels": {"site": "rome"}}})
+    await world.update("d", reported={"tz": "own"})
+    device = asyncio.create_task(obey(world))
+    world.devices = [asyncio.create_task(world.work(name)) for name in ("oslo", "rome")]
+    for site in ("oslo", "none", "oslo", "rome", "oslo", "none", "rome"):
+        await world.update("d", labels={"site": site})
+        await asyncio.sleep(10)
+        assert world.desired() == {"d": {"tz": site.replace("none", "own")}}
+
+    device.cancel()
+    await world.update("d", labels={"site": "none"})
+    await asyncio.sleep(2 * DEADLINE_S)
+    assert list(await world.outcomes("rome", "kept")) == ["d"]
+
+
+@pytest.mark.parametrize(("unheard", "state"), [(False, "done"), (True, "aborted")])
+@in_world
+async def test_a_last_will_is_no_sign_of_life(world, unheard, state):
+    """It is stored all the same."""
+    await world.update("d", reported={"ssid": "old"})
+    await world.start("it", {"ssid": "typo"}, heard_again=True)
+    await world.work("it", 1)
+    await send(world, reported=await fetch(world))
+    await asyncio.sleep(2 * SOAK_S)
+
+    assert (await send(world, reported={"connected": False}, unheard=unheard)).changes.reported
+
+    assert (await world.work("it")).state == state
+
+
+@in_world
+async def test_no_stage_grows_while_a_device_that_has_fetched_the_change_is_not_judged(world):
+    """Devices keep arriving, so some device is trying for a long time."""
+    await fleet(world, 40, online=())
+    await world.start("it", {"level": "new"}, canary_devices=20)
+    await world.work("it", 1)
+    canary = sorted(world.ever(level="new"))
+    await answer(world, canary[:10], level="new")
+    world.devices = [asyncio.create_task(world.work("it"))]
+
+    for name in canary[10:]:
+        await answer(world, [name], level="new")
+        await asyncio.sleep(SOAK_S - 1)
+
+    assert len(world.ever(level="new")) == 20
+    await asyncio.sleep(2 * SOAK_S)
+    assert len(world.ever(level="new")) == 40
+
+
+@in_world
+async def test_labels_do_not_change_the_version_that_a_device_sees(world):
+    """Unless the same write changes a section that it sees."""
+    seen = []
+    for sections in ("reported",), ("labels",), ("labels", "desired"), ("labels",):
+        patches_ = {name: {"n": str(len(seen))} for name in sections}
+        found = (await send(world, with_documents=True, **patches_)).current
+        seen.append((found.version, found.version - found.hidden_versions))
+
+    assert seen == [(1, 1), (2, 1), (3, 2), (4, 2)]

@@ -37,6 +37,10 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.Take peek": 5,
     "layouts <QQqQ?": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
+    "messages holdfast.v1.DeviceRecord hidden_versions": 5,
+    "messages holdfast.v1.DeviceRecord.Mark fallbacks": 5,
+    "messages holdfast.v1.DeviceRecord.Mark restored": 5,
+    "messages holdfast.v1.DeviceRecord.Mark restored_ms": 5,
     "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
     "messages holdfast_node.v1.DiskReport": 5,
     "messages holdfast_node.v1.MemoryReport disk": 5,

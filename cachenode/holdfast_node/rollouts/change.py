@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import marks, patches, schema
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.marks import Field, Holder, Mark
+from holdfast._shared.documents.marks import Field, Holder, Mark, Restored
 from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.documents.selection import Selection
 from holdfast._shared.rollouts import Outcome
@@ -98,14 +99,32 @@ class Change:
         given = {each.path for each in draft.fields}
         exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
         marks.store_fields(mark, exceptions + draft.fields)
+        if fallbacks := self._fallbacks(document, draft.fields):
+            mark.fallbacks = patches.dumps([*fallbacks.items()])
         document.patch("desired", draft.desired, replace=True, again=draft.again)
         marks.add(document, mark)
+
+    def _fallbacks(self, document: Document, fields: list[Field]) -> dict[Path, Any]:
+        """A delta carries no deletion, so an undo needs a value also where `desired` has none of its own."""
+        reported, found = document.values("reported"), {}
+        for path, _, predecessor, _ in fields:
+            if predecessor is not None:
+                if marks.has_fallback(document, path, predecessor):
+                    found[path] = predecessor
+            elif (value := patches.at(reported, path)) is not None and not self._is_reported(reported, path):
+                found[path] = value
+        return _trusted(document, found)
 
     # ---- taking back ----
 
     def restored(self, document: Document, mark: Mark) -> layers.Remainder:
         """The document without this rollout."""
-        remainder = layers.without(document, mark)
+        if mark.HasField("fetched_ms") and (fallbacks := _trusted(document, marks.fallbacks_of(mark))):
+            with suppress(InvalidError):  # the device then keeps the rollout's value, and its verdict says so
+                return self._checked(document, layers.without(document, mark, fallbacks))
+        return self._checked(document, layers.without(document, mark, {}))
+
+    def _checked(self, document: Document, remainder: layers.Remainder) -> layers.Remainder:
         _check_limits(remainder.desired)
         if self._rules and self._is_valid(document.values("desired")):  # else the schema is newer than both
             schema.check(self._rules, remainder.desired)
@@ -127,6 +146,8 @@ class Change:
         held, before = layers.held_paths(document, mark), document.values("desired")
         desired, later = self.restored(document, mark)
         reported, kept = document.values("reported"), []
+        has_it = not mark.withdrawn and (mark.unchanged or mark.HasField("fetched_ms"))
+        restored = self._to_confirm(mark, held, desired) if has_it else []
         for field in marks.fields_of(mark):
             if field.holder != Holder.ROLLOUT:
                 kept.append(field)
@@ -134,11 +155,33 @@ class Change:
                 kept.append(Field(field.path, field.depth, None, Holder.LATER_ROLLOUT))
             elif _is_hidden(path := field.path[: field.depth], before, desired, reported):
                 kept.append(Field(path, field.depth, None, Holder.UNCONFIRMED))
+        for path, value, _ in restored:  # the report is from before the rollout, or has no such field
+            is_shown = patches.agrees(self.values.get(path), patches.at(reported, path))
+            if (value is None and not is_shown) or (
+                value is not None and _is_reported(reported, path, value)
+            ):
+                unconfirmed = Field(path, len(path), None, Holder.UNCONFIRMED)
+                kept += [] if unconfirmed in kept else [unconfirmed]
+        if restored:
+            mark.restored = patches.dumps(restored)
+            mark.restored_ms = document.now_ms - document.record.created_ms
         document.patch("desired", desired, replace=True)
         for each, fields in [*later, (mark, kept)]:
             marks.store_fields(each, fields)
         mark.step, mark.withdrawn = step, True
         mark.ClearField("fetched_ms")
+        mark.ClearField("fallbacks")
+
+    def _to_confirm(self, mark: Mark, held: list[Path], desired: Json) -> list[Restored]:
+        """desired: without the rollout."""
+        fallbacks, found = marks.fallbacks_of(mark), {}
+        for field in marks.fields_of(mark):
+            path = field.path if field.predecessor is None else field.path[: field.depth]
+            value = patches.at(desired, path)
+            is_same = path == field.path and patches.is_identical(value, self.values.get(path))
+            if field.path in held and not is_same and not (mark.unchanged and value is None):
+                found[path] = Restored(path, value, value is not None and path in fallbacks)
+        return [*found.values()]
 
     # ---- judging ----
 
@@ -146,7 +189,7 @@ class Change:
         """For a device that was given the change."""
         held = layers.held_paths(document, mark)
         if not held:
-            return _lost(mark)
+            return self._reverting(document, mark) or _lost(mark)
         if mark.unchanged:
             return Verdict(Outcome.UNCHANGED)
         if not mark.HasField("fetched_ms"):
@@ -155,10 +198,44 @@ class Change:
         wrong = [path for path in held if not self._is_reported(reported, path)]
         agreed_ms = 0 if wrong else self._reported_since(document, held)
         if not wrong and (mark.answered or agreed_ms >= fetched_ms):
-            return self._soaking(document, max(agreed_ms, fetched_ms))
+            verdict = self._soaking(document, max(agreed_ms, fetched_ms))
+            return (verdict.outcome is Outcome.SUCCEEDED and self._undeleted(mark, held, reported)) or verdict
         if document.now_ms < fetched_ms + self.plan.deadline_ms:
             return Verdict(Outcome.TRYING)
         return _failure(reported, wrong if mark.answered else [])
+
+    def _undeleted(self, mark: Mark, held: list[Path], reported: Json) -> Verdict | None:
+        """If the device still reports a value that the rollout has deleted."""
+        for path, depth, predecessor, _ in marks.fields_of(mark):
+            is_deleted = path in held and self.values[path] is None and depth == len(path)
+            if is_deleted and predecessor is not None and _is_reported(reported, path, predecessor):
+                return Verdict(Outcome.KEPT, _report_text(reported, path))
+        return None
+
+    def _reverting(self, document: Document, mark: Mark) -> Verdict | None:
+        """If the device may still run a value that was taken back."""
+        desired, reported = document.values("desired"), document.values("reported")
+        unconfirmed = marks.paths_of(mark, Holder.UNCONFIRMED)
+        for path, value, _ in marks.restored_of(mark):
+            actual, own, present = (
+                patches.at(reported, path),
+                self.values.get(path),
+                patches.at(desired, path),
+            )
+            if present is not None and patches.is_identical(present, own):  # it was set again since
+                return Verdict(Outcome.OVERRIDDEN, f"set again after the undo: {patches.where(path)}")
+            wanted = [each for each in (present, value) if each is not None]
+            if path in unconfirmed:
+                detail = f"it has not reported {patches.where(path)} since the undo"
+            elif wanted and not any(patches.agrees(each, actual) for each in wanted):
+                detail = _report_text(reported, path)
+            elif not wanted and actual is not None and patches.agrees(own, actual):
+                detail = f"{_report_text(reported, path)}, and no earlier value can be restored: set one"
+            else:
+                continue
+            is_due = document.now_ms >= document.record.created_ms + mark.restored_ms + self.plan.deadline_ms
+            return Verdict(Outcome.KEPT if is_due else Outcome.REVERTING, detail)
+        return None
 
     def _soaking(self, document: Document, since_ms: int) -> Verdict:
         soaked_ms = since_ms + self.plan.soak_ms
@@ -172,8 +249,7 @@ class Change:
 
     def _is_reported(self, reported: Json, path: Path) -> bool:
         """A deleted setting may stay in the report, as for the delta."""
-        wanted = self.values[path]
-        return wanted is None or patches.agrees(wanted, patches.at(reported, path))
+        return self.values[path] is None or _is_reported(reported, path, self.values[path])
 
     def _reported_since(self, document: Document, paths: list[Path]) -> int:
         stamps = document.section("reported").stamps()
@@ -183,12 +259,29 @@ class Change:
         return max(times_ms, default=0)
 
 
+def _trusted(document: Document, fallbacks: dict[Path, Any]) -> dict[Path, Any]:
+    """Without those that may be the value of another rollout, which was taken back."""
+    doubted: list[Path] = []
+    for mark in document.record.marks[:] if fallbacks else ():
+        doubted += [each.path for each in marks.restored_of(mark) if each.value is None]
+        doubted += marks.paths_of(mark, Holder.LATER_ROLLOUT)
+    return {path: it for path, it in fallbacks.items() if not any(marks.overlap(path, at) for at in doubted)}
+
+
 def _failure(reported: Json, wrong: list[Path]) -> Verdict:
     if not wrong:
         return Verdict(Outcome.FAILED, "it has been silent since it fetched the change")
-    actual = patches.at(reported, wrong[0])
+    return Verdict(Outcome.FAILED, _report_text(reported, wrong[0]))
+
+
+def _is_reported(reported: Json, path: Path, value: Any) -> bool:
+    return patches.agrees(value, patches.at(reported, path))
+
+
+def _report_text(reported: Json, path: Path) -> str:
+    actual = patches.at(reported, path)
     said = "nothing" if actual is None else patches.printable(patches.dumps(actual)[:DETAIL_CHARS_MAX])
-    return Verdict(Outcome.FAILED, f"it reports {said} for {patches.where(wrong[0])}")
+    return f"it reports {said} for {patches.where(path)}"
 
 
 def _lost(mark: Mark) -> Verdict:

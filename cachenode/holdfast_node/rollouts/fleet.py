@@ -114,8 +114,9 @@ class Fleet:
             return change.judge(document, mark)
         if mark is not None and mark.HasField("given_ms") and not self._is_active:
             return change.judge(document, mark)
-        if not change.selects(document):
-            return None
+        if not change.selects(document):  # it may have left a standing rollout
+            verdict = change.judge(document, mark) if mark is not None and mark.restored else None
+            return verdict if verdict and verdict.outcome in (Outcome.REVERTING, Outcome.KEPT) else None
         if self._is_active and change.may_refuse(document) and not (await self.draft(document)).fields:
             return Verdict(Outcome.OVERRIDDEN, "it has values of its own")
         return Verdict(Outcome.WAITING)

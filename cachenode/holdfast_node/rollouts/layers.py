@@ -1,6 +1,7 @@
 """The rollouts of a document as layers over its desired section: who holds a field, and what lies below.
 
-Invariant: after any undos, in any order, the section is as if those rollouts had never run.
+Invariant: after any undos, in any order, the section is as if those rollouts had never run. But where it
+had no value, a device that has fetched the rollout's gets what it reported before.
 """
 
 from __future__ import annotations
@@ -43,14 +44,20 @@ def held_paths(document: Document, mark: Mark) -> list[Path]:
     return [path for path in marks.paths_of(mark) if not any(marks.overlap(path, it) for it in covered)]
 
 
-def without(document: Document, mark: Mark) -> Remainder:
-    """Lifts the later layers and this one, and then lays the later ones again."""
+def without(document: Document, mark: Mark, fallbacks: dict[Path, Any]) -> Remainder:
+    """Lifts the later layers and this one, and then lays the later ones again.
+
+    fallbacks: for those of its fields that have no predecessor.
+    """
     desired, lifted = document.values("desired"), []
     for layer in [*reversed(_later(document, mark)), mark]:
         lifted.append((layer, {path: patches.at(desired, path) for path in marks.paths_of(layer)}))
         for field in marks.fields_of(layer):
             if field.holder == Holder.ROLLOUT:
                 _restore(desired, field)
+    for field in marks.fields_of(mark):
+        if field.holder == Holder.ROLLOUT and field.predecessor is None and field.path in fallbacks:
+            _assign(desired, field.path, fallbacks[field.path])
     later = []
     for layer, given in reversed(lifted[:-1]):
         fields = marks.fields_of(layer)
@@ -66,7 +73,7 @@ def takes_default(document: Document, field: Field) -> bool:
         for each in marks.fields_of(mark):
             if each.holder in (Holder.ROLLOUT, Holder.HAND) and marks.overlap(each.path, field.path):
                 return each.holder == Holder.ROLLOUT and mark.standing
-    return field.predecessor is None
+    return field.predecessor is None or marks.has_fallback(document, field.path, field.predecessor)
 
 
 def _later(document: Document, mark: Mark) -> list[Mark]:

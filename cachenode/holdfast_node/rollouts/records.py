@@ -299,6 +299,9 @@ def awaited(found: pb.Rollout) -> str:
     """What must happen before the rollout goes on. Empty: it has ended, or was not started."""
     if found.state == "running":
         return _awaited_in_stage(found)
+    if found.state == "undoing" and (count := found.counts.get("reverting", 0)):
+        limit = span_text(found.plan.deadline_ms)
+        return f"{count_text(count, 'device')} to report the earlier values within {limit}"
     return {
         "paused": f"`holdfast rollout resume {found.name} -n {found.namespace}`",
         "standing": "devices that join or leave the group",
@@ -309,7 +312,7 @@ def awaited(found: pb.Rollout) -> str:
 
 def _awaited_in_stage(found: pb.Rollout) -> str:
     counts, plan = Counter(dict(found.counts)), found.plan
-    written = sum(counts[each] for each in ("pending", "trying", "succeeded", "failed", "overridden"))
+    written = sum(counts[each] for each in ("pending", "trying", "succeeded", "failed", "kept", "overridden"))
     parts = []
     if unwritten := max(0, min(counts["waiting"], found.limit - written)):
         parts.append(f"the worker to write {count_text(unwritten, 'device')}")

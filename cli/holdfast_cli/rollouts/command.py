@@ -72,7 +72,11 @@ def _in_namespace(function: Any) -> Any:
     return cluster_options(namespace_option(function))
 
 
-_wait = click.option("--wait", is_flag=True, help="Return when it has ended. Exit code 1: it was aborted.")
+_wait = click.option(
+    "--wait",
+    is_flag=True,
+    help="Return when it has ended. Exit code 1: it was aborted, or devices keep a deleted value.",
+)
 
 
 @click.argument("name")
@@ -204,8 +208,9 @@ def abort(options: Options, name: str, namespace: str) -> None:
 @click.argument("name")
 @_in_namespace
 def undo(options: Options, name: str, namespace: str) -> None:
-    """Ends a rollout, and gives each device its earlier values.
+    """Ends a rollout, gives each device its earlier values, and waits for their reports until the deadline.
 
-    Fields that were set since then stay, and are listed. Exit code 1: the schema refuses some earlier values.
+    Fields that were set since then stay, and are listed. Exit code 1: some devices may still run the
+    rollout's values, or the schema refuses their earlier ones. They are listed too.
     """
     _change(options, namespace, name, "undo")

@@ -21,7 +21,7 @@ from holdfast_cli.rollouts import showing, typos
 
 if TYPE_CHECKING:
     from holdfast import Client
-    from holdfast.rollouts import Rollout
+    from holdfast.rollouts import Rollout, RolloutDevice
 
 POLL_S: Final = 0.25
 NOTE_S: Final = 5.0
@@ -31,6 +31,7 @@ WORKER_S: Final = 10.0
 STUCK_S: Final = 60.0
 """A command gives up after so long without a working job. The rollout stays."""
 KEPT_ROWS_MAX: Final = 20
+_NOT_RESTORED: Final = ("overridden", "refused", "kept", "reverting")
 _COLUMNS: Columns[Rollout] = {
     "NAME": "name",
     "STATE": "state",
@@ -49,13 +50,16 @@ async def start(
         options.note_cluster()
         await typos.warn(client.devices, patch, selection, settings["devices"])
         found = await client.rollouts.start(name, patch, **selection, **settings)
+        kept: list[RolloutDevice] = []
         if not found.total:
             note("no device matches yet")
         if found.state != "planned":
             with _after(f"rollout {name} has started"):
                 found = await (_settled if waits else _taken)(client, name)
+                kept = await _devices_of(client, found, ["kept"]) if waits else []
     showing.print_rollout(options, found)
-    _check_not_aborted(found, waits=waits)
+    _print_some(options, found, "deleted, but still reported", kept)
+    _check_success(found, waits=waits)
 
 
 async def list_rollouts(options: Options, namespace: str) -> None:
@@ -77,7 +81,7 @@ async def show(options: Options, namespace: str, name: str, outcomes: Sequence[s
         showing.print_devices(options, devices, f"no device is {' or '.join(outcomes)}")
     else:
         showing.print_rollout(options, found)
-    _check_not_aborted(found, waits=waits)
+    _check_success(found, waits=waits)
 
 
 async def change(options: Options, namespace: str, name: str, action: str) -> None:
@@ -89,20 +93,34 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
         with _after(f"the {action} is stored"):
             if action != "pause":
                 found = await (_taken if action == "resume" else _settled)(client, name)
-            if found.state == "undone" and (found.counts["overridden"] or found.counts["refused"]):
-                kept = [each async for each in client.rollouts.devices(name, ("overridden", "refused"))]
+            if found.state == "undone":
+                kept = await _devices_of(client, found, _NOT_RESTORED)
     more = {"kept": [each._asdict() for each in kept]} if action == "undo" else {}
     showing.print_rollout(options, found, more)
-    if kept and not options.is_json:
-        click.echo(f"\nnot restored on {count_text(len(kept), 'device')}:")
-        showing.print_devices(options, kept[:KEPT_ROWS_MAX])
-        if len(kept) > KEPT_ROWS_MAX:
-            note(
-                f"all: `holdfast rollout status {name} --devices overridden --devices refused -n {namespace}`"
-            )
+    _print_some(options, found, "not restored", kept)
     if refused := sum(each.outcome == "refused" for each in kept):
         advice = "change the schema, and undo it again"
         raise CommandError(f"the earlier values of {count_text(refused, 'device')} are refused: {advice}")
+    if left := sum(each.outcome in ("kept", "reverting") for each in kept):
+        raise CommandError(
+            f"{count_text(left, 'device')} may still run the values of rollout {name}. One that is offline is"
+            f" restored when it returns: see `holdfast rollout status {name} --devices kept -n {namespace}`"
+        )
+
+
+async def _devices_of(client: Client, found: Rollout, outcomes: Sequence[str]) -> list[RolloutDevice]:
+    if not any(found.counts[each] for each in outcomes):
+        return []
+    return [each async for each in client.rollouts.devices(found.name, outcomes)]
+
+
+def _print_some(options: Options, found: Rollout, what: str, devices: Sequence[RolloutDevice]) -> None:
+    if devices and not options.is_json:
+        click.echo(f"\n{what} on {count_text(len(devices), 'device')}:")
+        showing.print_devices(options, devices[:KEPT_ROWS_MAX])
+        if len(devices) > KEPT_ROWS_MAX:
+            chosen = " ".join(f"--devices {each}" for each in sorted({it.outcome for it in devices}))
+            note(f"all: `holdfast rollout status {found.name} {chosen} -n {found.namespace}`")
 
 
 @contextmanager
@@ -153,8 +171,13 @@ async def _settled(client: Client, name: str) -> Rollout:
         await asyncio.sleep(POLL_S)
 
 
-def _check_not_aborted(found: Rollout, *, waits: bool) -> None:
+def _check_success(found: Rollout, *, waits: bool) -> None:
     if waits and found.state in {"aborted", "undone"}:
         raise CommandError(
             f"rollout {found.name} was {found.state}" + (f": {found.reason}" if found.reason else "")
+        )
+    if waits and found.state == "done" and (count := found.counts["kept"]):
+        raise CommandError(
+            f"rollout {found.name} is done, but {count_text(count, 'device')} still reported a deleted value."
+            " MQTT tells devices of no deletion: roll out the value that they are to run"
         )

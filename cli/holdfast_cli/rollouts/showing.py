@@ -25,7 +25,7 @@ def print_rollout(options: Options, found: Rollout, more: dict[str, Any] | None 
         print_json(dataclasses.asdict(found) | (more or {}))
         return
     is_planned, counts, where = found.state == "planned", found.counts, f"{found.name} -n {found.namespace}"
-    unhappy = " ".join(f"--devices {outcome}" for outcome in ("failed", "refused") if counts[outcome])
+    unhappy = " ".join(f"--devices {outcome}" for outcome in ("failed", "refused", "kept") if counts[outcome])
     lines = {
         "rollout": found.name + ("" if is_planned else f", started {time_text(found.created_ms)}"),
         "state": "planned (dry run: nothing was changed)" if is_planned else found.state,

@@ -47,6 +47,8 @@ type DeviceRecord struct {
 	SequenceMs int64  `protobuf:"zigzag64,12,opt,name=sequence_ms,json=sequenceMs,proto3" json:"sequence_ms,omitempty"`
 	// The version that it took from an import or from a deleted document. 0: it started at 1.
 	FirstVersion uint32 `protobuf:"varint,13,opt,name=first_version,json=firstVersion,proto3" json:"first_version,omitempty"`
+	// See DeviceDocument.
+	HiddenVersions uint32 `protobuf:"varint,14,opt,name=hidden_versions,json=hiddenVersions,proto3" json:"hidden_versions,omitempty"`
 	// Oldest first.
 	Marks         []*DeviceRecord_Mark `protobuf:"bytes,15,rep,name=marks,proto3" json:"marks,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -163,6 +165,13 @@ func (x *DeviceRecord) GetSequenceMs() int64 {
 func (x *DeviceRecord) GetFirstVersion() uint32 {
 	if x != nil {
 		return x.FirstVersion
+	}
+	return 0
+}
+
+func (x *DeviceRecord) GetHiddenVersions() uint32 {
+	if x != nil {
+		return x.HiddenVersions
 	}
 	return 0
 }
@@ -425,7 +434,12 @@ type DeviceRecord_Mark struct {
 	// The device was heard after it had fetched the values.
 	Answered bool `protobuf:"varint,10,opt,name=answered,proto3" json:"answered,omitempty"`
 	// For so long after `fetched_ms`, each contact is written.
-	ListenMs      uint64 `protobuf:"varint,11,opt,name=listen_ms,json=listenMs,proto3" json:"listen_ms,omitempty"`
+	ListenMs uint64 `protobuf:"varint,11,opt,name=listen_ms,json=listenMs,proto3" json:"listen_ms,omitempty"`
+	// A JSON array with [path, value] for each field that `desired` lacked: what the device reported before.
+	Fallbacks string `protobuf:"bytes,12,opt,name=fallbacks,proto3" json:"fallbacks,omitempty"`
+	// A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it.
+	Restored      string `protobuf:"bytes,13,opt,name=restored,proto3" json:"restored,omitempty"`
+	RestoredMs    int64  `protobuf:"zigzag64,14,opt,name=restored_ms,json=restoredMs,proto3" json:"restored_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -537,11 +551,33 @@ func (x *DeviceRecord_Mark) GetListenMs() uint64 {
 	return 0
 }
 
+func (x *DeviceRecord_Mark) GetFallbacks() string {
+	if x != nil {
+		return x.Fallbacks
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Mark) GetRestored() string {
+	if x != nil {
+		return x.Restored
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Mark) GetRestoredMs() int64 {
+	if x != nil {
+		return x.RestoredMs
+	}
+	return 0
+}
+
 var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xae\t\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xb2\n" +
+	"\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -557,7 +593,8 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\bsequence\x18\v \x01(\x04R\bsequence\x12\x1f\n" +
 	"\vsequence_ms\x18\f \x01(\x12R\n" +
 	"sequenceMs\x12#\n" +
-	"\rfirst_version\x18\r \x01(\rR\ffirstVersion\x124\n" +
+	"\rfirst_version\x18\r \x01(\rR\ffirstVersion\x12'\n" +
+	"\x0fhidden_versions\x18\x0e \x01(\rR\x0ehiddenVersions\x124\n" +
 	"\x05marks\x18\x0f \x03(\v2\x1e.holdfast.v1.DeviceRecord.MarkR\x05marks\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
@@ -571,7 +608,7 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\acontent\x18\x02 \x01(\aR\acontent\x12\x16\n" +
 	"\x06answer\x18\x03 \x01(\x04R\x06answer\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x12R\x06timeMs\x12\x18\n" +
-	"\acreated\x18\x05 \x01(\bR\acreated\x1a\xc7\x02\n" +
+	"\acreated\x18\x05 \x01(\bR\acreated\x1a\xa2\x03\n" +
 	"\x04Mark\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -585,7 +622,11 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"fetched_ms\x18\t \x01(\x12H\x01R\tfetchedMs\x88\x01\x01\x12\x1a\n" +
 	"\banswered\x18\n" +
 	" \x01(\bR\banswered\x12\x1b\n" +
-	"\tlisten_ms\x18\v \x01(\x04R\blistenMsB\v\n" +
+	"\tlisten_ms\x18\v \x01(\x04R\blistenMs\x12\x1c\n" +
+	"\tfallbacks\x18\f \x01(\tR\tfallbacks\x12\x1a\n" +
+	"\brestored\x18\r \x01(\tR\brestored\x12\x1f\n" +
+	"\vrestored_ms\x18\x0e \x01(\x12R\n" +
+	"restoredMsB\v\n" +
 	"\t_given_msB\r\n" +
 	"\v_fetched_msB\v\n" +
 	"\t_heard_msJ\x04\b\a\x10\b\"p\n" +

@@ -177,6 +177,11 @@ type DevicesUpdateRequest struct {
 	Sequence uint64 `protobuf:"varint,14,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Answer with `previous` and `current`.
 	WithDocuments bool `protobuf:"varint,15,opt,name=with_documents,json=withDocuments,proto3" json:"with_documents,omitempty"`
+	// The device has sent `desired`. If it deletes or repeats a value that it has fetched, it only acknowledges that, so
+	// rollouts keep the field.
+	FromDevice bool `protobuf:"varint,16,opt,name=from_device,json=fromDevice,proto3" json:"from_device,omitempty"`
+	// The report is no sign of life, as it may be a last will. It does not count for `heard_ms` or as a rollout's answer.
+	Unheard       bool `protobuf:"varint,17,opt,name=unheard,proto3" json:"unheard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -312,6 +317,20 @@ func (x *DevicesUpdateRequest) GetSequence() uint64 {
 func (x *DevicesUpdateRequest) GetWithDocuments() bool {
 	if x != nil {
 		return x.WithDocuments
+	}
+	return false
+}
+
+func (x *DevicesUpdateRequest) GetFromDevice() bool {
+	if x != nil {
+		return x.FromDevice
+	}
+	return false
+}
+
+func (x *DevicesUpdateRequest) GetUnheard() bool {
+	if x != nil {
+		return x.Unheard
 	}
 	return false
 }
@@ -1010,6 +1029,8 @@ type DeviceDocument struct {
 	// goes on for 48 hours after a deletion. It leaps after a restore, a recovery, a promotion or a copy; a listing shows
 	// a rising one until the next call for the device. 0: the cluster is below feature level 4.
 	Version uint32 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
+	// How many of its versions have changed only labels. MQTT devices see `version` without these.
+	HiddenVersions uint32 `protobuf:"varint,9,opt,name=hidden_versions,json=hiddenVersions,proto3" json:"hidden_versions,omitempty"`
 	// A rollout waits for the device to fetch its settings.
 	Unfetched bool `protobuf:"varint,15,opt,name=unfetched,proto3" json:"unfetched,omitempty"`
 	// By JSON Pointer into `desired`: the rollout that has set or deleted the field, and whose undo would change it. An
@@ -1101,6 +1122,13 @@ func (x *DeviceDocument) GetHeardMs() uint64 {
 func (x *DeviceDocument) GetVersion() uint32 {
 	if x != nil {
 		return x.Version
+	}
+	return 0
+}
+
+func (x *DeviceDocument) GetHiddenVersions() uint32 {
+	if x != nil {
+		return x.HiddenVersions
 	}
 	return 0
 }
@@ -2836,7 +2864,7 @@ var File_holdfast_v1_devices_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xfe\x03\n" +
+	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xb9\x04\n" +
 	"\x14DevicesUpdateRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x18\n" +
@@ -2856,7 +2884,10 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x06resend\x18\f \x01(\bR\x06resend\x12#\n" +
 	"\rreplace_paths\x18\r \x03(\tR\freplacePaths\x12\x1a\n" +
 	"\bsequence\x18\x0e \x01(\x04R\bsequence\x12%\n" +
-	"\x0ewith_documents\x18\x0f \x01(\bR\rwithDocumentsB\x0e\n" +
+	"\x0ewith_documents\x18\x0f \x01(\bR\rwithDocuments\x12\x1f\n" +
+	"\vfrom_device\x18\x10 \x01(\bR\n" +
+	"fromDevice\x12\x18\n" +
+	"\aunheard\x18\x11 \x01(\bR\aunheardB\x0e\n" +
 	"\f_if_revisionB\r\n" +
 	"\v_if_version\"\xa9\x02\n" +
 	"\x15DevicesUpdateResponse\x12\x1a\n" +
@@ -2915,7 +2946,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x05fetch\x18\x0f \x01(\bR\x05fetch\"d\n" +
 	"\x12DevicesGetResponse\x127\n" +
 	"\bdocument\x18\x01 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bdocument\x12\x15\n" +
-	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\"\xd6\x03\n" +
+	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\"\xff\x03\n" +
 	"\x0eDeviceDocument\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x124\n" +
 	"\adesired\x18\x02 \x01(\v2\x1a.holdfast.v1.DeviceSectionR\adesired\x126\n" +
@@ -2925,7 +2956,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x04R\tcreatedMs\x12\x19\n" +
 	"\bheard_ms\x18\a \x01(\x04R\aheardMs\x12\x18\n" +
-	"\aversion\x18\b \x01(\rR\aversion\x12\x1c\n" +
+	"\aversion\x18\b \x01(\rR\aversion\x12'\n" +
+	"\x0fhidden_versions\x18\t \x01(\rR\x0ehiddenVersions\x12\x1c\n" +
 	"\tunfetched\x18\x0f \x01(\bR\tunfetched\x12E\n" +
 	"\brollouts\x18\x10 \x03(\v2).holdfast.v1.DeviceDocument.RolloutsEntryR\brollouts\x1a;\n" +
 	"\rRolloutsEntry\x12\x10\n" +

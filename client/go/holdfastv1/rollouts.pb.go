@@ -32,7 +32,8 @@ const (
 	RolloutsChangeRequest_ACTION_RESUME RolloutsChangeRequest_Action = 2
 	// Ends it, and takes the change back from the devices that have not fetched it.
 	RolloutsChangeRequest_ACTION_ABORT RolloutsChangeRequest_Action = 3
-	// Ends it, and restores the earlier value of each field that is still the rollout's.
+	// Ends it, and restores the earlier value of each field that is still the rollout's; if `desired` had none, what the
+	// device reported before. It is undone when no device is `reverting`. Check the counts of `kept` and `refused` then.
 	RolloutsChangeRequest_ACTION_UNDO RolloutsChangeRequest_Action = 4
 )
 
@@ -409,10 +410,12 @@ type RolloutDevice struct {
 	// unchanged   it reported the values before
 	// overridden  its fields were set by hand, or by another rollout
 	// refused     the schema, a limit or a running rollout does not allow the write
-	// undone      it has its earlier values again
+	// reverting   the change is taken back, and it has not reported its earlier values yet
+	// undone      it reports its earlier values again, or has never fetched the change
+	// kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
 	// left        it no longer matches a standing rollout, which is about to take its values back
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// For people: why it has failed, was refused or is overridden.
+	// For people: why it has failed, was refused, is overridden or keeps a value.
 	Detail        string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -41,7 +41,9 @@ class Outcome(StrEnum):
     UNCHANGED = "unchanged"
     OVERRIDDEN = "overridden"
     REFUSED = "refused"
+    REVERTING = "reverting"
     UNDONE = "undone"
+    KEPT = "kept"
     LEFT = "left"
 
 

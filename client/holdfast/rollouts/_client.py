@@ -139,7 +139,8 @@ class Rollouts:
     async def undo(self, name: str, *, timeout_s: float | None = None) -> Rollout:
         """Ends it, and gives each device its earlier values. `wait` tells when.
 
-        Fields that were set since then stay: see `devices(name, ["overridden", "refused"])`.
+        Fields that were set since then stay: see `devices(name, ["overridden", "refused"])`. It is undone
+        when the devices have reported their earlier values, or at the deadline: then they count as `kept`.
         """
         return await self._change(name, _Change.ACTION_UNDO, timeout_s)
 

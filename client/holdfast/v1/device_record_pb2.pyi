@@ -122,6 +122,9 @@ class DeviceRecord(_message.Message):
         FETCHED_MS_FIELD_NUMBER: _builtins.int
         ANSWERED_FIELD_NUMBER: _builtins.int
         LISTEN_MS_FIELD_NUMBER: _builtins.int
+        FALLBACKS_FIELD_NUMBER: _builtins.int
+        RESTORED_FIELD_NUMBER: _builtins.int
+        RESTORED_MS_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         """A hash of the job's id."""
         name: _builtins.str
@@ -140,6 +143,11 @@ class DeviceRecord(_message.Message):
         """The device was heard after it had fetched the values."""
         listen_ms: _builtins.int
         """For so long after `fetched_ms`, each contact is written."""
+        fallbacks: _builtins.str
+        """A JSON array with [path, value] for each field that `desired` lacked: what the device reported before."""
+        restored: _builtins.str
+        """A JSON array with [path, value, is_fallback] for each field that was taken back after the device had fetched it."""
+        restored_ms: _builtins.int
         def __init__(
             self,
             *,
@@ -154,10 +162,13 @@ class DeviceRecord(_message.Message):
             fetched_ms: _builtins.int | None = ...,
             answered: _builtins.bool = ...,
             listen_ms: _builtins.int = ...,
+            fallbacks: _builtins.str = ...,
+            restored: _builtins.str = ...,
+            restored_ms: _builtins.int = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "fetched_ms", b"fetched_ms", "given_ms", b"given_ms"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "standing", b"standing", "step", b"step", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms", "_given_ms", b"_given_ms", "answered", b"answered", "fallbacks", b"fallbacks", "fetched_ms", b"fetched_ms", "fields", b"fields", "given_ms", b"given_ms", "id", b"id", "listen_ms", b"listen_ms", "name", b"name", "restored", b"restored", "restored_ms", b"restored_ms", "standing", b"standing", "step", b"step", "unchanged", b"unchanged", "withdrawn", b"withdrawn"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         _WhichOneofReturnType__fetched_ms: _TypeAlias = _typing.Literal["fetched_ms"]  # noqa: Y015
         _WhichOneofArgType__fetched_ms: _TypeAlias = _typing.Literal["_fetched_ms", b"_fetched_ms"]  # noqa: Y015
@@ -180,6 +191,7 @@ class DeviceRecord(_message.Message):
     SEQUENCE_FIELD_NUMBER: _builtins.int
     SEQUENCE_MS_FIELD_NUMBER: _builtins.int
     FIRST_VERSION_FIELD_NUMBER: _builtins.int
+    HIDDEN_VERSIONS_FIELD_NUMBER: _builtins.int
     MARKS_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
@@ -196,6 +208,8 @@ class DeviceRecord(_message.Message):
     sequence_ms: _builtins.int
     first_version: _builtins.int
     """The version that it took from an import or from a deleted document. 0: it started at 1."""
+    hidden_versions: _builtins.int
+    """See DeviceDocument."""
     @_builtins.property
     def desired(self) -> Global___DeviceRecord.Section: ...
     @_builtins.property
@@ -225,11 +239,12 @@ class DeviceRecord(_message.Message):
         sequence: _builtins.int = ...,
         sequence_ms: _builtins.int = ...,
         first_version: _builtins.int = ...,
+        hidden_versions: _builtins.int = ...,
         marks: _abc.Iterable[Global___DeviceRecord.Mark] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015

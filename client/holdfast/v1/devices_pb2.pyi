@@ -38,6 +38,8 @@ class DevicesUpdateRequest(_message.Message):
     REPLACE_PATHS_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
     WITH_DOCUMENTS_FIELD_NUMBER: _builtins.int
+    FROM_DEVICE_FIELD_NUMBER: _builtins.int
+    UNHEARD_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     desired: _builtins.str
@@ -75,6 +77,14 @@ class DevicesUpdateRequest(_message.Message):
     """
     with_documents: _builtins.bool
     """Answer with `previous` and `current`."""
+    from_device: _builtins.bool
+    """For gateways. Nodes of 0.3.0 ignore these.
+
+    The device has sent `desired`. If it deletes or repeats a value that it has fetched, it only acknowledges that, so
+    rollouts keep the field.
+    """
+    unheard: _builtins.bool
+    """The report is no sign of life, as it may be a last will. It does not count for `heard_ms` or as a rollout's answer."""
     @_builtins.property
     def replace_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Inner objects of the patches that replace the stored ones instead of being merged, such as "desired/net/wifi": a
@@ -99,10 +109,12 @@ class DevicesUpdateRequest(_message.Message):
         replace_paths: _abc.Iterable[_builtins.str] | None = ...,
         sequence: _builtins.int = ...,
         with_documents: _builtins.bool = ...,
+        from_device: _builtins.bool = ...,
+        unheard: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "waited_ms", b"waited_ms", "with_documents", b"with_documents"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -482,6 +494,7 @@ class DeviceDocument(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    HIDDEN_VERSIONS_FIELD_NUMBER: _builtins.int
     UNFETCHED_FIELD_NUMBER: _builtins.int
     ROLLOUTS_FIELD_NUMBER: _builtins.int
     device: _builtins.str
@@ -497,6 +510,8 @@ class DeviceDocument(_message.Message):
     goes on for 48 hours after a deletion. It leaps after a restore, a recovery, a promotion or a copy; a listing shows
     a rising one until the next call for the device. 0: the cluster is below feature level 4.
     """
+    hidden_versions: _builtins.int
+    """How many of its versions have changed only labels. MQTT devices see `version` without these."""
     unfetched: _builtins.bool
     """A rollout waits for the device to fetch its settings."""
     @_builtins.property
@@ -524,12 +539,13 @@ class DeviceDocument(_message.Message):
         created_ms: _builtins.int = ...,
         heard_ms: _builtins.int = ...,
         version: _builtins.int = ...,
+        hidden_versions: _builtins.int = ...,
         unfetched: _builtins.bool = ...,
         rollouts: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["desired", b"desired", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

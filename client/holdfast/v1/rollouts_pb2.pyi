@@ -215,11 +215,13 @@ class RolloutDevice(_message.Message):
     unchanged   it reported the values before
     overridden  its fields were set by hand, or by another rollout
     refused     the schema, a limit or a running rollout does not allow the write
-    undone      it has its earlier values again
+    reverting   the change is taken back, and it has not reported its earlier values yet
+    undone      it reports its earlier values again, or has never fetched the change
+    kept        it may still run a value that was deleted, or that was taken back more than the deadline ago
     left        it no longer matches a standing rollout, which is about to take its values back
     """
     detail: _builtins.str
-    """For people: why it has failed, was refused or is overridden."""
+    """For people: why it has failed, was refused, is overridden or keeps a value."""
     def __init__(
         self,
         *,
@@ -398,7 +400,9 @@ class RolloutsChangeRequest(_message.Message):
         ACTION_ABORT: RolloutsChangeRequest._Action.ValueType  # 3
         """Ends it, and takes the change back from the devices that have not fetched it."""
         ACTION_UNDO: RolloutsChangeRequest._Action.ValueType  # 4
-        """Ends it, and restores the earlier value of each field that is still the rollout's."""
+        """Ends it, and restores the earlier value of each field that is still the rollout's; if `desired` had none, what the
+        device reported before. It is undone when no device is `reverting`. Check the counts of `kept` and `refused` then.
+        """
 
     class Action(_Action, metaclass=_ActionEnumTypeWrapper): ...
     ACTION_UNSPECIFIED: RolloutsChangeRequest.Action.ValueType  # 0
@@ -408,7 +412,9 @@ class RolloutsChangeRequest(_message.Message):
     ACTION_ABORT: RolloutsChangeRequest.Action.ValueType  # 3
     """Ends it, and takes the change back from the devices that have not fetched it."""
     ACTION_UNDO: RolloutsChangeRequest.Action.ValueType  # 4
-    """Ends it, and restores the earlier value of each field that is still the rollout's."""
+    """Ends it, and restores the earlier value of each field that is still the rollout's; if `desired` had none, what the
+    device reported before. It is undone when no device is `reverting`. Check the counts of `kept` and `refused` then.
+    """
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int

@@ -43,7 +43,7 @@ _HAVE_IT: Final = (
     Outcome.PENDING, Outcome.TRYING, Outcome.SUCCEEDED, Outcome.FAILED, Outcome.UNCHANGED, Outcome.OVERRIDDEN,
 )  # fmt: skip
 _WITHDRAW: Final = dict.fromkeys((Outcome.PENDING, Outcome.OVERRIDDEN), Action.WITHDRAW)
-_UNDO: Final = dict.fromkeys(_HAVE_IT, Action.UNDO)
+_UNDO: Final = dict.fromkeys((*_HAVE_IT, Outcome.KEPT), Action.UNDO)
 _FOLLOW_GROUP: Final = {Outcome.WAITING: Action.GIVE, Outcome.LEFT: Action.UNDO}
 
 
@@ -119,8 +119,13 @@ class Rollout:
     async def _end(self, ended: str, actions: Mapping[Outcome, Action]) -> None:
         state = self._state
         await self._count(0, actions)
-        if ended == "undone":
+        while ended == "undone":
             state.counts = _with_refusals(state.counts)
+            if not state.counts.get(Outcome.REVERTING):
+                break
+            await self._save()
+            await asyncio.sleep(self._count_at - self._clock())
+            await self._count(REST_FACTOR, {})
         state.ended, state.generation = ended, self._run.job.generation
         await self._save()
 

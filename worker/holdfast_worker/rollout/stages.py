@@ -3,6 +3,7 @@
 Invariants:
 - `given` never falls and never exceeds `limit`: a device that had the change keeps its place for good.
 - `limit` is the canary, or at most twice the growth for each device that has answered.
+- No stage grows, and the last does not end, while a device that has fetched the change is not judged.
 """
 
 from __future__ import annotations
@@ -95,7 +96,7 @@ class Tally(NamedTuple):
 
     @property
     def judged(self) -> int:
-        return self.counts[Outcome.SUCCEEDED] + self.counts[Outcome.FAILED]
+        return self.counts[Outcome.SUCCEEDED] + self.counts[Outcome.FAILED] + self.counts[Outcome.KEPT]
 
     @property
     def fetched(self) -> int:
@@ -118,6 +119,8 @@ class Tally(NamedTuple):
 
 def decide(state: State, plan: RolloutPlan, settings: Settings, tally: Tally) -> None:
     """Lets the rollout abort, grow, end or wait, by changing its state."""
+    if plan.standing:  # it deletes nothing, so these have left its group
+        del tally.counts[Outcome.KEPT]
     state.given, state.problem = max(state.given, tally.have_it), ""  # a restore may have set it back
     # The first few answers must not decide alone, so they count as a share of the whole canary.
     if _has_failed(state, plan, tally, max(tally.fetched, min(settings.canary, state.given))):
@@ -135,7 +138,7 @@ def _judge_stage(state: State, plan: RolloutPlan, settings: Settings, tally: Tal
         state.ended = "standing"
     elif has_places and not is_last:
         state.search, state.has_searched_again = 0, True
-    elif _has_passed(state, plan, tally, is_last=is_last):
+    elif _has_passed(state, plan, tally, is_last=is_last) and not tally.counts[Outcome.TRYING]:
         _after_stage(state, plan, tally, is_last=is_last)
 
 
@@ -185,7 +188,7 @@ def _is_settled(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool)
     if not state.news_ms or tally.fetched > state.fetched:
         state.news_ms, state.fetched = tally.ended_ms, max(state.fetched, tally.fetched)
     waited_ms = tally.began_ms - (state.enough_ms or state.news_ms)
-    # In a large fleet some device is always trying. Those that were when the wait began answer in this time.
+    # Failures are weighed also while later devices are trying. The earlier ones answer in this time.
     trial_ms = plan.deadline_ms * (1 + plan.heard_again) + plan.soak_ms
     if tally.counts[Outcome.TRYING] and waited_ms < trial_ms:
         return False

@@ -80,7 +80,7 @@ class Document:
         has_leapt: its version follows from its age, so each read gives a higher one until it is written.
     """
 
-    must_be_stored = has_leapt = _is_copy = _has_changed = False
+    must_be_stored = has_leapt = _is_copy = _has_changed = _is_hidden = False
 
     def __init__(
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
@@ -140,11 +140,16 @@ class Document:
         """Raises the version to this one, for a device that has had another document."""
         if version > self.version:
             self.version = self.record.first_version = _wrapped(version)
+            self.record.hidden_versions, self._is_hidden = 0, False
 
-    def _count_change(self) -> None:
-        """All changes of one write make one version."""
+    def _count_change(self, *, is_hidden: bool = False) -> None:
+        """All changes of one write make one version. is_hidden: the device cannot see this one."""
         if not self._has_changed and (self.version or (self._home is not None and self._home.seals)):
             self.version = _wrapped(self.version + 1)
+            if is_hidden:
+                self.record.hidden_versions, self._is_hidden = self.record.hidden_versions + 1, True
+        elif self._is_hidden and not is_hidden:
+            self.record.hidden_versions, self._is_hidden = self.record.hidden_versions - 1, False
         self._has_changed = True
 
     def _foreign(self) -> HoldfastError:
@@ -203,7 +208,7 @@ class Document:
             section = self.section(name)
             has_changed = section.patch(patch, self.now_ms, replace=replace, again=again, times_ms=times_ms)
         if has_changed:
-            self._count_change()
+            self._count_change(is_hidden=name == "labels")
         return has_changed
 
     def values(self, name: str) -> patches.Json:
@@ -236,6 +241,7 @@ class Document:
             created_ms=self._created_ms,
             heard_ms=self.heard_ms,
             version=self.version,
+            hidden_versions=self.record.hidden_versions,
             unfetched=bool(marks.unfetched(self.record)),
         )
         for name in SECTIONS:

@@ -20,9 +20,10 @@ class Edit:
     """The patches of an update, by section, and its options of the same names."""
 
     def __init__(
-        self, given: dict[str, Json], replace: bool, replace_paths: Sequence[str], resend: bool
-    ) -> None:
-        self._given, self._replace, self._resend = given, replace, resend
+        self, given: dict[str, Json], replace: bool, replace_paths: Sequence[str], resend: bool,
+        *, from_device: bool = False,
+    ) -> None:  # fmt: skip
+        self._given, self._replace, self._resend, self._from_device = given, replace, resend, from_device
         if len(replace_paths) > patches.FIELDS_MAX:
             raise invalid(
                 "replace_paths", f"has {len(replace_paths)} paths, at most {patches.FIELDS_MAX} are allowed"
@@ -53,10 +54,20 @@ class Edit:
                 changes.resent = patches.dumps(resent) if resent else ""
             document.patch(name, patch, replace=self._replace, again=again)
             if name == "desired" and document.record.marks:
-                marks.take_over(document, self._set_by_hand(before))
+                self._take_over(document, before)
             if changed := patches.difference(before, after):
                 setattr(changes, name, patches.dumps(changed))
         return changes
+
+    def _take_over(self, document: Document, before: Json) -> None:
+        paths = self._set_by_hand(before)
+        if self._from_device:  # some firmware acknowledges a value by deleting it
+            marks.take_over_unfetched(document, paths)
+            given = patches.fields(self._given["desired"]).items()
+            paths = [
+                at for at, it in given if it is not None and not patches.agrees(patches.at(before, at), it)
+            ]
+        marks.take_over(document, paths)
 
     def _set_by_hand(self, before: Json) -> list[Path]:
         """Not those that a device only echoes. Some firmware confirms a setting in both sections."""

@@ -59,6 +59,19 @@ class Field(NamedTuple):
     holder: int = Holder.ROLLOUT
 
 
+class Restored(NamedTuple):
+    """A field that was taken back from a device that had fetched it.
+
+    Attributes:
+        value: what the device is to run again. None: it is not known.
+        is_fallback: `desired` has it only because the device reported it before the rollout.
+    """
+
+    path: Path
+    value: Any
+    is_fallback: bool
+
+
 def overlap(one: Path, other: Path) -> bool:
     """Whether the paths are equal, or one leads into the other."""
     return one[: len(other)] == other[: len(one)]
@@ -70,6 +83,20 @@ def fields_of(mark: Mark) -> list[Field]:
 
 def store_fields(mark: Mark, fields: list[Field]) -> None:
     mark.fields = patches.dumps([[*each[:3], int(each.holder)] for each in fields]) if fields else ""
+
+
+def fallbacks_of(mark: Mark) -> dict[Path, Any]:
+    return {tuple(path): value for path, value in patches.loads(mark.fallbacks or "[]")}
+
+
+def restored_of(mark: Mark) -> list[Restored]:
+    return [Restored(tuple(path), *rest) for path, *rest in patches.loads(mark.restored or "[]")]
+
+
+def has_fallback(document: Marked, path: Path, value: Any) -> bool:
+    """Whether this desired value is only what an undo has taken from a report."""
+    found = (each for mark in document.record.marks[:] for each in restored_of(mark))
+    return any(it.is_fallback and it.path == path and patches.is_identical(it.value, value) for it in found)
 
 
 def paths_of(mark: Mark, holder: Holder = Holder.ROLLOUT) -> list[Path]:
@@ -102,6 +129,19 @@ def add(document: Marked, new: Mark) -> None:
 def take_over(document: Marked, by_hand: Collection[Path]) -> None:
     """Records that these desired fields are set by hand, whether or not their values change."""
     document.must_be_stored |= _lose(document.record.marks[:], by_hand)
+    for mark in document.record.marks[:]:
+        before = restored_of(mark)
+        after = [
+            each._replace(is_fallback=False) if any(overlap(each.path, path) for path in by_hand) else each
+            for each in before
+        ]
+        if after != before:
+            mark.restored, document.must_be_stored = patches.dumps(after), True
+
+
+def take_over_unfetched(document: Marked, paths: Collection[Path]) -> None:
+    """As `take_over`, from the rollouts whose values the device has not got, and so cannot acknowledge."""
+    document.must_be_stored |= _lose(unfetched(document.record), paths)
 
 
 def _lose(marks: list[Mark], paths: Collection[Path]) -> bool:

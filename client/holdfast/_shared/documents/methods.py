@@ -171,8 +171,10 @@ async def _write(
 
 def _hear(document: Document, request: Any) -> bool:
     """Records a sync or report. Returns whether the contact alone requires a write."""
+    is_sync = type(request) is pb.DevicesSyncRequest
+    if not is_sync and request.unheard:
+        return False
     if document.record.marks:
-        is_sync = type(request) is pb.DevicesSyncRequest
         return document.hear() | marks.note_contact(document, is_sync=is_sync, reported=request.reported)
     return document.hear()
 
@@ -184,7 +186,9 @@ async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUp
     if not store.home.seals and (field := new_field(request)):
         raise unfinished_upgrade(field)
     given = {name: patches.patch_of(text, name) for name, text in texts.items()}
-    edit = Edit(given, request.replace, request.replace_paths, request.resend)
+    edit = Edit(
+        given, request.replace, request.replace_paths, request.resend, from_device=request.from_device
+    )
     rules = await store.schema() if "desired" in given else ""
     response = pb.DevicesUpdateResponse()
 

@@ -61,7 +61,9 @@ const OUTCOME_TONES = {
   unchanged: "2",
   failed: "bad",
   refused: "7",
+  kept: "6",
   trying: "info",
+  reverting: "3",
   pending: "warn",
   overridden: "4",
   undone: "5",
@@ -122,7 +124,7 @@ function Steering({ rollout, onChanged }) {
 export function figuresOf({ counts = {}, limit, total, plan, state }) {
   const count = (...outcomes) => format.sum(outcomes, (outcome) => counts[outcome]);
   // `total` is that of the start. The group of a standing rollout grows and shrinks.
-  const members = count(...Object.keys(counts)) - count("left", "undone");
+  const members = count(...Object.keys(counts)) - count("left", "undone", "reverting", "kept");
   const devices = plan.standing && ["standing", "paused"].includes(state) ? members : format.number(total);
   const isLastStage = format.number(limit) >= format.number(total);
   return {
