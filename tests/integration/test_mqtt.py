@@ -217,7 +217,8 @@ def test_an_undo_reaches_a_device_that_never_reported_the_value(cluster, broker,
         cluster.run("rollout start hung a=1 -n fleet --device hung")
         device.next("update/delta")
         eventually(lambda: not devices.get("hung").unfetched, "the delta counts as fetched")
-        cluster.run("rollout undo hung -n fleet")
+        with cluster.connect(cluster.token, namespace="fleet") as client:
+            client.rollouts.undo("hung")  # the command would wait for the device
         assert device.next("update/delta")["state"] == {"a": 0}
         assert device.ask("get")["state"]["delta"] == devices.get("hung").delta == {"a": 0}
         device.report("1", {"a": 0})

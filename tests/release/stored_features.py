@@ -182,6 +182,7 @@ def start_rollout(client: holdfast.BlockingClient, name: str) -> None:
         client.rollouts.pause(name)
     elif state == "undone":
         client.rollouts.undo(name)
+        follow_rollout(client, name, is_undone=True)
     if state not in ("aborting", "undoing"):
         eventually(lambda: client.rollouts.get(name).state == state, f"{name} is {state}")
 
@@ -190,14 +191,16 @@ def devices_of(rollout: str) -> list[str]:
     return [f"{rollout}-0", f"{rollout}-1"]
 
 
-def follow_rollout(client: holdfast.BlockingClient, name: str) -> None:
-    """Its devices report what is desired, until the rollout is done or standing."""
+def follow_rollout(client: holdfast.BlockingClient, name: str, *, is_undone: bool = False) -> None:
+    """Its devices report what is desired, until the rollout is done or standing, or else undone."""
 
     def has_succeeded() -> bool:
         for device in devices_of(name):
             if delta := client.devices.get(device).delta:
                 client.devices.sync(device, reported=delta)
         rollout = client.rollouts.get(name)
+        if is_undone:
+            return rollout.state == "undone"
         return rollout.is_settled and rollout.counts["succeeded"] == len(devices_of(name))
 
     eventually(has_succeeded, f"{name} has reached its devices")

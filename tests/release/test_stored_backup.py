@@ -97,6 +97,7 @@ class TestRelease030(TestRelease020):
             client.rollouts.resume("tail-running")
             follow_rollout(client, "tail-running")
             client.rollouts.undo("snapshot-done")
+            follow_rollout(client, "snapshot-done", is_undone=True)
 
             assert client.rollouts.wait("snapshot-done").state == "undone"
             assert (levels(client, "tail-running"), levels(client, "snapshot-done")) == ([9, 9], [0, 1])

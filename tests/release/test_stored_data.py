@@ -273,6 +273,8 @@ class TestRelease030(TestRelease020):
                 follow_rollout(client, name)
                 assert (client.rollouts.get(name).state, levels(client, name)) == ("done", [9, 9])
             ends = dict.fromkeys(("snapshot-done", "tail-aborted", "tail-undoing"), "undone")
+            for name in ends:
+                follow_rollout(client, name, is_undone=True)
             for name, state in (ends | {"tail-aborting": "aborted"}).items():
                 assert (client.rollouts.wait(name).state, levels(client, name)) == (state, [0, 1])
             eventually(lambda: client.devices.get("newcomer").desired == {"level": 9}, "it has the default")
@@ -313,6 +315,7 @@ class TestRelease030(TestRelease020):
             client.rollouts.resume("tail-paused")
             follow_rollout(client, "tail-paused")
             client.rollouts.undo("tail-done")
+            follow_rollout(client, "tail-done", is_undone=True)
             assert (client.rollouts.wait("tail-done").state, levels(client, "tail-done")) == (
                 "undone",
                 [0, 1],
