@@ -20,6 +20,7 @@ from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import HoldfastError
 from holdfast.v1.devices_pb2 import DeviceDocument
 
+from holdfast_worker.mqtt.presence import Presence
 from holdfast_worker.mqtt.topics import Settings
 
 LOG_TOPIC: Final = "$SYS/broker/log/N"
@@ -41,8 +42,8 @@ _TIME: Final = re.compile(r"\A[\d:T-]+: ")
 class Fetches:
     """See the module docstring."""
 
-    def __init__(self, client: Client, settings: Settings) -> None:
-        self._devices, self._settings = client.devices, settings
+    def __init__(self, client: Client, settings: Settings, presence: Presence) -> None:
+        self._devices, self._settings, self._presence = client.devices, settings, presence
         self._is_connected: OrderedDict[str, bool] = OrderedDict()
         self._fetched: set[str] = set()
         self._returned: set[str] = set()
@@ -55,6 +56,7 @@ class Fetches:
             return
         self._is_connected[device := unquote(found[1] or found[2])] = bool(came)
         self._is_connected.move_to_end(device)
+        self._presence.note_connection(device, is_connected=bool(came))
         if len(self._is_connected) > CLIENTS_KEPT:
             self._is_connected.popitem(last=False)
         if came and len(self._returned) < CLIENTS_KEPT:

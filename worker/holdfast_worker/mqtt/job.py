@@ -15,7 +15,9 @@ from holdfast_worker.mqtt.actions import Actions
 from holdfast_worker.mqtt.connection import Connection, Message
 from holdfast_worker.mqtt.fetches import LOG_TOPIC, Fetches
 from holdfast_worker.mqtt.notices import Notices
+from holdfast_worker.mqtt.presence import Presence
 from holdfast_worker.mqtt.requests import Requests
+from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.topics import NOBODY, Settings
 from holdfast_worker.run import RetryError, Run
 
@@ -70,10 +72,15 @@ class _Bridge:
         self._run, self._settings, self._tasks = run, run.settings(Settings), asyncio.TaskGroup()
         # With this id in each call, the broker disconnects an earlier holder and hands over its requests.
         self._connection = Connection(run.destination, f"holdfast{run.job.id[:15]}")
-        self._fetches = Fetches(run.client, self._settings)
-        self._notices = Notices(run.client, self._settings, self._connection, self._fetches)
+        self._revocations, self._presence = Revocations(run), Presence(run)
+        self._fetches = Fetches(run.client, self._settings, self._presence)
+        self._notices = Notices(
+            run.client, self._settings, self._connection, self._fetches, self._revocations
+        )
         actions = Actions(run, self._settings, self._notices)
-        self._requests = Requests(run, self._settings, self._connection, actions, self._tasks)
+        self._requests = Requests(
+            run, self._settings, self._connection, actions, self._tasks, self._revocations, self._presence
+        )
 
     async def serve(self) -> None:
         try:
@@ -98,7 +105,9 @@ class _Bridge:
 
     async def _start(self) -> None:
         run, connection, prefix = self._run, self._connection, self._settings.prefix
-        self._tasks.create_task(self._keep_versions())
+        await self._revocations.load()
+        for work in (self._keep_versions(), self._revocations.follow(), self._presence.keep()):
+            self._tasks.create_task(work)
         await connection.open(self._settings.filters(), LOG_TOPIC, self._receive)
         self._tasks.create_task(connection.keep())
         # Mosquitto accepts any subscription, and then withholds what the user may not read.

@@ -30,6 +30,7 @@ from holdfast.v1 import devices_pb2 as pb
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.connection import Connection
 from holdfast_worker.mqtt.fetches import Fetches
+from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.topics import Settings
 
 REQUESTS_KEPT: Final = 20_000
@@ -56,8 +57,16 @@ class Notices:
         is_resending: some devices may not have their deltas yet.
     """
 
-    def __init__(self, client: Client, settings: Settings, connection: Connection, fetches: Fetches) -> None:
+    def __init__(
+        self,
+        client: Client,
+        settings: Settings,
+        connection: Connection,
+        fetches: Fetches,
+        revocations: Revocations,
+    ) -> None:
         self._client, self._settings, self._connection, self._fetches = client, settings, connection, fetches
+        self._revocations = revocations
         self._watch = self._open()
         self._has_gap = asyncio.Event()
         self._requests: OrderedDict[tuple[str, int], _Request] = OrderedDict()
@@ -168,7 +177,7 @@ class Notices:
 
     def publish_delta(self, document: pb.DeviceDocument, token: str | None = None) -> bool:
         """Returns whether there is one."""
-        if (body := shadows.delta(document)) is None:
+        if self._is_revoked(document.device) or (body := shadows.delta(document)) is None:
             return False
         self._fetches.note_delta(document, self._publish(document.device, "update/delta", body, token))
         return True
@@ -176,7 +185,13 @@ class Notices:
     def _publish(
         self, device: str, action: str, body: Json, token: str | None = None
     ) -> asyncio.Future[bool]:
+        if self._is_revoked(device):
+            (dropped := asyncio.get_running_loop().create_future()).set_result(False)
+            return dropped
         return self._connection.publish(self._settings.topic(device, action), shadows.encoded(body, token))
+
+    def _is_revoked(self, device: str) -> bool:
+        return self._revocations.has(self._settings.thing_of(device))
 
     # ---- gaps ----
 

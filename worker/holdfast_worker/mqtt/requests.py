@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from functools import partial
 from typing import Final, NamedTuple
 
 from holdfast._shared.documents import patches
@@ -16,6 +17,8 @@ from holdfast._shared.documents import patches
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.actions import Actions
 from holdfast_worker.mqtt.connection import UNACKNOWLEDGED_MAX, Connection, Message
+from holdfast_worker.mqtt.presence import Presence
+from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.shadows import Rejected
 from holdfast_worker.mqtt.topics import NOBODY, Address, Settings
 from holdfast_worker.run import Run
@@ -55,8 +58,16 @@ class Requests:
     """
 
     def __init__(
-        self, run: Run, settings: Settings, connection: Connection, actions: Actions, tasks: asyncio.TaskGroup
+        self,
+        run: Run,
+        settings: Settings,
+        connection: Connection,
+        actions: Actions,
+        tasks: asyncio.TaskGroup,
+        revocations: Revocations,
+        presence: Presence,
     ) -> None:
+        self._revocations, self._presence = revocations, presence
         self._run, self._settings, self._connection, self._actions = run, settings, connection, actions
         self._tasks, self._now = tasks, asyncio.get_running_loop().time
         self._alone_at = self._now() + ALONE_S
@@ -69,8 +80,8 @@ class Requests:
         """For the job's status, as most firmware shows them to nobody. Empty: there were none."""
         if self._last_rejected is None:
             return ""
-        address, body = self._last_rejected[0], self._last_rejected[1].body
-        cause = body.get("detail") or body["message"]
+        address, rejection = self._last_rejected
+        body, cause = rejection.body, rejection.cause
         last = patches.printable(f"{address.action} of {address.device[:80]}: {body['code']} {cause[:160]}")
         return f"{self._rejected} of {self._run.items} requests rejected, last {last}"
 
@@ -85,6 +96,7 @@ class Requests:
             address is None
             or address.level == NOBODY
             or len(address.level + (address.shadow or "")) > LEVEL_CHARS_MAX
+            or self._revocations.has(address.thing)
         ):
             self._connection.acknowledge(message)
         elif (size := len(message.payload)) > shadows.PAYLOAD_BYTES_MAX:
@@ -129,7 +141,11 @@ class Requests:
         line = self._lines[level]
         while line:
             waiting = line.popleft()
-            await self._connection.publish(*await self._answer(waiting))
+            is_revoked = partial(self._revocations.has, waiting.address.thing)
+            if not is_revoked():
+                answer = await self._answer(waiting)
+                if not is_revoked():
+                    await self._connection.publish(*answer)
             self._note(line, waiting, -1)
             self._connection.acknowledge(waiting.message)
             self._run.count(1)
@@ -143,6 +159,7 @@ class Requests:
             body = await self._actions.carry_out(address, request, waiting.give_up_at)
         except Rejected as rejection:
             return self._rejection(message, address, rejection, request.token if request else None)
+        self._presence.note_request(address.device, "")
         return message.topic + "/accepted", shadows.encoded(body, request.token)
 
     def _rejection(
@@ -150,5 +167,6 @@ class Requests:
     ) -> tuple[str, bytes]:
         if rejection.body["code"] != NOT_FOUND:  # which each new device gets
             self._rejected, self._last_rejected = self._rejected + 1, (address, rejection)
+            self._presence.note_request(address.device, f"{rejection.body['code']} {rejection.cause}")
         token = shadows.guess_token(message.payload) if token is None else token
         return message.topic + "/rejected", shadows.encoded(rejection.body, token)

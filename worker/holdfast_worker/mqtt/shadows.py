@@ -30,6 +30,7 @@ class Rejected(Exception):
 
     def __init__(self, code: int, message: str, detail: str = "") -> None:
         super().__init__(message)
+        self.cause = detail or message
         self.body: Json = {"code": code, "message": message} | ({"detail": detail} if detail else {})
 
 

@@ -43,8 +43,12 @@ class Address(NamedTuple):
     shadow: str | None = None
 
     @property
+    def thing(self) -> str:
+        return unquote(self.level)
+
+    @property
     def device(self) -> str:
-        return unquote(self.level) + ("" if self.shadow is None else f"/{self.shadow}")
+        return self.thing + ("" if self.shadow is None else f"/{self.shadow}")
 
 
 @dataclass(frozen=True)

@@ -14,6 +14,8 @@ from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.topics import Settings
 
+NOBODY_REVOKED = Mock(has=lambda _: False)
+
 
 class Deltas(asyncio.Queue):
     """In place of the connection."""
@@ -32,7 +34,9 @@ def test_of_two_reads_at_once_the_later_one_is_sent(monkeypatch):
 
     async def scenario():
         async with FakeClient() as client:
-            notices = Notices(client, Settings(), deltas := Deltas(), Fetches(client, Settings()))
+            notices = Notices(
+                client, Settings(), deltas := Deltas(), Fetches(client, Settings(), Mock()), NOBODY_REVOKED
+            )
             answers = [asyncio.Future(), asyncio.Future()]
             monkeypatch.setattr(Devices, "_call", Mock(side_effect=answers))
             reads = [asyncio.create_task(notices.resend("d")) for _ in answers]
@@ -54,7 +58,9 @@ def test_a_watch_that_has_fallen_behind_loses_no_delta():
     async def scenario():
         async with FakeClient() as client, asyncio.timeout(60), asyncio.TaskGroup() as group:
             await client.devices.update("d", {"a": 1})
-            notices = Notices(client, Settings(), deltas := Deltas(), Fetches(client, Settings()))
+            notices = Notices(
+                client, Settings(), deltas := Deltas(), Fetches(client, Settings(), Mock()), NOBODY_REVOKED
+            )
             tasks = [group.create_task(notices.fill_gaps(()))]
             assert await deltas.get() == {"a": 1}
             notices._watch.fail(error(Reason.COMPACTED, "the history is too short"))

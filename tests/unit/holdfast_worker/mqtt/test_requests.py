@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from unittest.mock import Mock
 
 import pytest
 from holdfast._shared.jobs.records import Job
@@ -17,6 +18,8 @@ from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.topics import Settings
 from holdfast_worker.run import RetryError, Run
+
+NOBODY_REVOKED = Mock(has=lambda _: False)
 
 
 class Recorder:
@@ -36,12 +39,12 @@ class Recorder:
 
 async def report(client, recorder, **fields):
     run, settings = Run(Job(namespace="default", name="mqtt", kind="mqtt"), client, **fields), Settings()
-    notices = Notices(client, settings, recorder, Fetches(client, settings))
+    notices = Notices(client, settings, recorder, Fetches(client, settings, Mock()), NOBODY_REVOKED)
     async with asyncio.TaskGroup() as tasks:
         message = Message(settings.topic("d", "update"), b'{"state": {"reported": {"a": 1}}}', 1)
-        requests.Requests(run, settings, recorder, actions.Actions(run, settings, notices), tasks).receive(
-            message
-        )
+        requests.Requests(
+            run, settings, recorder, actions.Actions(run, settings, notices), tasks, NOBODY_REVOKED, Mock()
+        ).receive(message)
 
 
 @pytest.mark.parametrize(("patience_s", "answer"), [(45, "accepted"), (0, 500)])
@@ -78,7 +81,9 @@ def test_the_request_for_another_bridge_is_not_dropped():
 
     async def scenario():
         async with asyncio.TaskGroup() as tasks:
-            lines = requests.Requests(None, Settings(), recorder := Recorder(), None, tasks)
+            lines = requests.Requests(
+                None, Settings(), recorder := Recorder(), None, tasks, NOBODY_REVOKED, Mock()
+            )
             lines.receive(Message("other/d/shadow/update", b"{}", 1))
             assert recorder.events == []
             for task in asyncio.all_tasks() - {asyncio.current_task()}:
