@@ -25,6 +25,7 @@ from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from holdfast_worker.destinations import Broker
+from holdfast_worker.mqtt.expiries import note_broker
 from holdfast_worker.run import RetryError
 
 ANSWER_S: Final = 10
@@ -147,6 +148,7 @@ class Connection:
         if not isinstance(link := client.socket(), socket.socket):  # Paho's first write has failed
             raise ConnectionResetError
         link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        note_broker(broker, link)
         return link
 
     async def expect(self, answer: asyncio.Future[Any], otherwise: str) -> None:

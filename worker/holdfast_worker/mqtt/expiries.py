@@ -1,0 +1,49 @@
+"""When the certificates between a bridge and its broker expire, for the worker's metrics.
+
+Invariant: what is not known is left out. A certificate ends no later than the CA that has issued it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+from collections.abc import Sequence
+from pathlib import Path
+
+from holdfast._shared.network.x509 import Fields, fields_in, fields_of
+
+from holdfast_worker.destinations import Broker
+
+_shown: dict[str, Fields] = {}
+"""By the broker's address. It outlasts the connection, since none can be made with an expired certificate."""
+
+
+def note_broker(broker: Broker, link: socket.socket) -> None:
+    """Keeps the certificate that the broker has shown on a new connection."""
+    _shown.pop(broker.address, None)
+    with contextlib.suppress(ValueError):
+        if isinstance(link, ssl.SSLSocket) and (der := link.getpeercert(binary_form=True)):
+            _shown[broker.address] = fields_of(der)
+
+
+def expiries(broker: Broker, *, is_used: bool) -> dict[str, float]:
+    """Unix times for "bridge" and "broker". is_used: by a job here; else the broker may have a new one."""
+    if broker.tls is None:
+        return {}
+    shown = [_shown[broker.address]] if is_used and broker.address in _shown else []
+    cas, chains = _read(broker.tls.ca), {"bridge": _read(broker.tls.cert), "broker": shown}
+    return {whose: _end_of(chain, cas) for whose, chain in chains.items() if chain}
+
+
+def _end_of(chain: Sequence[Fields], cas: Sequence[Fields]) -> float:
+    last = chain[-1]
+    issuer = max((ca.valid_until for ca in cas if ca.subject == last.issuer), default=last.valid_until)
+    return min(issuer, *(each.valid_until for each in chain))
+
+
+def _read(file: str | Path | None) -> list[Fields]:
+    try:
+        return [fields for _, fields in fields_in(Path(file).read_bytes())] if file else []
+    except OSError:
+        return []
