@@ -41,6 +41,7 @@ def test_a_bad_rollout_stops_and_a_good_one_reaches_each_device_once(tmp_path):
 
     assert 0 < figures["had_the_bad_value"] <= 5
     assert figures["got_the_good_value"] == 300
+    assert figures["kept_the_bad_value"] > 0
 
 
 @pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)

@@ -90,9 +90,9 @@ class Fleet:
         returning, self._offline = self._offline, set()
         self._wake(sorted(returning))
 
-    def switch_off(self) -> None:
-        """No device syncs or reports from now on."""
-        self._offline = set(self._names)
+    def switch_off(self, names: Iterable[str]) -> None:
+        """They neither sync nor report until `bring_back`."""
+        self._offline.update(names)
 
     async def settle(self) -> None:
         """Returns when the watch has seen every write so far, and the devices have synced."""
@@ -155,6 +155,7 @@ class Fleet:
     async def _sync(self, name: str) -> None:
         applied, devices = self._seen.applied, self._client.devices
         if self._seen.desired[name][-1] == GOOD and self._rng.random() > FETCHING_SHARE:
+            applied[name] = GOOD
             await patiently(partial(devices.update, name, reported={FIELD: GOOD}))
             return
         report = None

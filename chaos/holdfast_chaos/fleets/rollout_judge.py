@@ -36,6 +36,8 @@ class Seen:
         damaged: those whose other desired fields have changed, with these fields.
         by_hand: what an operator has set while it was under way.
         applied: the value that a device has after its last sync.
+        after_undo: the same when the undo had ended. kept: the devices that it named then.
+        undo_exit: the exit code of `rollout undo`. None: the SDK was used.
         states: those in which the rollout has come to rest, in their order.
         counts: of its status when it first came to rest.
         stored: how many documents a search has found with its value at that time.
@@ -56,6 +58,9 @@ class Seen:
     written_ms: int = 0
     offline: int = 0
     gaps: int = 0
+    after_undo: dict[str, Value] = field(default_factory=dict)
+    kept: set[str] = field(default_factory=set)
+    undo_exit: int | None = None
 
 
 @dataclass
@@ -74,6 +79,7 @@ def judge(seen: Observed) -> CheckResult:
         "devices_of_the_bad_rollout": len(seen.bad.desired),
         "had_the_bad_value": len(_reached(seen.bad, BAD)),
         "set_by_hand": len(seen.bad.by_hand),
+        "kept_the_bad_value": len(seen.bad.kept),
         "devices_of_the_good_rollout": len(seen.good.desired),
         "got_the_good_value": len(_reached(seen.good, GOOD)),
         **Counter(f"{role}_kills" for role, at_ms in seen.good.kills if at_ms < seen.good.written_ms),
@@ -98,11 +104,24 @@ def _findings(seen: Observed) -> Iterator[Finding]:
     yield from _of_the_bad(seen.bad)
     yield from _of_the_good(seen.good)
     for each in (seen.bad, seen.good):
+        yield from _of_the_kept(each)
         for name, values in each.others.items():
             if values[1:]:
                 yield Finding("stray", f"it is not selected, but was written: {values}", name)
         for name, fields in each.damaged.items():
             yield Finding("stray", f"its other fields have become {fields}", name)
+
+
+def _of_the_kept(seen: Seen) -> Iterator[Finding]:
+    behind = {name for name, value in seen.after_undo.items() if value != seen.desired[name][0]}
+    behind -= seen.by_hand.keys()
+    for name in sorted(behind - seen.kept):
+        yield Finding("kept", f"it runs {seen.after_undo[name]} after the undo, but is not named", name)
+    for name in sorted(seen.kept - behind):
+        yield Finding("kept", "it is named as kept, but does not run the value", name)
+    # It also exits with 1 for a device that goes back just after the deadline.
+    if seen.undo_exit not in (None, 1, 1 if behind else 0):
+        yield Finding("kept", f"the undo has exit code {seen.undo_exit}, and {len(behind)} keep the value")
 
 
 def _of_the_bad(seen: Seen) -> Iterator[Finding]:

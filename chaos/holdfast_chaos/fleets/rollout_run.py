@@ -11,13 +11,25 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from holdfast_chaos.cluster.holdfast_cli import run_cli
 from holdfast_chaos.fleets.rollout_fleet import FIELD, LABELS, Fleet
 from holdfast_chaos.fleets.rollout_judge import BAD, CANARY_PERCENT, GOOD, Kill, Observed, Seen
-from holdfast_chaos.fleets.stage import STALL_S_MAX, Programs, Stage, patiently, restart, staged, until
+from holdfast_chaos.fleets.stage import (
+    NAMESPACE,
+    STALL_S_MAX,
+    Programs,
+    Stage,
+    patiently,
+    restart,
+    staged,
+    until,
+)
 from holdfast_chaos.workloads.tasks import now_ms
 
 DEADLINE_S: Final = 3
 """For the devices of the bad rollout."""
+GOOD_DEADLINE_S: Final = 20
+"""It outlasts an election. The undo waits so long for the devices, which are off."""
 TAKEOVER_S: Final = 1.5
 """So long a worker that has taken the bad rollout over can act before the run goes on."""
 KILL_S: Final = 2
@@ -73,16 +85,28 @@ class _Steps:
             await self._rest("bad", seen)
             await fleet.settle()
             if seen.states == ["aborted"]:
-                await self._set_by_hand(seen)
-                await self._stage.command("rollout", "undo", "bad")
-                await self._rest("bad", seen)
+                having = [name for name, values in seen.desired.items() if values[-1] == BAD]
+                await self._set_by_hand(seen, having)
                 await fleet.settle()
+                fleet.switch_off(having[2::2])
+                where = ("-n", NAMESPACE, "--endpoints", self._stage.cluster.endpoints, "--timeout", "30s")
+                seen.undo_exit, _ = await run_cli("rollout", "undo", "bad", *where)
+                await self._after_undo("bad", fleet, seen)
             fleet.bring_back()
             await fleet.settle()
 
-    async def _set_by_hand(self, seen: Seen) -> None:
+    async def _after_undo(self, name: str, fleet: Fleet, seen: Seen) -> None:
+        """Records who is kept, and what the devices run, when those that are on have answered."""
+        await self._rest(name, seen)
+        await fleet.settle()
+
+        async def kept() -> set[str]:
+            return {each.device async for each in self._client.rollouts.devices(name, "kept")}
+
+        seen.kept, seen.after_undo = await patiently(kept), dict(seen.applied)
+
+    async def _set_by_hand(self, seen: Seen, having: list[str]) -> None:
         """One device gets another value, and one the bad value that it has. Both must survive the undo."""
-        having = [name for name, values in seen.desired.items() if values[-1] == BAD]
         for name, value in zip(having, (BY_HAND, BAD), strict=False):
             await self._client.devices.update(name, {FIELD: value})
             seen.by_hand[name] = value
@@ -95,7 +119,8 @@ class _Steps:
         seen, size, kills = self._seen.good, self._options.good, self._options.kills
         fleet = await self._fleet("good", size, seen)
         async with fleet.running():
-            await self._start("good", GOOD, "--rate", str(size // max(KILL_S * kills, GOOD_S_MIN) + 1))
+            rate = size // max(KILL_S * kills, GOOD_S_MIN) + 1
+            await self._start("good", GOOD, "--rate", str(rate), "--deadline", f"{GOOD_DEADLINE_S}s")
             for number in range(kills):
                 await until(fleet.written.__len__, size * (number + 1) // (kills + 1), "devices written")
                 if victim := await (self._stage.leader() if number % 2 else self._stage.holder("good")):
@@ -108,14 +133,13 @@ class _Steps:
             fleet.bring_back()
             await fleet.settle()
             await self._read_back(seen, next(reversed(fleet.written)))
-            fleet.switch_off()
+            fleet.switch_off(seen.desired)
             await self._client.rollouts.undo("good")
             await until(lambda: fleet.writes - size, size // 3, "devices undone")
             if fleet.writes - size < size * 2 // 3:  # a small undo may be over by now
                 await self._kill_both("good")
             await until(lambda: fleet.writes - size, size, "devices undone")
-            await self._rest("good", seen)
-            await fleet.settle()
+            await self._after_undo("good", fleet, seen)
 
     async def _read_back(self, seen: Seen, latest: str) -> None:
         """Asks the nodes what the watch cannot tell: whether the writes have lasted, and their time."""

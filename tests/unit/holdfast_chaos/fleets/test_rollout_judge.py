@@ -15,6 +15,7 @@ def valid():
     good = Seen({"a": [1, GOOD, 1], "b": [None, GOOD, None]}, states=["done", "undone"], stored=2, offline=1)
     good.counts = {"succeeded": 1, "pending": 1, "failed": 0}
     good.kills, good.written_ms = [Kill("worker", 10), Kill("node", 20)], 30
+    good.after_undo, good.kept, good.undo_exit = {"a": GOOD, "b": None}, {"a"}, 1
     return Observed(bad, good)
 
 
@@ -38,6 +39,8 @@ def test_a_run_without_a_flaw_is_valid():
         ("good", "desired", "a", [1], "missed"),
         ("good", "desired", "a", [1, GOOD], "undo"),
         ("good", "desired", "a", [1, GOOD, 1, 1], "undo"),
+        ("good", "after_undo", "a", 1, "kept"),
+        ("good", "after_undo", "b", GOOD, "kept"),
         ("good", "applied", "a", 1, "device"),
         ("good", "states", 1, "undoing", "status"),
         ("good", "counts", "succeeded", 3, "status"),
@@ -60,6 +63,14 @@ def test_a_device_that_is_offline_must_not_count_as_a_success():
     seen.good.counts = {"succeeded": 2}
 
     assert [finding.rule for finding in judge(seen).findings] == ["status"]
+
+
+def test_an_undo_that_leaves_devices_behind_must_fail():
+    """A script sees only the exit code."""
+    seen = valid()
+    seen.good.undo_exit = 0
+
+    assert [finding.rule for finding in judge(seen).findings] == ["kept"]
 
 
 def test_a_write_that_the_watch_saw_must_last():
