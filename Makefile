@@ -106,6 +106,8 @@ chaos-rollout: setup #: a bad setting for 10 000 devices stops by itself; a good
 	$(PY) -m holdfast_chaos rollout $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-mqtt: setup #: 1000 MQTT devices: the time to a delta, then restarts of broker, bridge and nodes (needs Mosquitto)
 	$(PY) -m holdfast_chaos mqtt $(if $(SEED),--seed $(SEED)) $(if $(OUT),--out $(OUT)) $(ARGS)
+chaos-zoo: setup #: rollouts to MQTT firmware of many kinds, against what it really runs: SEEDS=200; continues in OUT
+	$(PY) -m holdfast_chaos zoo --seeds $(or $(SEEDS),200) $(if $(OUT),--out $(OUT)) $(ARGS)
 conformance: setup #: six gRPC clients, directly, with TLS, through nginx and HAProxy; prints a matrix (ARGS=--help)
 	$(PY) -m tests.conformance $(ARGS)
 clients: setup #: the packages and bare stubs under long faults, and what a package costs; prints targets (ARGS=--help)
@@ -138,4 +140,4 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 
 .PHONY: help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
-  differential chaos-write-behind chaos-rollout chaos-mqtt example-write-behind example-regions clients lint-clients
+  differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients

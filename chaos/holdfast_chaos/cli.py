@@ -5,6 +5,7 @@ Exit status: 0 valid · 1 invalid · 2 wrong usage, or a file that is no record 
 
 from __future__ import annotations
 
+import itertools
 import json
 import math
 import shutil
@@ -12,6 +13,7 @@ import signal
 import subprocess
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -23,7 +25,7 @@ from holdfast_cli.tools.dev import mosquitto
 from holdfast_chaos.campaign import line_of, lines, next_seed, options_of, summary, table
 from holdfast_chaos.cluster import host_network, releases
 from holdfast_chaos.cluster.node_process import NodeEndedError
-from holdfast_chaos.fleets import mqtt_judge, mqtt_run, rollout_judge, rollout_run
+from holdfast_chaos.fleets import mqtt_judge, mqtt_run, rollout_judge, rollout_run, zoo_judge, zoo_run
 from holdfast_chaos.fleets.stage import Programs
 from holdfast_chaos.history.record import Header, RecordError
 from holdfast_chaos.history.record_file import load
@@ -457,6 +459,61 @@ def mqtt_command(out: Path | None, program: str, worker_program: str, patient: b
     folder = _new_folder(out)
     seen = _run_fleet(mqtt_run.run, mqtt_run.Options(**facts), folder, program, worker_program)
     _end_with(mqtt_judge.judge(seen, math.inf if patient else mqtt_judge.P99_MS), folder)
+
+
+@root.command("zoo")
+@click.option("--seeds", type=click.IntRange(0), default=200, show_default=True, help="How many.")
+@click.option("--first-seed", type=click.IntRange(1), default=1, show_default=True)
+@click.option(
+    "--log", type=click.Choice(["shown", "hidden"]), help="The broker's log. [default: each for some seeds]"
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path, file_okay=False),
+    default="chaos-runs/zoo",
+    show_default=True,
+    help="Gets results.jsonl and the logs. Seeds with a result are skipped.",
+)
+@click.option("--program", default="holdfast_node", help="Runs a node: the arguments after `python -m`.")
+@click.option("--worker-program", default="holdfast.cli", help="The same for a worker's command line.")
+def zoo_command(
+    seeds: int, first_seed: int, log: str | None, out: Path, program: str, worker_program: str
+) -> None:
+    """Checks the verdicts of rollouts against what MQTT firmware of many kinds really runs.
+
+    \b
+    Examples:
+      # 200 seeds; repeat the command to continue
+      python -m holdfast_chaos zoo
+      # One seed again
+      python -m holdfast_chaos zoo --first-seed 7 --seeds 1 --out chaos-runs/again
+    """  # noqa: D301 - \b is click's, not Python's
+    if mosquitto.PROGRAM is None:
+        raise click.UsageError(mosquitto.MISSING)
+    results, commit = out / "results.jsonl", _commit()
+
+    def finished(seen: zoo_judge.Observed) -> None:
+        result = zoo_judge.judge(seen)
+        (checked,) = as_json([result])["checkers"]
+        with results.open("a", encoding="utf-8") as file:
+            file.write(json.dumps({"seed": seen.plan.seed, "commit": commit, **checked}) + "\n")
+        click.echo(f"seed {seen.plan.seed}: {result.verdict}; {result.checked}")
+        _print_findings(result)
+
+    left = set(range(first_seed, first_seed + seeds)) - {line["seed"] for line in lines(results)}
+    for wave, members in itertools.groupby(sorted(left), zoo_run.wave_of):
+        options = zoo_run.Options(list(members), log == "shown" if log else wave % 2 == 0, finished)
+        folder = out / f"from-seed-{options.seed}"
+        shutil.rmtree(folder, ignore_errors=True)  # of a run that was interrupted
+        _run_fleet(zoo_run.run, options, folder, program, worker_program)
+        for data in list(folder.glob("node-*/data")):
+            shutil.rmtree(data)
+    known = lines(results)
+    broken = Counter(rule for line in known for rule in {each["rule"] for each in line["findings"]})
+    click.echo(f"{sum(line['verdict'] == Verdict.VALID for line in known)} of {len(known)} seeds are valid")
+    for rule, count in broken.most_common():
+        click.echo(f"  {rule:<12} is broken in {count}")
+    raise SystemExit(_worst_status(known))
 
 
 def _run_fleet(perform: Callable[..., Any], options: Any, folder: Path, *programs: str) -> Any:

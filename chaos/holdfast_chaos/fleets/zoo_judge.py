@@ -1,0 +1,160 @@
+"""Compares the verdicts of a rollout with what its simulated devices really run. Pure.
+
+A missed deadline breaks no rule: a device may be `failed` or `kept` although it is well. Only an obedient
+fleet must succeed, and that has minutes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from holdfast_chaos.fleets.zoo_plan import GROWTH, Device, Plan, Value
+from holdfast_chaos.verdict import CheckResult, Finding, conclude
+
+COUNT_S_MAX: Final = 6.0
+"""Without a fault, a worker saves a decision within this time of counting the devices."""
+UNSENT: Final = ("waiting", "pending")
+BEHIND: Final = ("kept", "reverting")
+
+
+class Truth(NamedTuple):
+    """Of a device. got_at: when the rollout's value first reached it."""
+
+    runs: Value
+    got_at: float | None = None
+
+
+class Look(NamedTuple):
+    """The rollout after a change of its state or stage. Times are monotonic seconds.
+
+    Attributes:
+        counts: of its status.
+        unchanged_at: it still had the state and stage from before.
+        began_at: the outcomes were asked for. devices: when they had come.
+    """
+
+    state: str
+    stage: int
+    counts: Mapping[str, int]
+    unchanged_at: float
+    began_at: float
+    outcomes: Mapping[str, str]
+    devices: Mapping[str, Truth]
+
+
+@dataclass
+class Observed:
+    """One seed.
+
+    Attributes:
+        shows_log: the broker tells the bridge who is connected.
+        looks: the last one is from when all devices had returned.
+        faults: when each began, and when all was running again.
+        versions: what a device saw before and after its labels were set.
+        reports: the last one that was accepted, and what the document has.
+        refusals: of requests that AWS would have accepted.
+    """
+
+    plan: Plan
+    shows_log: bool
+    looks: list[Look] = field(default_factory=list)
+    faults: list[tuple[float, float]] = field(default_factory=list)
+    versions: dict[str, tuple[int, int]] = field(default_factory=dict)
+    reports: dict[str, tuple[Value, Value]] = field(default_factory=dict)
+    refusals: dict[str, str] = field(default_factory=dict)
+    failures: list[str] = field(default_factory=list)
+
+    def is_calm(self, since: float, until: float) -> bool:
+        return not any(began < until and since < ended for began, ended in self.faults)
+
+
+def judge(seen: Observed) -> CheckResult:
+    """The verdict of a seed. It names each rule once for a device."""
+    found: dict[tuple[str, str], Finding] = {}
+    for finding in _findings(seen):
+        found.setdefault((finding.rule, finding.key), finding)
+    figures = {
+        "purpose": seen.plan.purpose,
+        "log": "shown" if seen.shows_log else "hidden",
+        "states": " ".join(dict.fromkeys(look.state for look in seen.looks)),
+        "devices": len(seen.plan.devices),
+        "reached": len(_reached(seen.looks[-1])) if seen.looks else 0,
+        "faults": len(seen.faults),
+    }
+    return conclude("zoo", violations=found.values(), figures=figures)
+
+
+def _reached(look: Look) -> list[str]:
+    return [name for name, truth in look.devices.items() if truth.got_at is not None]
+
+
+def _findings(seen: Observed) -> Iterator[Finding]:
+    yield from (Finding("run", failure) for failure in seen.failures)
+    for number, look in enumerate(seen.looks):
+        yield from _of_the_fleet(seen.plan, look)
+        has_advanced = look.state == "done" or (number > 0 and look.stage > seen.looks[number - 1].stage)
+        for device in seen.plan.devices:
+            for rule, message in _of_a_device(seen, look, device, has_advanced=has_advanced):
+                habits = ", ".join(filter(None, (*sorted(device.kinds), device.harm))) or "plain"
+                yield Finding(rule, f"{message} ({habits}; the rollout is {look.state})", device.name)
+    if seen.plan.purpose == "obedient" and not seen.failures:
+        yield from _of_the_obedient(seen)
+    for name, (before, after) in seen.versions.items():
+        if before != after:
+            yield Finding("version", f"a label has changed its version from {before} to {after}", name)
+    for name, (accepted, stored) in seen.reports.items():
+        if accepted != stored:
+            yield Finding("stored", f"its report of {accepted} was accepted, but {stored} is stored", name)
+    yield from (Finding("refused", text, name) for name, text in seen.refusals.items())
+
+
+def _of_the_fleet(plan: Plan, look: Look) -> Iterator[Finding]:
+    # The first stage cannot pass if the value harms every device. A running rollout may have grown since.
+    stage = 1 if plan.purpose == "bad" else look.stage
+    allowed, reached = plan.canary * GROWTH ** (stage - 1), len(_reached(look))
+    if reached > allowed and (plan.purpose == "bad" or look.state != "running"):
+        yield Finding("stage", f"{reached} devices have got the value, but stage {stage} allows {allowed}")
+    if look.state == "done" and look.counts.get("trying"):
+        yield Finding("growth", f"it is done while {look.counts['trying']} devices are trying")
+    behind = sum(look.devices[each.name].runs != each.earlier for each in plan.devices)
+    if look.state == "undone" and behind > (kept := look.counts.get("kept", 0)):
+        yield Finding("undone", f"it is undone with {kept} kept, but {behind} devices have not gone back")
+
+
+def _of_a_device(
+    seen: Observed, look: Look, device: Device, *, has_advanced: bool
+) -> Iterator[tuple[str, str]]:
+    outcome, (runs, got_at) = look.outcomes.get(device.name, "waiting"), look.devices[device.name]
+    if outcome == "succeeded" and (runs != seen.plan.value or device.harm):
+        yield "succeeded", f"it has succeeded, but runs {runs}"
+    if runs != device.earlier and (outcome == "undone" or (look.state == "undone" and outcome not in BEHIND)):
+        yield "undone", f"it is {outcome}, but runs {runs} instead of {device.earlier}"
+    if outcome == "overridden":
+        yield "overridden", "it is overridden, but nobody has set it"
+    if got_at is not None and got_at < look.began_at and outcome in UNSENT:
+        yield "unjudged", f"it has got the value, but is {outcome}"
+    # Plans allow no failure, so a device that is harmed or not yet judged holds its rollout back.
+    if has_advanced and got_at is not None and (device.harm or outcome in UNSENT):
+        is_long_ago = got_at < look.unchanged_at - COUNT_S_MAX
+        if is_long_ago and seen.is_calm(got_at - COUNT_S_MAX, look.began_at):
+            yield "growth", f"it has long had the value and is {outcome}, but the rollout has gone on"
+    if look.state in {"aborted", "undone"} and got_at is None and device.name in _reached(seen.looks[-1]):
+        is_known_off = device.is_away and seen.shows_log and seen.is_calm(0, look.began_at)
+        if outcome in {*UNSENT, "undone"} or (is_known_off and seen.plan.value is not None):
+            yield "late", f"it was {outcome} and without the value, but has got it afterwards"
+
+
+def _of_the_obedient(seen: Observed) -> Iterator[Finding]:
+    for state, outcome in (("done", "succeeded"), ("undone", "undone")):
+        look = next((each for each in seen.looks if each.state == state), None)
+        if look is None:
+            yield Finding("progress", f"it was never {state}", state)
+            continue
+        for device in seen.plan.devices:
+            if (actual := look.outcomes.get(device.name)) != outcome:
+                kinds = ", ".join(sorted(device.kinds))
+                yield Finding(
+                    "progress", f"it is {actual} when the rollout is {state} ({kinds})", device.name
+                )

@@ -1,0 +1,105 @@
+"""What a seed of the zoo stands for: its devices, its rollout, and what the operator does. Pure."""
+
+from __future__ import annotations
+
+import random
+from typing import Final, NamedTuple
+
+FIELD: Final = "interval"
+NEW: Final = 0
+"""The value of a rollout. The earlier ones are positive."""
+GROWTH: Final = 3
+SOAK_S: Final = 0.5
+PURPOSES: Final = ("obedient", "bad", "good", "partly bad", "bad", "unset")
+"""Seeds take them in turn. An obedient fleet stays connected, so its rollout and its undo must succeed."""
+KINDS: Final = {
+    "changes": "reports a value only when it changes",
+    "sleeps": "has a persistent session, asks for its shadow only once, and is often off",
+    "will": "has a last will that updates its shadow",
+    "clears": "acknowledges a value by clearing `desired`",
+    "versions": "sends the version that it knows with each report",
+    "clock": "sends timestamps from a clock that is set back again and again",
+    "tokens": "restarts its tokens when it returns to its first value",
+    "named": "uses a named shadow",
+    "early": "has connected before the bridge, and is silent until it gets a delta",
+}
+HARMS: Final = {
+    "hangs": "never does anything again",
+    "loops": "reports nothing until it gets another value",
+    "cut": "reports it, and then loses its network",
+}
+"""What a bad value does to a device."""
+
+Value = int | None
+
+
+class Device(NamedTuple):
+    """One of a fleet.
+
+    Attributes:
+        earlier: what it runs at first. is_desired: `desired` has that value too.
+        harm: one of HARMS, or empty.
+        is_away: it sleeps from before the rollout until that has ended.
+        forgets: it drops a setting that `desired` lacks.
+    """
+
+    thing: str
+    earlier: int
+    kinds: frozenset[str] = frozenset()
+    harm: str = ""
+    is_desired: bool = True
+    is_away: bool = False
+    forgets: bool = False
+
+    @property
+    def name(self) -> str:
+        """Of its document."""
+        return f"{self.thing}/settings" if "named" in self.kinds else self.thing
+
+
+class Plan(NamedTuple):
+    """One seed.
+
+    Attributes:
+        patience_s: so long after the value has reached a device, the operator ends a rollout that still runs.
+        aborts: the operator then aborts it before the undo.
+    """
+
+    seed: int
+    purpose: str
+    devices: tuple[Device, ...]
+    canary: int
+    heard_again: bool = False
+    patience_s: float = 0
+    aborts: bool = True
+
+    @property
+    def value(self) -> Value:
+        return None if self.purpose == "unset" else NEW
+
+
+def plan_of(seed: int) -> Plan:
+    rng, purpose = random.Random(f"zoo {seed}"), PURPOSES[seed % len(PURPOSES)]
+    heard_again = purpose not in {"obedient", "unset"} and rng.random() < 0.4
+    unfit = {"obedient": "sleeps", "unset": "clears"}.get(purpose)
+    # Few kinds in each fleet, so that a whole canary can be of one.
+    kinds = rng.sample([kind for kind in KINDS if kind != unfit], 5 if purpose == "obedient" else 2)
+    harms = ["cut", "cut", "hangs"] if heard_again else ["hangs", "loops"]
+    harmed_share = {"bad": 1, "partly bad": 0.4}.get(purpose, 0)
+    # Devices that were heard last go first, so a canary may pass before the value meets those that it harms.
+    harms_the_early = purpose == "partly bad" and rng.random() < 0.5
+    devices = []
+    for number in range(1, rng.randint(6, 10) + 1):
+        own = {kind for kind in kinds if rng.random() < 0.5}
+        harm = rng.choice(harms) if rng.random() < harmed_share else ""
+        own |= {"will"} if harm == "cut" and rng.random() < 0.5 else set()
+        is_desired = purpose == "unset" or rng.random() < 0.6
+        if harms_the_early:
+            own, is_desired = (own | {"early"} if harm else own - {"early"}), is_desired or bool(harm)
+        is_away = "sleeps" in own and rng.random() < 0.6
+        forgets = purpose == "unset" and rng.random() < 0.6
+        devices.append(
+            Device(f"s{seed}-{number}", number, frozenset(own), harm, is_desired, is_away, forgets)
+        )
+    patience_s = rng.uniform(0, 3) if rng.random() < 0.25 else 25
+    return Plan(seed, purpose, tuple(devices), rng.randint(1, 4), heard_again, patience_s, rng.random() < 0.7)

@@ -1,0 +1,253 @@
+"""Runs many seeds at a time, as prefixes on one cluster, while bridge, broker and nodes restart."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from holdfast import InvalidError
+from holdfast_cli.tools.dev.mosquitto import HOST, OPEN, Mosquitto
+
+from holdfast_chaos.fleets.stage import Programs, Stage, for_each, patiently, restart, staged, until
+from holdfast_chaos.fleets.zoo_firmware import Animal
+from holdfast_chaos.fleets.zoo_judge import Look, Observed
+from holdfast_chaos.fleets.zoo_plan import FIELD, GROWTH, SOAK_S, plan_of
+
+WAVE: Final = 40
+"""So many consecutive seeds share a cluster and its faults. Every second wave hides the broker's log."""
+FAULTS: Final = ("bridge killed", "broker stopped", "broker killed", "leader killed")
+DEADLINE_S: Final = 3
+PATIENT_S: Final = 120
+"""The deadline of an obedient fleet."""
+STARTS_S: Final = 6
+"""The rollouts start within this time, so that a fault meets them in different states."""
+POLL_S: Final = 0.5
+ENDS: Final = ("done", "aborted", "undone")
+
+
+class Options(NamedTuple):
+    """seeds: of one wave. finished: gets each of them as soon as it has ended."""
+
+    seeds: Sequence[int]
+    shows_log: bool
+    finished: Callable[[Observed], None]
+
+    @property
+    def seed(self) -> int:
+        return self.seeds[0]
+
+
+def wave_of(seed: int) -> int:
+    return (seed - 1) // WAVE
+
+
+async def run(options: Options, programs: Programs, folder: Path, say: Callable[[str], None]) -> None:
+    """The logs are written to `folder`."""
+    failures: list[str] = []
+    left = {seed: Observed(plan_of(seed), options.shows_log, failures=failures) for seed in options.seeds}
+    config = OPEN if options.shows_log else OPEN.replace("log_dest topic\n", "")
+    with Mosquitto(folder / "broker", config) as broker:
+        destinations = {"default": {"broker": broker.url}}
+        async with staged(folder, programs, failures, workers=1, destinations=destinations) as stage:
+            await _Wave(options, stage, broker, left, say).perform()
+    for seen in left.values():
+        options.finished(seen)
+
+
+async def _settled(animals: Sequence[Animal]) -> None:
+    """Each has been at rest once. Some never rest for long."""
+    rested: set[Animal] = set()
+
+    def count() -> int:
+        rested.update(each for each in animals if each.is_settled)
+        return len(rested)
+
+    await until(count, len(animals), "devices with answers")
+
+
+class _Wave:
+    def __init__(
+        self,
+        options: Options,
+        stage: Stage,
+        broker: Mosquitto,
+        left: dict[int, Observed],
+        say: Callable[[str], None],
+    ) -> None:
+        self._options, self._stage, self._broker, self._left, self._say = options, stage, broker, left, say
+        self._seeds = [_Seed(stage, (HOST, broker.port), seen) for seen in left.values()]
+
+    async def perform(self) -> None:
+        animals = [animal for seed in self._seeds for animal in seed.animals]
+        early = [each for each in animals if "early" in each.device.kinds]
+        await for_each(self._seeds, _Seed.provision)
+        async with asyncio.TaskGroup() as tasks:
+            lives = {each: tasks.create_task(each.run()) for each in early}
+            await _settled(early)
+            await self._stage.command("mqtt", "create", "--allow", "desired,named")
+            lives |= {each: tasks.create_task(each.run()) for each in animals if each not in lives}
+            await for_each(self._seeds, _Seed.prepare)
+            self._say(f"{len(animals)} devices are ready")
+
+            async def perform(seed: _Seed) -> None:
+                try:
+                    await seed.perform()
+                except TimeoutError as problem:  # the other seeds go on
+                    seed.seen.failures = [*seed.seen.failures, str(problem)]
+                for animal in seed.animals:
+                    lives[animal].cancel()
+                self._options.finished(self._left.pop(seed.seen.plan.seed))
+
+            for seed in self._seeds:
+                tasks.create_task(perform(seed))
+            await self._disturb()
+
+    async def _disturb(self) -> None:
+        rng = random.Random(wave_of(self._options.seed))
+        for fault in rng.sample(FAULTS, len(FAULTS)):
+            await asyncio.sleep(rng.uniform(3, 7))
+            if not (affected := list(self._left.values())):
+                return
+            self._say(fault)
+            began = time.monotonic()
+            for seen in affected:
+                seen.faults.append((began, math.inf))
+            await self._inject(fault)
+            for seen in affected:
+                seen.faults[-1] = began, time.monotonic()
+
+    async def _inject(self, fault: str) -> None:
+        if fault == "bridge killed":
+            await restart(*self._stage.workers)
+        elif fault == "leader killed":
+            await restart(await self._stage.leader())
+        else:
+            self._broker.stop(kill=fault == "broker killed")
+            if fault == "broker killed":  # it would deliver again what it had saved at an earlier stop
+                self._broker.log.with_name("mosquitto.db").unlink(missing_ok=True)
+            await asyncio.sleep(1)
+            self._broker.start()
+        await self._stage.holder("mqtt")
+
+
+class _Seed:
+    """A fleet and its operator."""
+
+    def __init__(self, stage: Stage, broker: tuple[str, int], seen: Observed) -> None:
+        self._devices, self._rollouts = stage.client.devices, stage.client.rollouts
+        self.seen, self._plan, self._name = seen, seen.plan, f"s{seen.plan.seed}"
+        self.animals = [Animal(broker, seen.plan, device) for device in seen.plan.devices]
+        self._versioned = [each for each in self.animals if "versions" in each.device.kinds]
+        self._polled_at = 0.0
+
+    async def provision(self) -> None:
+        """The cluster has never heard of an early device, unless nothing else would tell its value."""
+        for device in self._plan.devices:
+            own = {FIELD: device.earlier}
+            is_unheard = "early" in device.kinds and device.is_desired and self._plan.value is not None
+            desired = own if device.is_desired else None
+            await self._devices.update(device.name, desired, reported=None if is_unheard else own)
+
+    async def prepare(self) -> None:
+        """Sends devices to sleep, and sets a label between two reads of a version."""
+        await _settled(self.animals)
+        for animal in self.animals:
+            animal.is_off = animal.device.is_away
+        await _settled(self.animals)
+        for animal in self._versioned:
+            if not animal.is_off and "early" not in animal.device.kinds:
+                before = animal.version
+                await self._label(animal)
+                animal.fetch()
+                await _settled([animal])
+                self.seen.versions[animal.device.name] = before, animal.version
+
+    async def _label(self, animal: Animal) -> None:
+        labels = {"checked": str(time.monotonic_ns())}
+        await patiently(partial(self._devices.update, animal.device.name, labels=labels))
+
+    async def perform(self) -> None:
+        """The rollout, its end, the return of those that are away, and the undo, or these two in reverse."""
+        plan, rng = self._plan, random.Random(self._name)
+        is_obedient, returns_first = plan.purpose == "obedient", rng.random() < 0.5
+        await asyncio.sleep(rng.uniform(1, STARTS_S))
+        for animal in self.animals:
+            animal.is_busy = True
+        await self._rollouts.start(
+            self._name, {FIELD: plan.value}, prefix=f"{self._name}-", canary=plan.canary, growth=GROWTH,
+            soak=SOAK_S, deadline=PATIENT_S if is_obedient else DEADLINE_S, max_failures="0%",
+            heard_again=plan.heard_again,
+        )  # fmt: skip
+        for _ in range(20):  # its whole canary may be away
+            if all(each.truth.got_at is None for each in self.animals):
+                await self._follow((), 0)
+                await asyncio.sleep(POLL_S)
+        await self._follow(ENDS, PATIENT_S if is_obedient else plan.patience_s)
+        if not await self._follow(ENDS, 0, looks_anyway=True) and plan.aborts:
+            with suppress(InvalidError):  # it has just ended
+                await patiently(partial(self._rollouts.abort, self._name))
+            await self._must_reach(ENDS)
+        if returns_first:
+            await self._bring_back()
+        await patiently(partial(self._rollouts.undo, self._name))
+        await self._must_reach(("undone",))
+        for animal in self.animals:
+            animal.is_busy = False
+        await self._bring_back()
+        await self._follow((), 0, looks_anyway=True)
+        await self._read_reports()
+
+    async def _bring_back(self) -> None:
+        for animal in self.animals:
+            animal.is_off = False
+        await _settled(self.animals)
+
+    async def _must_reach(self, states: Sequence[str]) -> None:
+        if not await self._follow(states, 1.5 * PATIENT_S):
+            raise TimeoutError(f"the rollout has not become {' or '.join(states)}")
+
+    async def _follow(self, states: Sequence[str], limit_s: float, *, looks_anyway: bool = False) -> bool:
+        """Looks at each new state and stage. Returns whether one of `states` came in time."""
+        looks, end = self.seen.looks, time.monotonic() + limit_s
+        while True:
+            unchanged_at, self._polled_at = self._polled_at, time.monotonic()
+            status = await patiently(partial(self._rollouts.get, self._name))
+            is_new = not looks or (status.state, status.stage) != looks[-1][:2]
+            if looks_anyway or (is_new and status.state in {"running", *ENDS}):
+                began_at, outcomes = time.monotonic(), await patiently(self._outcomes)
+                truths = {each.device.name: each.truth for each in self.animals}
+                looks.append(
+                    Look(status.state, status.stage, status.counts, unchanged_at, began_at, outcomes, truths)
+                )
+            if status.state in states or time.monotonic() >= end:
+                return status.state in states
+            if self._versioned:
+                await self._label(random.choice(self._versioned))
+            await asyncio.sleep(POLL_S)
+
+    async def _outcomes(self) -> dict[str, str]:
+        return {each.device: each.outcome async for each in self._rollouts.devices(self._name)}
+
+    async def _read_reports(self) -> None:
+        """A bridge that restarts may store an earlier report once more, and then the later one."""
+        for animal in self.animals:
+            name = animal.device.name
+            if animal.refusals:
+                self.seen.refusals[name] = animal.refusals[0]
+            for _ in range(20):
+                self.seen.reports.pop(name, None)
+                found = await patiently(partial(self._devices.get, name))
+                if not animal.accepted:
+                    break
+                pair = animal.accepted[FIELD], found.reported.get(FIELD) if found else None
+                self.seen.reports[name] = pair
+                if pair[0] == pair[1]:
+                    break
+                await asyncio.sleep(POLL_S)
