@@ -3,6 +3,7 @@
 Invariants:
 - Nothing is written unless every device of every file has passed.
 - Each device is written whole or not at all, and writing it again changes nothing.
+- The fields that it deletes are counted and named before the first write.
 """
 
 from __future__ import annotations
@@ -12,16 +13,16 @@ import secrets
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing, suppress
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import may_pass
 from holdfast.client import Client
-from holdfast.errors import HoldfastError
+from holdfast.errors import ConditionFailedError, HoldfastError, PermissionDeniedError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 
@@ -35,9 +36,10 @@ from holdfast_cli.commands import (
     note,
 )
 from holdfast_cli.data.client import ask_cluster
+from holdfast_cli.files.devices import effects
 from holdfast_cli.files.devices.entries import shown
+from holdfast_cli.files.devices.headers import TableOptions
 from holdfast_cli.files.devices.sources import Mistake, Sources
-from holdfast_cli.files.devices.spreadsheets import TableOptions
 from holdfast_cli.files.devices.staging import Staging
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.files.problems import RowError
@@ -50,6 +52,7 @@ PATIENCE_S: Final = 30.0
 SHOWN: Final = 10
 MISTAKES_MAX: Final = 1000
 REMARKS_MAX: Final = 100
+MERGE_ATTEMPTS: Final = 10
 
 _RESULT = pb.DevicesImportResponse.Result
 _OUTCOMES: Final = {
@@ -58,13 +61,18 @@ _OUTCOMES: Final = {
 }  # fmt: skip
 _AZURE_LIST_DEFAULT: Final = 1000
 
+_Work = Callable[[Client, pb.DevicesImportRequest], Awaitable[None]]
+_Failures = list[tuple[str, HoldfastError]]
+
 
 class Import:
     """One run of `holdfast device import`."""
 
-    def __init__(self, options: Options, namespace: str, *, overwrite: bool, dry_run: bool) -> None:
+    def __init__(
+        self, options: Options, namespace: str, *, merge: bool, overwrite: bool, dry_run: bool
+    ) -> None:
         self._options, self._namespace = options, namespace
-        self._overwrite, self._dry_run = overwrite, dry_run
+        self._merge, self._overwrite, self._dry_run = merge, overwrite, dry_run
         self._timeout_s = options.timeout_s if "timeout_s" in options.given else PATIENCE_S
         self._sources: Sources
         self._remarks: Counter[str] = Counter()
@@ -72,13 +80,17 @@ class Import:
         self._counts: Counter[str] = Counter()
         self._kept: list[str] = []
         self._is_online = True
+        self._rules = ""
+        self._deletions = effects.Deletions()
+        self._compared = 0
 
     def run(self, paths: Sequence[str], encoding: str | None, table: TableOptions) -> None:
         """Raises CommandError."""
         began = time.monotonic()
         self._sources = Sources(paths, encoding, table, self._remark)
+        self._rules = self._schema()
         try:
-            with closing(Staging(self._schema(), self._remark)) as staging:
+            with closing(Staging(self._rules, self._remark, as_patches=self._merge)) as staging:
                 self._read(staging)
                 if self._is_online:
                     self._write(staging)
@@ -88,7 +100,7 @@ class Import:
             raise CommandError(f"{text}\nNothing was imported") from None
 
     def _remark(self, text: str) -> None:
-        if text not in self._remarks and len(self._remarks) >= REMARKS_MAX:
+        if text not in self._remarks and len(self._remarks) >= REMARKS_MAX and "the column" not in text:
             text = "left out: further fields"
         self._remarks[text] += 1
         self._first_places.setdefault(text, self._sources.place)
@@ -135,16 +147,55 @@ class Import:
         if staging.forms["Azure twin"] == _AZURE_LIST_DEFAULT:
             self._remark(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you say --top -1")
 
+    # ---- comparing ----
+
+    def _compare_all(self, staging: Staging) -> None:
+        """Reads the stored devices, checks what a merge makes of them, and says what will be deleted."""
+        try:
+            failures = self._for_all(staging, self._compare, "comparing", lambda: self._compared)
+        except InterruptedCommandError:
+            raise InterruptedCommandError("interrupted: nothing was imported") from None
+        if failures:
+            where, cause = failures[0]
+            if self._overwrite and isinstance(cause, PermissionDeniedError):  # the right to write is enough
+                note("warning: the fields that --overwrite deletes are not counted without the right to read")
+                return
+            raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
+        if (gone := self._deletions).fields:
+            paths = [f"{path} ({count})" for path, count in gone.paths.most_common(SHOWN)]
+            option = "--merge" if self._merge else "--overwrite"
+            note(
+                f"{option} {'would delete' if self._dry_run else 'deletes'}"
+                f" {count_text(gone.fields, 'field')} of {count_text(gone.devices, 'device')}:"
+                f" {', '.join(paths)}{', ...' * (len(gone.paths) > SHOWN)}"
+                + ". --merge keeps the fields that the file lacks"
+                * self._overwrite
+            )
+
+    async def _compare(self, client: Client, request: pb.DevicesImportRequest) -> None:
+        before = effects.sections_of((await self._get(client, request.device)).document)
+        after = effects.sections_of(request.document)
+        if self._merge:
+            after = effects.merged(before, after)
+            effects.check(before, after, self._rules)
+        self._deletions.add(before, after)
+        self._compared += 1
+
+    async def _get(self, client: Client, device: str) -> pb.DevicesGetResponse:
+        found: pb.DevicesGetResponse = await client.devices._call(
+            pb.DevicesGetRequest(device=device), self._timeout_s
+        )
+        return found
+
     # ---- writing ----
 
     def _write(self, staging: Staging) -> None:
         total, names = staging.forms.total(), staging.outer_names()
         ask_cluster(self._options, self._namespace, None, lambda client: self._try(client, names))
+        if self._merge or self._overwrite:
+            self._compare_all(staging)
         try:
-            with LoadProgress(total, self._counts.total, "importing", "devices") as progress:
-                failures = ask_cluster(
-                    self._options, self._namespace, None, lambda client: self._send(client, staging, progress)
-                )
+            failures = self._for_all(staging, self._store, "importing", self._counts.total)
         except InterruptedCommandError:
             text = f"interrupted after at least {self._counts.total()} of {total} devices. Run it again"
             raise InterruptedCommandError(text, EXIT_ERROR if self._dry_run else EXIT_UNKNOWN) from None
@@ -153,7 +204,7 @@ class Import:
         where, cause = failures[0]
         if any(each.outcome is not Outcome.REFUSED for _, each in failures) and not self._dry_run:
             code = EXIT_UNKNOWN
-        elif self._dry_run or not self._counts["created"] + self._counts["replaced"]:
+        elif self._dry_run or not any(self._counts[name] for name in ("created", "replaced", "merged")):
             raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
         else:
             code = EXIT_ERROR
@@ -173,27 +224,70 @@ class Import:
                     raise methods.unfinished_upgrade("device import") from None
                 raise
 
-    async def _send(
-        self, client: Client, staging: Staging, progress: LoadProgress
-    ) -> list[tuple[str, HoldfastError]]:
-        """Sends until the first failure, and waits for the calls in flight. Returns the failures."""
-        failures: list[tuple[str, HoldfastError]] = []
+    async def _store(self, client: Client, request: pb.DevicesImportRequest) -> None:
+        outcome = await (self._merge_one if self._merge else self._import_one)(client, request)
+        self._counts[outcome] += 1
+        if outcome == "kept" and len(self._kept) < SHOWN:
+            self._kept.append(request.device)
+
+    async def _import_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
+        request.overwrite, request.dry_run = self._overwrite, self._dry_run
+        request.request_id = secrets.token_urlsafe(6)
+        return _OUTCOMES[(await client.devices._call(request, self._timeout_s)).result]
+
+    async def _merge_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
+        """Begins again if another writer comes between its read and its write."""
+        for _ in range(MERGE_ATTEMPTS - 1):
+            with suppress(ConditionFailedError):
+                return await self._merge_once(client, request)
+        return await self._merge_once(client, request)
+
+    async def _merge_once(self, client: Client, request: pb.DevicesImportRequest) -> str:
+        found = await self._get(client, request.device)
+        before = effects.sections_of(found.document)
+        after = effects.merged(before, effects.sections_of(request.document))
+        if not found.HasField("document"):  # an import keeps its version and times
+            new = pb.DevicesImportRequest(device=request.device, document=request.document)
+            for name, values in after.items():
+                getattr(new.document, name).json = patches.dumps(values)
+            if (outcome := await self._import_one(client, new)) == "kept":
+                raise error(Reason.CONDITION_FAILED, "another writer has created it meanwhile")
+            return outcome
+        texts: dict[str, Any] = effects.changes(before, after)
+        if texts and not self._dry_run:
+            update = pb.DevicesUpdateRequest(
+                device=request.device, **texts, unheard=True,
+                if_revision=max(getattr(found.document, name).revision for name in texts),
+                request_id=secrets.token_urlsafe(6), first_attempt=True,
+            )  # fmt: skip
+            await client.devices._call(update, self._timeout_s)
+        return "merged" if texts else "unchanged"
+
+    # ---- calling ----
+
+    def _for_all(self, staging: Staging, work: _Work, title: str, done: Callable[[], int]) -> _Failures:
+        with LoadProgress(staging.forms.total(), done, title, "devices") as progress:
+
+            async def shown_work(client: Client, request: pb.DevicesImportRequest) -> None:
+                await work(client, request)
+                progress.show(done())
+
+            return ask_cluster(
+                self._options, self._namespace, None, lambda client: self._send(client, staging, shown_work)
+            )
+
+    async def _send(self, client: Client, staging: Staging, work: _Work) -> _Failures:
+        """Works until the first failure, and waits for the calls in flight. Returns the failures."""
+        failures: _Failures = []
         has_ended = asyncio.Event()
         calls = size = 0
 
         async def send(place: str, request: pb.DevicesImportRequest, its_size: int) -> None:
             nonlocal calls, size
-            request.overwrite, request.dry_run = self._overwrite, self._dry_run
-            request.request_id = secrets.token_urlsafe(6)
             try:
-                outcome = _OUTCOMES[(await client.devices._call(request, self._timeout_s)).result]
+                await work(client, request)
             except HoldfastError as problem:
                 failures.append((f"{place}: device {shown(request.device)}", problem))
-            else:
-                self._counts[outcome] += 1
-                if outcome == "kept" and len(self._kept) < SHOWN:
-                    self._kept.append(request.device)
-                progress.show(self._counts.total())
             calls, size = calls - 1, size - its_size
             has_ended.set()
 
@@ -211,13 +305,17 @@ class Import:
     # ---- reporting ----
 
     def _summarize(self, staging: Staging, seconds: float) -> None:
-        counts = {name: self._counts[name] if self._is_online else None for name in _OUTCOMES.values()}
+        counts = {
+            name: self._counts[name] if self._is_online else None for name in (*_OUTCOMES.values(), "merged")
+        }
         if self._options.is_json:
             notes = [
                 {"note": text, "count": count, "first": self._first_places[text]}
                 for text, count in self._remarks.items()
             ]
             read = {"devices": staging.forms.total(), "formats": staging.forms}
+            is_counted = self._compared == staging.forms.total() or not (self._merge or self._overwrite)
+            counts["deleted_fields"] = self._deletions.fields if is_counted else None
             print_json(
                 {**read, **counts, "notes": notes, "dry_run": self._dry_run, "seconds": round(seconds, 3)}
             )
@@ -237,7 +335,10 @@ class Import:
             note(f"read {read_text}: {done}, in {seconds:.1f} s")
         if self._kept:
             names = ", ".join(map(shown, self._kept[:3])) + ", ..." * (len(self._kept) > 3)
-            note(f"  kept, because they exist with other values: {names}. --overwrite replaces them")
+            note(
+                f"  kept, because they exist with other values: {names}. --merge sets the fields of the file;"
+                " --overwrite also deletes the others"
+            )
         for text, count in self._remarks.items():
             note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
 

@@ -10,7 +10,7 @@ import click
 from holdfast_cli.commands import Options, cluster_options, dry_run_option, namespace_option, verb
 from holdfast_cli.devices import exporting, importing
 from holdfast_cli.devices.selecting import selection_options
-from holdfast_cli.files.devices import spreadsheets
+from holdfast_cli.files.devices import headers
 from holdfast_cli.files.options import encoding_option, separator_option
 
 IMPORT_EXAMPLES = """
@@ -20,6 +20,12 @@ $ holdfast device import shadows/ -n fleet
 
 # A spreadsheet whose columns are settings
 $ holdfast device import lamps.csv --other-columns desired -n fleet
+
+# A table of another platform
+$ holdfast device import lora.csv --device-column dev_eui --other-columns labels -n fleet
+
+# Give each device a value of its own, and keep its other settings
+$ holdfast device import offsets.csv --merge --column Offset desired/offset -n fleet
 """
 EXPORT_EXAMPLES = """
 # All devices, for `holdfast device import`
@@ -36,13 +42,40 @@ def register(group: click.Group) -> None:
     verb(group, "export", EXPORT_EXAMPLES)(export_devices)
 
 
+def _columns(_ctx: click.Context, _parameter: click.Parameter, pairs: tuple[tuple[str, str], ...]) -> Any:
+    """Checks the pairs of a column and what it holds. click calls it."""
+    for name, target in pairs:
+        if not headers.TARGET.fullmatch(target):
+            raise click.BadParameter(
+                f"{target!r} is not desired/PATH, reported/PATH, labels/NAME, version or skip. Give two"
+                " words, such as --column MTU desired/net/mtu, or --device-column NAME for the devices"
+            )
+        if dict(pairs)[name] != target:
+            raise click.BadParameter(f"the column {name!r} is given twice")
+    return pairs
+
+
 @click.argument(
     "paths", metavar="PATH...", nargs=-1, required=True, type=click.Path(exists=True, allow_dash=True)
 )
 @click.option(
-    "--overwrite", is_flag=True, help="In devices that exist, replace each section that the file has."
-)
+    "--merge", is_flag=True,
+    help="In devices that exist, set the fields that the file has and keep the others. null deletes one.",
+)  # fmt: skip
+@click.option(
+    "--overwrite", is_flag=True,
+    help="In devices that exist, replace each section that the file has, which deletes its other fields.",
+)  # fmt: skip
 @dry_run_option
+@click.option(
+    "--device-column", metavar="NAME",
+    help="The column of a table that names the devices. Default: device, id, name or the like.",
+)  # fmt: skip
+@click.option(
+    "--column", "columns", metavar="NAME FIELD", nargs=2, multiple=True, callback=_columns,
+    help="What a column holds: a field such as desired/net/mtu, reported/fw:text or labels/site, or version"
+    " or skip. It also imports a column that looks like a secret. May be repeated.",
+)  # fmt: skip
 @click.option(
     "--other-columns", "others", type=click.Choice(["desired", "reported", "labels", "skip"]),
     help="Where the columns of a table go whose names begin with no section.",
@@ -57,8 +90,8 @@ def register(group: click.Group) -> None:
 @cluster_options
 @namespace_option
 def import_devices(
-    options: Options, paths: tuple[str, ...], overwrite: bool, dry_run: bool, encoding: str | None,
-    namespace: str, **table: str | None,
+    options: Options, paths: tuple[str, ...], merge: bool, overwrite: bool, dry_run: bool,
+    encoding: str | None, namespace: str, **table: Any,
 ) -> None:  # fmt: skip
     """Imports AWS shadows, Azure twins, Ditto things, tables and our own exports.
 
@@ -68,9 +101,12 @@ def import_devices(
 
     All files are checked first: if one device is wrong, none is imported. Versions and the times of fields
     are kept. Devices do not count as heard, and those that exist stay as they are, so it is safe to repeat.
+    --merge and --overwrite change them, and first count the fields that they delete.
     """
-    importing.Import(options, namespace, overwrite=overwrite, dry_run=dry_run).run(
-        paths, encoding, spreadsheets.TableOptions(**table)
+    if merge and overwrite:
+        raise click.UsageError("give --merge or --overwrite, not both")
+    importing.Import(options, namespace, merge=merge, overwrite=overwrite, dry_run=dry_run).run(
+        paths, encoding, headers.TableOptions(**table)
     )
 
 

@@ -71,11 +71,11 @@ def find_table(
 
 
 def find_header(
-    block: Sequence[str], separator: str | None, is_header: Callable[[Sequence[str]], bool]
+    block: Sequence[str], separator: str | None, is_header: Callable[[Sequence[str]], bool], remedy: str = ""
 ) -> tuple[Dialect, int] | None:
     """The dialect of a table with other columns than those of keys, and the line of their names.
 
-    None: there is no such line. Raises FileError.
+    None: there is no such line. Raises FileError, which ends with `remedy` if a row is above that line.
     """
     readings, _ = _readings(block, separator)
     found = [(reading, at) for reading in readings if (at := _header(reading.rows, is_header)) is not None]
@@ -84,7 +84,9 @@ def find_header(
     reading, at = max(found, key=lambda each: len(each[0].rows[each[1]][1]))
     if above := _row_above(reading, at):
         line = reading.rows[at][0]
-        raise FileError(f"line {line} has the column names, but line {above} above it looks like a row")
+        raise FileError(
+            f"line {line} has the column names, but line {above} above it looks like a row{remedy}"
+        )
     return reading.dialect, reading.rows[at][0]
 
 

@@ -37,6 +37,8 @@ _NUMBERS: Final = {
 }
 _CODE: Final = re.compile(r"\+.*|-?0[0-9].*|[0-9]{1,3}(\.[0-9]{3}){2,}|[0-9]{1,3}( [0-9]{3}){2,}")
 """Telephone numbers, serial numbers and addresses are text."""
+_ACCOUNTING: Final = re.compile(r"\((?!0[0-9])[0-9][0-9.,]*\)|(?!0[0-9])[0-9][0-9.,]*-")
+"""Negative numbers, as some formats of a spreadsheet show them."""
 _DIGITS_MAX: Final = 309  # of the greatest double
 _ERROR: Final = re.compile(r"#[¡¿]?[^\W\da-z_]{3,}(/0)?[!?]|#(NV|N/[ABD]|Н/Д|###+)")  # noqa: RUF001 - Russian
 """Spreadsheets translate their errors: #VALUE! is #WERT! or #¡VALOR!. Hashes fill a narrow column."""
@@ -74,6 +76,10 @@ def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
         if cell.startswith(("{", "[", '"')):
             return _json(cell)
     text, digits = text_of(cell), cell.translate(_SIGNS)
+    if _ACCOUNTING.fullmatch(digits):
+        raise RowError(
+            f"{cell} may be a negative number", "put a minus in front, or end the column's name with :text"
+        )
     signs = [sign for sign in decimal or ".," if _NUMBERS[sign].fullmatch(digits)]
     if kind == "auto" and (not signs or _CODE.fullmatch(digits)):
         return text

@@ -16,7 +16,8 @@ from holdfast._shared.text_files import TextFileError, TextLines, undecoded
 from holdfast_cli.files import json_rows, layout
 from holdfast_cli.files.devices.entries import MORE, Entry, Remark, shown
 from holdfast_cli.files.devices.formats import PAGE, Formats, no_name
-from holdfast_cli.files.devices.spreadsheets import Spreadsheet, TableOptions
+from holdfast_cli.files.devices.headers import TableOptions, matching
+from holdfast_cli.files.devices.spreadsheets import Spreadsheet
 from holdfast_cli.files.problems import FileError, RowError
 from holdfast_cli.files.rows import BLANKS, BadRow
 
@@ -51,6 +52,8 @@ class Sources:
     ) -> None:
         self._paths, self._encoding, self._table, self._remark = paths, encoding, table, remark
         self._formats = Formats(remark)
+        self._titles: set[str] = set()
+        self._has_read_all = True
         self.place = ""
         self.bytes_read = 0
 
@@ -68,7 +71,7 @@ class Sources:
                     with nullcontext(sys.stdin.buffer) if file == STDIN else Path(file).open("rb") as opened:
                         yield from self._read(opened, _ShadowName(file, is_nested, self._remark))
                 except (FileError, TextFileError, OSError) as problem:
-                    self.place = shown_file
+                    self.place, self._has_read_all = shown_file, False
                     yield Mistake(getattr(problem, "strerror", None) or str(problem))
             if not file:
                 self.place = patches.printable(given)
@@ -78,6 +81,19 @@ class Sources:
                 "each page of the search names a further one, so the export is cut off: add the other pages."
                 " To import only these, take their arrays with jq '.things // .items'"
             )
+        if self._has_read_all:
+            yield from self._unused_options()
+
+    def _unused_options(self) -> Iterator[Mistake]:
+        """A mistyped name must not let its column go elsewhere."""
+        titles, table = sorted(self._titles), self._table
+        named = [("--column", name) for name, _ in table.columns] + [("--device-column", table.device_column)]
+        for option, name in named:
+            if name is not None and not matching(name, titles):
+                self.place = option
+                yield Mistake(
+                    f"no table has the column {shown(name)}" + f", only {shown(titles)}" * bool(titles)
+                )
 
     def _files_in(self, folder: str, *, is_nested: bool = False) -> Iterator[tuple[str, bool]]:
         for name in sorted(os.listdir(folder)):  # noqa: PTH208 - a Path for each of 100,000 files takes 30 MB
@@ -107,10 +123,11 @@ class Sources:
             yield item
 
     def _of_table(self, lines: TextLines, block: Sequence[str]) -> Iterator[Entry | Mistake]:
-        shown_file = self.place
-        for found in Spreadsheet(block, self._table, self._remark).entries(_checked(lines)):
+        shown_file, table = self.place, Spreadsheet(block, self._table, self._remark)
+        for found in table.entries(_checked(lines)):
             self.place = f"{shown_file}: line {found[0]}"
             yield Mistake(found.problem) if isinstance(found, BadRow) else found[1]
+        self._titles |= table.titles
 
     def _of_json(
         self, lines: TextLines, block: Sequence[str], shadow_name: _ShadowName

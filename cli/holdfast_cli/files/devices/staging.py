@@ -32,9 +32,12 @@ class Staging:
         forms: the number of devices in each format.
     """
 
-    def __init__(self, rules: str, remark: Remark) -> None:
-        """rules: the schema of the namespace; empty: none."""
-        self._rules, self._remark = rules, remark
+    def __init__(self, rules: str, remark: Remark, *, as_patches: bool = False) -> None:
+        """rules: the schema of the namespace; empty: none.
+
+        as_patches: nulls stay, and the caller checks the merged document against the schema.
+        """
+        self._rules, self._remark, self._as_patches = "" if as_patches else rules, remark, as_patches
         self._latest_ms = round(1000 * time.time()) + _DAY_MS
         self.forms: Counter[str] = Counter()
         # The empty name makes a file that is gone when the process ends, however it ends.
@@ -101,7 +104,7 @@ class Staging:
             if values is None:
                 continue
             text = patches.dumps(values)
-            if "null" in text and (without := patches.merged({}, values)) != values:
+            if "null" in text and not self._as_patches and (without := patches.merged({}, values)) != values:
                 self._remark("left out: fields that are null")
                 values, text = without, patches.dumps(without)
             section.json = text

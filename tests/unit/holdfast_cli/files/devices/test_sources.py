@@ -10,8 +10,8 @@ import pytest
 from holdfast_cli.files import json_rows
 from holdfast_cli.files.devices.entries import Entry
 from holdfast_cli.files.devices.formats import PAGE, Formats
+from holdfast_cli.files.devices.headers import TableOptions
 from holdfast_cli.files.devices.sources import Mistake, Sources
-from holdfast_cli.files.devices.spreadsheets import TableOptions
 
 STATE = {"desired": {"light": {"level": 80}, "leds": [1, 2]}, "reported": {"timestamp": 5}}
 METADATA = {

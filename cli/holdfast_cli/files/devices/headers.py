@@ -1,0 +1,194 @@
+"""Decides what each column of a table of devices holds, by its name and the user's options.
+
+Invariant: a column that is left out, or whose name has another reading, is reported with the option that
+decides.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from holdfast._shared.documents import patches
+
+from holdfast_cli.files.columns import plain
+from holdfast_cli.files.devices import cells
+from holdfast_cli.files.devices.entries import AZURE_NAMES, MORE, Remark, shown
+from holdfast_cli.files.problems import FileError
+
+_NAMES: Final = ("device", "deviceid", "thingname", "thingid", "devicename", "thing", "id", "name")
+"""Of the column that names the device, the best first."""
+_SECTIONS: Final = {
+    "desired": "desired", "reported": "reported",
+    "labels": "labels", "label": "labels", "tags": "labels", "attributes": "labels",
+}  # fmt: skip
+_FIELD: Final = re.compile(
+    rf"/?(?:(?:state|properties)[./])?({'|'.join(_SECTIONS)})(?:([./])(.*))?", re.IGNORECASE | re.DOTALL
+)
+_KIND: Final = re.compile(r"(.*):(text|number)", re.IGNORECASE | re.DOTALL)
+TARGET: Final = re.compile(r"skip|version|(desired|reported|labels)(/.+)?", re.DOTALL)
+"""The second word of --column."""
+_SECRET: Final = re.compile(
+    "authentication|(primary|secondary|symmetric|private|sharedaccess)key|connectionstring"
+    "|(passw(or)?d|passwort|passphrase|passcode|secret|token|credential|psk|pwd|(auth|claim|pin)code"
+    "|(app|application|nwk|network|api|access|auth|session|root|master|device|wifi)s?(enc|int)?key)"
+    r"s?\d*(hex|b64|base64|pem|hash|value)?$"
+)
+"""In a name without case and punctuation. The end counts: token_ttl is no token."""
+_SECRET_WORD: Final = re.compile(
+    r"(?i:(?<![a-z])(keys?|pass|pin|puk))[\W\d_]*(?i:hex|b64|base64|pem)?\W*$|[a-z](Keys?|Pass|PIN)\d*$"
+)
+"""Too short to count inside a word, as in turkey and bypass."""
+
+
+class TableOptions(NamedTuple):
+    """What the user has said.
+
+    others: the section of columns that name none, or skip. columns: pairs of a column and what it holds.
+    """
+
+    separator: str | None = None
+    decimal: str | None = None
+    others: str | None = None
+    device_column: str | None = None
+    columns: tuple[tuple[str, str], ...] = ()
+
+
+class Column(NamedTuple):
+    """role: a section, device, version, more, or skip. path: within the section."""
+
+    title: str
+    role: str
+    path: patches.Path = ()
+    kind: str = "auto"
+
+    def as_kind(self, kind: str) -> str:
+        """The option that keeps its field, and makes its cells text or numbers."""
+        return option(self.title, f"{self.role}{patches.pointer(self.path)}:{kind}")
+
+
+def option(title: str, target: str = "") -> str:
+    """A --column that can be pasted into a shell. The default target is a label of the column's name.
+
+    It has no equals sign, because messages mask what follows password=.
+    """
+    target = target or "labels" + patches.pointer([title])
+    return patches.printable(shlex.join(["--column", title, target]))
+
+
+def is_header(row: Sequence[str], options: TableOptions) -> bool:
+    """Whether the row has the name of the device's column."""
+    if options.device_column is not None:
+        return len(row) > 1 and bool(matching(options.device_column, row))
+    return len(row) > 1 and any(plain(cell) in _NAMES and not cell.endswith(":") for cell in row)
+
+
+def matching(name: str, titles: Sequence[str]) -> list[str]:
+    """The titles that an option means. Case and punctuation count only if one title is spelled just so."""
+    if name in titles:
+        return [name]
+    return [title for title in titles if plain(name) and plain(title) == plain(name)]
+
+
+class Header:
+    """One line of column names."""
+
+    def __init__(self, titles: Sequence[str], options: TableOptions, remark: Remark) -> None:
+        self._titles, self._options, self._remark = titles, options, remark
+        self._targets = {title: to for name, to in options.columns for title in matching(name, titles)}
+        self._free = [title for title in titles if title not in self._targets]
+        self._has_sections = any(map(_FIELD.fullmatch, self._free))
+        self._is_export = {"device", "version", MORE} <= {*titles}
+
+    def columns(self) -> list[Column]:
+        """Raises FileError."""
+        name_at = self._device_at()
+        found = [
+            Column(title, "device") if at == name_at else self._column(title)
+            for at, title in enumerate(self._titles)
+        ]
+        seen: dict[object, str] = {}
+        for title, role, path, _ in found:
+            if role != "skip" and (role, path) in seen:
+                raise FileError(
+                    f"the columns {shown([seen[role, path], title])} mean the same: "
+                    + ("rename one" if seen[role, path] == title else f"say {option(title, 'skip')}")
+                )
+            seen[role, path] = title
+        return found
+
+    def _device_at(self) -> int:
+        said = self._options.device_column
+        if said is not None:
+            names = [title for title in self._free if title in matching(said, self._titles)]
+        else:
+            names = [title for name in _NAMES for title in self._free if plain(title) == name]
+        if not names:
+            raise FileError("--column has taken the column that names the devices: say --device-column NAME")
+        if said is not None and len(names) > 1:
+            raise FileError(f"--device-column fits the columns {shown(names)}: rename one")
+        if said is None and (len(names) > 1 or plain(names[0]) != "device"):
+            self._remark(f"the column {shown(names[0])} names the devices; --device-column chooses another")
+        return self._titles.index(names[0])
+
+    def _column(self, title: str) -> Column:
+        if not title:
+            return Column(title, "skip")
+        target = self._targets.get(title)
+        if target in ("skip", "version"):
+            return Column(title, target)
+        typed = _KIND.fullmatch(target or title)
+        name, kind = (typed[1], typed[2].lower()) if typed else (target or cells.text_of(title), "auto")
+        if field := _FIELD.fullmatch(name):
+            role, path = _SECTIONS[field[1].lower()], _path(field[3], field[2]) if field[2] else ()
+            if field[2] == "." and path[0] in AZURE_NAMES:
+                return self._left_out(title)
+            if not target and _is_secret(name):  # its section shows a purpose, and our exports have such
+                self._remark(f"imported, though it looks like a secret: the column {shown(title)}")
+            return Column(title, role, path, kind)
+        if plain(title) == "version" or title == MORE:
+            if not self._is_export:
+                meaning = "marks the last row" if title == MORE else "is the version of the document"
+                self._remark(f"the column {shown(title)} {meaning}; {option(title)} makes it a field")
+            return Column(title, plain(title))
+        return self._other(title, name, kind)
+
+    def _other(self, title: str, name: str, kind: str) -> Column:
+        """A column that names no section."""
+        others = self._options.others
+        if _is_secret(name):
+            to = others if others in _SECTIONS else "desired"
+            advice = option(title, f"{to}{patches.pointer([name])}:text")
+            self._remark(
+                f"left out: the column {shown(title)}, which looks like a secret; {advice} imports it"
+            )
+            return Column(title, "skip")
+        if others == "skip" or (others is None and self._has_sections and not re.search("[./]", name)):
+            return self._left_out(title)
+        if others is None:
+            raise FileError(
+                f"the column {shown(title)} names no section: say {option(title)}, or for all such columns"
+                " --other-columns desired, reported, labels or skip"
+            )
+        path = _path(name, "/" if "/" in name else ".")
+        if len(path) > 1 and (others != "labels" or "/" not in name):
+            advice = option(title, others + patches.pointer([name]))
+            self._remark(
+                f"the column {shown(title)} is the path {patches.where((others, *path))}; {advice} makes it"
+                " one name"
+            )
+        return Column(title, others, path, kind)
+
+    def _left_out(self, title: str) -> Column:
+        self._remark(f"left out: the column {shown(title)}; {option(title)} imports it")
+        return Column(title, "skip")
+
+
+def _is_secret(name: str) -> bool:
+    return bool(_SECRET.search(plain(name)) or _SECRET_WORD.search(name))
+
+
+def _path(text: str, sign: str) -> patches.Path:
+    return tuple(name.replace("~1", "/").replace("~0", "~") for name in text.split(sign))

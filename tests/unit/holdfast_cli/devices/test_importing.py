@@ -1,0 +1,126 @@
+"""`holdfast device import --merge` and `--overwrite` on devices that exist, over the fake."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from holdfast._shared.documents.edits import Edit
+from holdfast.errors import Reason, error
+from holdfast_cli.devices.importing import Import
+
+from tests.unit.holdfast_cli.console import Console
+
+DESIRED = {"brightness": 80, "wifi": {"ssid": "home"}}
+
+
+@pytest.fixture
+def console():
+    console = Console()
+    console.run("device", "set", "p-1", json.dumps(DESIRED), "--label", "site=oslo")
+    return console
+
+
+def load(console, text, *options):
+    return console.run("device", "import", "-", "-o", "json", *options, stdin=text)
+
+
+def show(console, device="p-1"):
+    return console.json("device", "show", device)
+
+
+def test_a_merge_adds_fields_in_one_write_and_can_be_repeated(console):
+    """Other fields stay, also that of an empty cell, and the device does not count as heard."""
+    text = "device,desired/offset,desired/brightness,reported/fw,labels/floor\np-1,0.4,,3,2\np-2,1,,,\n"
+
+    def counts(*options):
+        done = json.loads(load(console, text, "--merge", *options).stdout)
+        return [done[name] for name in ("created", "merged", "unchanged", "deleted_fields")]
+
+    assert "--merge" in console.run("device", "import", "-", stdin=text.partition("p-2")[0]).stderr
+    assert (counts("--dry-run"), show(console)["desired"]) == ([1, 1, 0, 0], DESIRED)
+    assert (counts(), counts()) == ([1, 1, 0, 0], [0, 0, 2, 0])
+    device = show(console)
+    assert device["desired"] == DESIRED | {"offset": 0.4}
+    assert (device["reported"], device["labels"]) == ({"fw": 3}, {"site": "oslo", "floor": "2"})
+    assert (device["version"], device["heard_ms"]) == (2, None)
+
+
+def test_a_merge_writes_only_the_fields_that_change(console, monkeypatch):
+    """An update takes each field that it names from its rollout, even with the same value."""
+    taken, apply = [], Edit.apply
+
+    def observed(edit, document):
+        taken.append(edit._set_by_hand(document.values("desired")))
+        return apply(edit, document)
+
+    monkeypatch.setattr(Edit, "apply", observed)
+
+    load(console, "device,desired/offset,desired/brightness\np-1,1,80\n", "--merge")
+
+    assert taken == [[("offset",)]]
+
+
+@pytest.mark.parametrize(
+    ("option", "text", "gone", "after"),
+    [
+        ("--overwrite", "desired/a\np-1,1", ["brightness", "wifi/ssid"], {"a": 1}),
+        ("--overwrite", "desired/brightness,desired/wifi/ssid\np-1,,home", ["brightness"],
+         {"wifi": {"ssid": "home"}}),
+        ("--merge", "desired/wifi,desired/a/b\np-1,null,null", ["wifi/ssid"], {"brightness": 80}),
+        ("--merge", "desired/wifi,desired/brightness/b\np-1,off,null", ["wifi/ssid"],
+         DESIRED | {"wifi": "off"}),
+    ],
+)  # fmt: skip
+def test_deleted_fields_are_counted_and_named_also_in_a_dry_run(console, option, text, gone, after):
+    """A null for a missing field changes nothing."""
+    for options, expected in ((["--dry-run"], DESIRED), ([], after)):
+        done = load(console, f"device,{text}\n", option, *options)
+
+        assert json.loads(done.stdout)["deleted_fields"] == len(gone)
+        assert "of 1 device: " + ", ".join(f"desired/{path} (1)" for path in gone) in done.stderr
+        assert show(console)["desired"] == expected
+
+
+def test_the_schema_judges_the_merged_documents_before_the_first_write(console):
+    """So a table need not repeat the required fields."""
+    console.run("device", "schema", "--file", "-", stdin='{"required": ["brightness"]}')
+
+    done = load(console, "device,desired/a\np-1,1\np-2,1\n", "--merge")
+
+    assert (done.exit_code, show(console)["desired"]) == (3, DESIRED)
+    assert "line 3" in done.stderr + done.stdout
+    assert load(console, "device,desired/a\np-1,1\n", "--merge").exit_code == 0
+
+
+@pytest.mark.parametrize("device", ["p-1", "new"])
+def test_a_merge_begins_again_after_another_write(console, monkeypatch, device):
+    """The row is applied whole, whether the other writer changes or creates the device."""
+    get, reads = Import._get, []
+
+    async def overtaken(run, client, name):
+        reads.append(found := await get(run, client, name))
+        if len(reads) == 2:
+            await client.devices.update(name, {"brightness": 1, "other": 1})
+        return found
+
+    monkeypatch.setattr(Import, "_get", overtaken)
+
+    load(console, f"device,desired/a,desired/brightness\n{device},1,80\n", "--merge")
+
+    assert show(console, device)["desired"].items() >= {"a": 1, "brightness": 80, "other": 1}.items()
+
+
+def test_an_overwrite_without_the_right_to_read_says_that_it_cannot_count(console):
+    """Not that it deletes nothing."""
+    console.fake.fail_next("devices.get", error(Reason.PERMISSION_DENIED, "may not"))
+
+    done = load(console, "device,desired/a\np-1,1\n", "--overwrite")
+
+    assert "not counted" in done.stderr
+    assert json.loads(done.stdout).items() >= {"replaced": 1, "deleted_fields": None}.items()
+
+
+def test_merge_and_overwrite_exclude_each_other(console):
+    """Neither wins in silence."""
+    assert load(console, "device,desired/a\np-1,1\n", "--merge", "--overwrite").exit_code == 2
