@@ -150,18 +150,35 @@ def test_the_broker_confines_a_device(broker, devices):
         )
 
 
-def test_repeated_and_late_reports_do_not_overwrite_newer_ones(broker, devices):
-    """A token tells a repeat, also if its version has passed. A timestamp tells the order."""
+def test_tokens_and_timestamps_drop_nothing(broker, devices):
+    """Firmware starts its tokens again after a reboot, and its clock may be years ahead."""
     with Device(broker, "door") as door:
-        door.report("1", {"open": False}, version=0)
-        door.report("2", {"open": True}, timestamp=2e9 + 0.5)
-        assert "code" not in door.report("1", {"open": False}, version=0)
-        assert door.report("3", {"open": False}, timestamp=2e9 + 0.25)["code"] == 409
-        assert (devices.get("door").reported, devices.get("door").version) == ({"open": True}, 2)
+        for token, is_open, timestamp in (("1", False, 2e9), ("2", True, 2085978496), ("1", False, 2e9)):
+            assert "code" not in door.report(token, {"open": is_open}, timestamp=timestamp)
+            assert devices.get("door").reported == {"open": is_open}
         assert door.next("update/documents", where=lambda body: "previous" in body)["clientToken"] == "2"
-        door.report("3", {"open": False}, timestamp=2e9 + 1)
-        door.report("2", {"open": True}, timestamp=2e9 + 2)  # after a reboot, its tokens start again
-        assert devices.get("door").reported == {"open": True}
+
+
+def test_a_label_does_not_change_the_version_that_a_device_sees(broker, devices):
+    """It could not learn of that change, so all its reports would conflict."""
+    with Device(broker, "meter") as meter:
+        meter.report("1", {"litres": 1})
+        devices.update("meter", labels={"site": "oslo"})
+        assert meter.report("2", {"litres": 2}, version=1)["version"] == 2
+        assert meter.report("3", {"litres": 3}, version=3)["detail"] == "the version is 2"
+        devices.update("meter", {"a": 1})
+        assert meter.next("update/delta")["version"] == meter.ask("get")["version"] == 3
+        devices.delete("meter")
+        assert meter.next("delete/accepted")["version"] == 3
+
+
+def test_a_report_that_clears_desired_without_the_right_is_stored_alone(broker, devices):
+    """The answer names only what was stored."""
+    devices.update("clears", {"a": 1})
+    with Device(broker, "clears") as device:
+        answer = device.ask("update", {"state": {"reported": {"a": 1}, "desired": None}, "clientToken": "c"})
+    assert answer["state"] == {"reported": {"a": 1}}
+    assert devices.get("clears").desired == devices.get("clears").reported == {"a": 1}
 
 
 def test_a_report_may_repeat_the_desired_values(cluster, broker, devices):
@@ -244,6 +261,54 @@ def test_a_persistent_session_does_not_count_as_connected(cluster, broker, devic
         eventually(lambda: not devices.get("away").unfetched, "it has fetched the change")
 
 
+def test_a_device_that_the_log_has_not_named_gets_a_change_with_its_deadline(cluster, broker, devices):
+    """It has connected before the bridge, and was never heard. An empty delta finds its subscription."""
+    devices.update("early", {"a": 0})
+    cluster.run("job pause mqtt")
+    with Device(broker, "early") as device:
+        cluster.run("job resume mqtt")
+        device.next("update/delta")
+        cluster.run("rollout start early a=1 -n fleet --device early")
+        assert device.next("update/delta", where=lambda body: body["state"] != {"a": 0})["state"] == {}
+        assert device.next("update/delta", where=lambda body: body["state"] == {"a": 1})
+        assert not devices.get("early").unfetched
+
+
+def test_a_device_that_was_off_never_sees_an_aborted_value(cluster, broker, devices):
+    """Not as the previous document either, which the broker would keep for its session."""
+    devices.update("spared", {"a": "good"})
+    with Device(broker, "spared", is_persistent=True) as device:
+        device.report("1", {"a": "good"})
+    with Device(broker, "spared-not") as witness:
+        witness.ask("get")  # the bridge has now read that the other one has left
+    cluster.run("rollout start spared a=bad -n fleet --device spared")
+    eventually(lambda: devices.get("spared").unfetched, "it is written")
+    cluster.run("rollout abort spared -n fleet", None)
+    eventually(lambda: devices.get("spared").desired == {"a": "good"}, "it is taken back")
+    devices.update("spared", {"b": 1})
+    with Device(broker, "spared", is_persistent=True) as device:
+        device.next("update/delta", where=lambda body: "b" in body["state"])
+        assert "bad" not in str(device.unread)
+
+
+def test_a_report_that_may_be_a_last_will_is_no_sign_of_life(cluster, broker, devices):
+    """While a rollout listens. The next message proves it, but only for the time at which it came."""
+    devices.update("will", reported={"a": 0})
+    cluster.run("job pause mqtt")  # so that the log does not vouch for it
+    with Device(broker, "will") as device:
+        cluster.run("job resume mqtt")
+        cluster.run("rollout start will a=1 -n fleet --device will --heard-again")
+        device.next("update/delta", where=lambda body: body["state"])
+        device.report("1", {"a": 1})
+        answered_ms = devices.get("will").heard_ms
+        device.report("2", {"uptime": 1})
+        assert devices.get("will").heard_ms == answered_ms
+        devices.update("will-later", {"a": 1})
+        later_ms = devices.get("will-later").created_ms
+        device.report("3", {"connected": False})
+        assert answered_ms < devices.get("will").heard_ms < later_ms
+
+
 def test_a_bridge_that_was_down_catches_up_in_both_directions(cluster, broker, devices):
     """Requests wait at the broker, and a flood loses its oldest. A retained request is not repeated."""
     with Device(broker, "lamp") as lamp, Device(broker, "flood") as flood:
@@ -281,14 +346,32 @@ def test_a_device_may_do_more_if_the_job_allows_it(cluster, broker, devices):
         assert switch.ask("get")["state"] == {"reported": {"on": False}}
         devices.update("switch", {"on": True})
         switch.ask("update", clearing)
-        assert devices.get("switch").desired == {"on": True}
-        assert switch.ask("delete", {"clientToken": "d"})["version"] == 3
+        assert devices.get("switch").desired == {}
+        assert switch.ask("delete", {"clientToken": "d"})["version"] == 4
         assert devices.get("switch") is None
-        assert devices.update("switch", {"on": True}).version == 4
+        assert devices.update("switch", {"on": True}).version == 5
         devices.update("switch/net", {"mtu": 1400})
         assert switch.next("name/net/update/delta")["state"] == {"mtu": 1400}
         switch.ask("name/net/update", {"state": {"reported": {"mtu": 1400}}, "clientToken": "n"})
         assert devices.get("switch/net").delta == {}
+
+
+def test_a_named_shadow_gets_a_change_when_its_thing_returns(cluster, broker, devices):
+    """Its firmware acknowledges by clearing `desired`, which leaves the field to the rollout."""
+    cluster.run(f"{CREATE} --allow desired,delete,named --replace")
+    with Device(broker, "hub", is_persistent=True) as hub:
+        hub.ask("name/net/update", {"state": {"reported": {"mtu": 1}}, "clientToken": "1"})
+    with Device(broker, "hub-not") as witness:
+        witness.ask("get")  # the bridge has now read that the other one has left
+        cluster.run("rollout start hub mtu=2 -n fleet --device hub/net --soak 1s")
+        eventually(lambda: devices.get("hub/net").desired, "it is written")
+        devices.update("hub-not", {"a": 1})
+        witness.next("update/delta")
+    assert devices.get("hub/net").unfetched
+    with Device(broker, "hub", is_persistent=True) as hub:
+        assert hub.next("name/net/update/delta")["state"] == {"mtu": 2}
+        hub.ask("name/net/update", {"state": {"reported": {"mtu": 2}, "desired": None}, "clientToken": "2"})
+    eventually(lambda: cluster.run("rollout status hub -n fleet")["counts"]["succeeded"], "it has succeeded")
 
 
 def test_create_refuses_what_cannot_work(cluster):

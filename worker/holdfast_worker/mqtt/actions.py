@@ -1,7 +1,7 @@
 """Carries out one request of a device at the cluster.
 
-Invariant: a write compares the version that was read while this worker held the job. So a worker that has
-lost the job cannot write over what its successor has stored.
+Invariant: a write compares the version or revision that was read while this worker held the job. So a worker
+that has lost the job cannot write over what its successor has stored.
 """
 
 from __future__ import annotations
@@ -10,20 +10,23 @@ import asyncio
 import logging
 import math
 import secrets
-from contextlib import suppress
-from typing import Any, Final
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared import retry
-from holdfast._shared.documents import methods, patches
-from holdfast._shared.documents.document import HEARD_EVERY_MS
+from holdfast._shared.documents import marks, methods, patches
+from holdfast._shared.documents.document import HEARD_EVERY_MS, Document, receipt_id
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_worker.mqtt import shadows
+from holdfast_worker.mqtt import records, shadows
+from holdfast_worker.mqtt.contacts import Contacts, may_be_will
 from holdfast_worker.mqtt.notices import Notices
-from holdfast_worker.mqtt.shadows import Rejected, Request
+from holdfast_worker.mqtt.records import Records
+from holdfast_worker.mqtt.shadows import Rejected, Request, View
 from holdfast_worker.mqtt.topics import Address, Settings
 from holdfast_worker.run import RetryError, Run
 
@@ -41,26 +44,48 @@ _OF_THE_WORKER: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED, Reaso
 log = logging.getLogger(__name__)
 
 
+class _Stored(NamedTuple):
+    """The document after an update.
+
+    Attributes:
+        state: the patches that `accepted` names.
+        told: as from `Notices.expect`. None: nothing has changed.
+    """
+
+    state: Json
+    version: int
+    differing: Json
+    is_unfetched: bool
+    view: Callable[[], View]
+    told: asyncio.Future[None] | None
+
+
 class Actions:
     """See the module docstring."""
 
-    def __init__(self, run: Run, settings: Settings, notices: Notices) -> None:
+    def __init__(
+        self, run: Run, settings: Settings, notices: Notices, store: Records, contacts: Contacts
+    ) -> None:
         self._run, self._settings, self._notices = run, settings, notices
+        self._records, self._contacts = store, contacts
         self._now, self._turns = asyncio.get_running_loop().time, asyncio.Semaphore(AT_ONCE)
         self._reminded: set[tuple[str, int]] = set()
         self._reminded_at = -math.inf
+        self._replayed: set[str] = set()
         self._acts = {"get": self._get, "update": self._update, "delete": self._delete, "sync": self._sync}
 
-    async def carry_out(self, address: Address, request: Request, give_up_at: float) -> Json:
+    async def carry_out(self, address: Address, request: Request, give_up_at: float) -> str:
         """Returns the body of `accepted`. Raises Rejected, or what ends the job's call."""
         if address.shadow is not None:
             self._require("named")
         if not self._settings.is_spelled(address):
             raise Rejected(400, "Invalid thing name", _advice(self._settings, address))
-        request_id = request.identity or secrets.token_urlsafe(9)
+        await self._contacts.confirm(address.thing)
+        # What follows a request that was applied again must be applied again too.
+        request.may_be_stored = request.is_replay and address.device not in self._replayed
         while True:
             try:
-                return await self._acts[address.action](address, request, request_id)
+                return await self._acts[address.action](address, request)
             except HoldfastError as problem:
                 if problem.reason in _OF_THE_WORKER:
                     raise
@@ -79,76 +104,141 @@ class Actions:
 
     # ---- the actions ----
 
-    async def _get(self, address: Address, _request: Request, _request_id: str) -> Json:
+    async def _get(self, address: Address, _request: Request) -> str:
+        await self._contacts.record(address.device)  # before the fetch, which it does not answer
         document = await self._existing(address, fetch=True)
-        if document.heard_ms < now_ms() - HEARD_EVERY_MS:
-            # An empty report counts as contact. A sync would also say that the device has applied all.
-            contact = pb.DevicesUpdateRequest(
-                device=address.device, reported="{}", if_version=document.version
-            )
-            with suppress(HoldfastError):  # a mirror or a full cluster still sends the settings
-                await self._call(contact)
-        return shadows.whole(document)
+        if document.heard_ms < now_ms() - 2 * HEARD_EVERY_MS:  # it was a copy
+            await self._contacts.record(address.device)
+        return shadows.snapshot(shadows.view_of_message(document), patches.loads(document.delta))
 
-    async def _update(self, address: Address, request: Request, request_id: str) -> Json:
-        document, told = await self._store(address.device, request, request_id)
+    async def _update(self, address: Address, request: Request) -> str:
+        stored, device = await self._store(address, request), address.device
         # Some of AWS's SDKs drop a delta that comes after an answer with its version.
-        if document.delta != "{}" and told is not None:
-            if not (await asyncio.wait([told], timeout=NOTICE_S))[0]:
-                self._notices.publish_delta(document, request.token)
-        elif document.delta != "{}" and self._may_remind(address.device, document.version):
+        if stored.told is not None and stored.differing and not stored.is_unfetched:
+            if not stored.told.done() and not (await asyncio.wait([stored.told], timeout=NOTICE_S))[0]:
+                self._notices.send_delta(stored.view(), stored.differing, request.token)
+        elif stored.is_unfetched or (stored.differing and self._may_remind(device, stored.version)):
             async with self._turns:
-                await self._notices.resend(address.device, request.token, was_asked=True)
-        return shadows.accepted(request.state, document.version)
+                await self._notices.resend(device, request.token, was_asked=True)
+        return shadows.accepted(stored.state, stored.version)
 
-    async def _delete(self, address: Address, _request: Request, _request_id: str) -> Json:
+    async def _delete(self, address: Address, _request: Request) -> str:
         self._require("delete")
         while True:
             before = await self._existing(address)
             self._notices.expect_deletion(address.device, before.version)
             deletion = pb.DevicesDeleteRequest(device=address.device, created_ms=before.created_ms)
-            if await self._write(deletion, None, before.version):
-                return {"version": before.version}
+            if await self._write(deletion, before.version):
+                return f'"version":{shadows.visible(before.version, before.hidden_versions)}'
 
-    async def _sync(self, address: Address, request: Request, request_id: str) -> Json:
+    async def _sync(self, address: Address, request: Request) -> str:
         sync = pb.DevicesSyncRequest(device=address.device, since=request.since)
         methods.check_request(sync)  # before the report is stored
         if request.state:
-            await self._store(address.device, request, request_id)
+            await self._store(address, request)
         answer = await self._call(sync)
-        return {"patch": patches.loads(answer.patch or "{}"), "point": answer.point, "full": answer.full}
+        return f'"patch":{answer.patch or "{}"},' + shadows.members(
+            {"point": answer.point, "full": answer.full}
+        )
+
+    # ---- updates ----
+
+    async def _store(self, address: Address, request: Request) -> _Stored:
+        device = address.device
+        methods.check_request(pb.DevicesGetRequest(device=device))
+        if "desired" in request.state:
+            await self._notices.until_offered(device)
+        while True:
+            document = await self._records.read(device)
+            if not records.is_sealed(document):  # only a node can tell the version of a copy
+                found = await self._read(device) if document.key_revision else None
+                document.version = found.version if found else 0
+            state, shown = self._permitted(request, document)
+            if receipt_id(request.identity) in [each.id for each in document.record.receipts[:]]:
+                if request.may_be_stored:
+                    return _result(shown, document, None)
+                request.identity = secrets.token_urlsafe(9)  # the broker has used that number again
+            version = shadows.visible(document.version, document.record.hidden_versions)
+            if request.version not in (None, version):
+                raise Rejected(409, "Version conflict", f"the version is {version}")
+            is_doubted = (
+                bool(document.record.marks)
+                and address.action == "update"
+                and request.version is None
+                and may_be_will(document, state.get("reported") or {})
+            )
+            request.may_be_stored = True
+            is_report = (
+                records.is_sealed(document) and "desired" not in state and state["reported"] is not None
+            )
+            write = self._write_report if is_report else self._write_update
+            if stored := await write(document, request, state, is_doubted):
+                if is_doubted:
+                    self._contacts.doubt(address.thing, document)
+                if request.is_replay and stored.told is not None:
+                    self._replayed.add(device)
+                return stored._replace(state=shown)
+
+    async def _write_report(
+        self, document: Document, request: Request, state: Json, is_doubted: bool
+    ) -> _Stored | None:
+        """Does what a node does for a report. None: another write came first."""
+        text = patches.dumps(state["reported"])
+        has_changed = document.patch("reported", patches.patch_of(text, "reported"), replace=False)
+        is_due, told = not is_doubted and records.hear(document, text), None
+        if has_changed:
+            document.record.receipts.append(document.receipt(request.identity, text))
+            told = self._notices.expect(document.device, request.identity, request.token)
+        if has_changed or is_due:
+            self._run.check_held()
+            if not await self._records.write(document, is_optional=not has_changed):
+                return None
+        return _result(state, document, told)
+
+    async def _write_update(
+        self, document: Document, request: Request, state: Json, is_doubted: bool
+    ) -> _Stored | None:
+        """Lets a node do it. None: another write came first."""
+        update = pb.DevicesUpdateRequest(
+            device=document.device,
+            desired=patches.dumps(state["desired"] or {}) if "desired" in state else "",
+            reported=patches.dumps(state["reported"] or {}) if "reported" in state else "",
+            replace_paths=[name for name, patch in state.items() if patch is None],
+            request_id=request.identity,
+            first_attempt="desired" not in state,  # a report may be applied again, so it needs no receipt
+            with_documents=True,
+            from_device=True,
+            unheard=is_doubted,
+        )
+        told = self._notices.expect(document.device, request.identity, request.token)
+        if not (answer := await self._write(update, document.version)):
+            return None
+        view, after = shadows.view_of_message(answer.current), answer.current
+        has_changed = answer.version != document.version
+        return _Stored(
+            state,
+            view.version,
+            patches.loads(after.delta),
+            after.unfetched,
+            lambda: view,
+            told if has_changed else None,
+        )
+
+    def _permitted(self, request: Request, document: Document) -> tuple[Json, Json]:
+        """The patches to store, and those that `accepted` names.
+
+        Firmware acknowledges a value by repeating or deleting it beside its report, which needs no right.
+        """
+        state, shown = {name: patch for name, patch in request.state.items() if patch != {}}, request.state
+        if "desired" in state and "desired" not in self._settings.allow:
+            patch = state.pop("desired")
+            if not state.get("reported") or not shadows.is_acknowledgement(patch, document.values("desired")):
+                self._require("desired")
+            if patch is None or None in patches.fields(patch).values():
+                shown = state
+        return state or {"reported": {}}, shown
 
     # ---- calls ----
-
-    async def _store(
-        self, device: str, request: Request, request_id: str
-    ) -> tuple[pb.DeviceDocument, asyncio.Future[None] | None]:
-        """Returns the resulting document, and the result of `Notices.expect`. None: nothing has changed."""
-        while True:
-            before = await self._read(device) or pb.DeviceDocument()
-            state = self._permitted(request, before)
-            update = pb.DevicesUpdateRequest(
-                device=device,
-                desired=patches.dumps(state["desired"] or {}) if "desired" in state else "",
-                reported=patches.dumps(state["reported"] or {}) if "reported" in state else "",
-                replace_paths=[name for name, patch in state.items() if patch is None],
-                sequence=request.sequence if "reported" in state else 0,
-                request_id=request_id,
-                first_attempt=not request.identity,  # the device cannot repeat it, so no receipt is needed
-                with_documents=True,
-            )
-            told = self._notices.expect(device, request_id, request.token, before.version)
-            if answer := await self._write(update, request.version, before.version):
-                return answer.current, told if answer.version != before.version else None
-
-    def _permitted(self, request: Request, document: pb.DeviceDocument) -> dict[str, Json | None]:
-        """The patches to store. AWS's samples repeat the desired values in a report, which needs no right."""
-        state = {name: patch for name, patch in request.state.items() if patch != {}}
-        if "desired" in state and "desired" not in self._settings.allow:
-            if not state.get("reported") or not shadows.is_echo(state["desired"], document):
-                self._require("desired")
-            del state["desired"]
-        return state or {"reported": {}}
 
     async def _call(self, request: Any) -> Any:
         async with self._turns:
@@ -163,17 +253,14 @@ class Actions:
             raise Rejected(404, f"No shadow exists with name: '{address.shadow or address.device}'")
         return document
 
-    async def _write(self, write: Any, expected: int | None, version: int) -> Any:
-        """Returns the answer. None: the document no longer has the version that was read, so read it again.
-
-        expected: the version that the device has given.
-        """
+    async def _write(self, write: Any, version: int) -> Any:
+        """Returns the answer. None: the document no longer has the version that was read."""
         self._run.check_held()
-        write.if_version = version if expected is None else expected
+        write.if_version = version
         try:
             return await self._call(write)
         except ConditionFailedError as problem:
-            if problem.field != "if_version" or expected is not None:
+            if problem.field != "if_version":
                 raise
         return None
 
@@ -185,6 +272,15 @@ class Actions:
         return is_first
 
 
+def _result(state: Json, document: Document, told: asyncio.Future[None] | None) -> _Stored:
+    record = document.record
+    version, is_unfetched = (
+        shadows.visible(document.version, record.hidden_versions),
+        bool(record.marks and marks.unfetched(record)),
+    )
+    return _Stored(state, version, document.delta(), is_unfetched, partial(shadows.view_of, document), told)
+
+
 def _advice(settings: Settings, address: Address) -> str:
     if address.shadow is not None:
         return "the name of a shadow has 1 to 64 of A-Z a-z 0-9 : _ - $, and that of its thing no slash"
@@ -193,10 +289,6 @@ def _advice(settings: Settings, address: Address) -> str:
 
 def _rejection_of(problem: HoldfastError, device: str) -> Rejected:
     """Devices are told what is wrong with their request, and nothing about the cluster."""
-    if problem.reason is Reason.CONDITION_FAILED:
-        is_late = problem.field == "sequence"
-        detail = "a later timestamp was reported" if is_late else f"the version is {problem.revision}"
-        return Rejected(409, "Version conflict", detail)
     if problem.reason is Reason.INVALID and problem.field == "device":
         return Rejected(400, "Invalid thing name", problem.message)
     if problem.reason is Reason.INVALID and problem.field not in {"namespace", "method"}:

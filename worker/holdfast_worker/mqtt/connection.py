@@ -56,11 +56,12 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Message:
-    """One that has arrived. `number`: 0 if it needs no acknowledgement."""
+    """One that has arrived. `number`: 0 if it needs no acknowledgement. `is_duplicate`: MQTT's DUP."""
 
     topic: str
     payload: bytes
     number: int
+    is_duplicate: bool = False
     is_done: bool = False
 
 
@@ -135,6 +136,9 @@ class Connection:
         broker, client = self._broker, self._paho
         if broker.tls is not None:
             context = ssl.create_default_context(cafile=broker.tls.ca)
+            context.verify_flags &= (
+                ~ssl.VERIFY_X509_STRICT
+            )  # from Python 3.13; it refuses the CA of mosquitto-tls(7)
             if broker.tls.cert:
                 context.load_cert_chain(broker.tls.cert, broker.tls.key, password="")  # never a prompt
             client.tls_set_context(context)
@@ -225,7 +229,7 @@ class Connection:
             self._read()
 
     def _on_message(self, _client: object, _data: object, given: paho.MQTTMessage) -> None:
-        message = Message(given.topic, bytes(given.payload), given.mid if given.qos else 0)
+        message = Message(given.topic, bytes(given.payload), given.mid if given.qos else 0, bool(given.dup))
         if message.number:
             self._arrived.append(message)
         if given.retain:

@@ -1,7 +1,7 @@
-"""Tells rollouts which devices have got their change, because a device's deadline starts then.
+"""Knows which devices are off, and so must not be sent a rollout's change yet, and when to try again.
 
 A broker also takes a message for a device that is off, if that has a persistent session, and MQTT does not
-tell who is connected. Mosquitto's log does. Without it, the time of the device's last request must serve.
+tell who is connected. Mosquitto's log does.
 """
 
 from __future__ import annotations
@@ -10,13 +10,11 @@ import asyncio
 import re
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import Final
+from time import monotonic
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
-from holdfast import Client
 from holdfast._shared import retry
-from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import HoldfastError
 from holdfast.v1.devices_pb2 import DeviceDocument
 
@@ -25,13 +23,15 @@ from holdfast_worker.mqtt.topics import Settings
 
 LOG_TOPIC: Final = "$SYS/broker/log/N"
 """Has Mosquitto's notices, given `log_dest topic`."""
+LOG_S: Final = 1.0
+"""At most so far apart are a last will and the line that its device has left."""
+SUBSCRIBE_S: Final = 1.0
+"""So long a device with a clean session gets to subscribe and ask, before it is offered a change."""
 CLIENTS_KEPT: Final = 200_000
-PRESENT_MS: Final = 3600_000
-"""A device that the log has not named counts as connected if it was heard within this time."""
-READS_AT_ONCE: Final = 16
+OFFERS_AT_ONCE: Final = 64
 PAUSE_S: Final = 1.0
 
-_CAME: Final = re.compile(r"New client connected from \S+ as (.+) \(p\d, c\d, k\d+(?:, u'.*')?\)\.")
+_CAME: Final = re.compile(r"New client connected from \S+ as (.+) \(p\d, c(\d), k\d+(?:, u'.*')?\)\.")
 _LEFT: Final = re.compile(
     r"Client (.+?)(?: \[\S+:\d+\])? (?:(?:been )?disconnected|closed its connection|has exceeded timeout).*"
     r"|Bad socket read/write on client (.+): .*"
@@ -39,69 +39,115 @@ _LEFT: Final = re.compile(
 _TIME: Final = re.compile(r"\A[\d:T-]+: ")
 
 
+class _Line(NamedTuple):
+    """The latest of the log about a thing."""
+
+    is_connected: bool
+    is_clean: bool
+    at: float
+
+
 class Fetches:
     """See the module docstring."""
 
-    def __init__(self, client: Client, settings: Settings, presence: Presence) -> None:
-        self._devices, self._settings, self._presence = client.devices, settings, presence
-        self._is_connected: OrderedDict[str, bool] = OrderedDict()
-        self._fetched: set[str] = set()
-        self._returned: set[str] = set()
+    def __init__(self, settings: Settings, presence: Presence) -> None:
+        self._settings, self._presence = settings, presence
+        self._log: OrderedDict[str, _Line] = OrderedDict()
+        self._held: OrderedDict[str, set[str]] = OrderedDict()  # by thing
+        self._unsubscribed: OrderedDict[str, None] = OrderedDict()  # nobody has got their last message
+        self._due: OrderedDict[str, bool] = OrderedDict()  # by device: whether it is only a greeting
         self._has_work = asyncio.Event()
 
+    # ---- what it learns ----
+
     def read_log(self, payload: bytes) -> None:
-        """Takes a line of the broker's log. A client's id counts as the name of its device."""
+        """Takes a line of the broker's log. A client's id counts as the name of its thing."""
         line = _TIME.sub("", payload[:4000].decode(errors="replace"))
         if not (found := (came := _CAME.fullmatch(line)) or _LEFT.fullmatch(line)):
             return
-        self._is_connected[device := unquote(found[1] or found[2])] = bool(came)
-        self._is_connected.move_to_end(device)
-        self._presence.note_connection(device, is_connected=bool(came))
-        if len(self._is_connected) > CLIENTS_KEPT:
-            self._is_connected.popitem(last=False)
-        if came and len(self._returned) < CLIENTS_KEPT:
-            self._returned.add(device)
-            self._has_work.set()
+        thing, is_clean = unquote(found[1] or found[2]), came is not None and came[2] == "1"
+        _keep(self._log, thing, _Line(bool(came), is_clean, monotonic()))
+        self._presence.note_connection(thing, is_connected=bool(came))
+        if is_clean:
+            asyncio.get_running_loop().call_later(SUBSCRIBE_S, self._greet, thing)
+        elif came:
+            self._greet(thing)
+
+    def note_arrival(self, thing: str) -> None:
+        """Of a request. One that is too late for a last will shows that the log has missed a return."""
+        if (line := self._log.get(thing)) and not line.is_connected and monotonic() > line.at + LOG_S:
+            del self._log[thing]
+
+    def note_delivery(self, device: str, *, had_subscriber: bool) -> None:
+        if had_subscriber:
+            self._unsubscribed.pop(device, None)
+        else:
+            _keep(self._unsubscribed, device, None)
+
+    # ---- what it knows ----
+
+    def is_connected(self, thing: str) -> bool | None:
+        """None: the log has not said."""
+        return line.is_connected if (line := self._log.get(thing)) else None
 
     def must_wait(self, document: DeviceDocument) -> bool:
         """Whether it has a rollout's change for a device that is off. No abort could recall that message."""
-        return document.unfetched and self._is_connected.get(document.device) is False
+        return document.unfetched and self.is_connected(self._settings.thing_of(document.device)) is False
 
-    def note_delta(self, document: DeviceDocument, taken: asyncio.Future[bool]) -> None:
-        """taken: as from `Connection.publish`."""
-        was_heard = document.heard_ms > now_ms() - PRESENT_MS
-        if document.unfetched and self._is_connected.get(self._settings.thing_of(document.device), was_heard):
-            taken.add_done_callback(partial(self._note_fetch, document.device))
+    def seems_subscribed(self, device: str, *, was_asked: bool, is_greeting: bool) -> bool:
+        """Whether the device is there, and nothing suggests that a message would reach nobody."""
+        line = self._log.get(self._settings.thing_of(device))
+        is_there = was_asked or (
+            line is not None and line.is_connected and not (is_greeting and line.is_clean)
+        )
+        return is_there and device not in self._unsubscribed
 
-    def _note_fetch(self, device: str, taken: asyncio.Future[bool]) -> None:
-        if not taken.cancelled() and taken.result():
-            self._fetched.add(device)
+    # ---- offers ----
+
+    def hold(self, device: str) -> None:
+        """Its change is offered again when its thing returns, or sends anything."""
+        thing = self._settings.thing_of(device)
+        _keep(self._held, thing, self._held.get(thing, set()) | {device})
+
+    def release(self, thing: str, but: str = "") -> None:
+        """Offers the changes that are held for the thing. but: a device whose request has seen to that."""
+        for device in self._held.pop(thing, ()):
+            if device == but:
+                self.hold(device)
+            else:
+                self.offer(device, is_greeting=True)
+
+    def offer(self, device: str, *, is_greeting: bool = False) -> None:
+        """is_greeting: the device may have no change to fetch."""
+        if not is_greeting or len(self._due) < CLIENTS_KEPT:
+            self._due[device] = is_greeting and self._due.get(device, True)
             self._has_work.set()
 
-    async def run(self, resend: Callable[[str], Awaitable[object]]) -> None:
-        """Records fetches, and calls `resend` for a device that returns to a rollout. It never returns."""
+    def _greet(self, thing: str) -> None:
+        self.release(thing)
+        self.offer(thing, is_greeting=True)
 
-        async def greet(name: str) -> None:
-            if (device := await self._devices.get(name)) is not None and device.unfetched:
-                await resend(name)
+    async def run(self, resend: Callable[..., Awaitable[object]]) -> None:
+        """Calls `Notices.resend` for each offer. It never returns."""
+
+        async def attempt(device: str, is_greeting: bool) -> None:
+            try:
+                await resend(device, is_greeting=is_greeting)
+            except HoldfastError as problem:  # not each client is a device
+                if retry.may_pass(problem.reason):
+                    await asyncio.sleep(PAUSE_S)
+                    self.offer(device)
 
         while True:
             await self._has_work.wait()
             self._has_work.clear()
-            while self._fetched or self._returned:
-                await _some(self._fetched, partial(self._devices.get, fetch=True))
-                await _some(self._returned, greet)
+            while count := min(OFFERS_AT_ONCE, len(self._due)):
+                await asyncio.gather(*[attempt(*self._due.popitem(last=False)) for _ in range(count)])
 
 
-async def _some(names: set[str], act: Callable[[str], Awaitable[object]]) -> None:
-    """Takes a few names out of the set, and puts those back that must be tried again."""
-
-    async def attempt(name: str) -> None:
-        try:
-            await act(name)
-        except HoldfastError as problem:  # not each client is a device
-            if retry.may_pass(problem.reason):
-                await asyncio.sleep(PAUSE_S)
-                names.add(name)
-
-    await asyncio.gather(*(attempt(names.pop()) for _ in range(min(READS_AT_ONCE, len(names)))))
+def _keep(known: OrderedDict[str, Any], name: str, value: object) -> None:
+    """Forgets the oldest of too many."""
+    known[name] = value
+    known.move_to_end(name)
+    if len(known) > CLIENTS_KEPT:
+        known.popitem(last=False)

@@ -13,9 +13,11 @@ from holdfast.errors import HoldfastError
 from holdfast_worker.destinations import Broker
 from holdfast_worker.mqtt.actions import Actions
 from holdfast_worker.mqtt.connection import Connection, Message
+from holdfast_worker.mqtt.contacts import Contacts
 from holdfast_worker.mqtt.fetches import LOG_TOPIC, Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.presence import Presence
+from holdfast_worker.mqtt.records import Records
 from holdfast_worker.mqtt.requests import Requests
 from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.topics import NOBODY, Settings
@@ -73,13 +75,22 @@ class _Bridge:
         # With this id in each call, the broker disconnects an earlier holder and hands over its requests.
         self._connection = Connection(run.destination, f"holdfast{run.job.id[:15]}")
         self._revocations, self._presence = Revocations(run), Presence(run)
-        self._fetches = Fetches(run.client, self._settings, self._presence)
+        self._fetches = Fetches(self._settings, self._presence)
         self._notices = Notices(
             run.client, self._settings, self._connection, self._fetches, self._revocations
         )
-        actions = Actions(run, self._settings, self._notices)
+        records = Records(run.client, run.job.home or 0)
+        contacts = Contacts(records, self._fetches, self._tasks)
+        actions = Actions(run, self._settings, self._notices, records, contacts)
         self._requests = Requests(
-            run, self._settings, self._connection, actions, self._tasks, self._revocations, self._presence
+            run,
+            self._settings,
+            self._connection,
+            actions,
+            self._tasks,
+            self._revocations,
+            self._presence,
+            self._fetches,
         )
 
     async def serve(self) -> None:

@@ -6,6 +6,8 @@ that a device lacks: after any gap, each device that has one gets it again.
 Invariants:
 - The watch is open before deltas are sent again, so no change falls between the two.
 - A document that was read is not sent after a newer one from the watch, or from a later read.
+- A document that a rollout waits for the device to fetch is never sent. The fetch is stored first, and what
+  that call returns is sent. So an abort either takes the value back unsent, or finds it fetched.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from typing import Final, NamedTuple
 
 from holdfast import Client, Event, EventKind, Watch
 from holdfast._shared import retry
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document, receipt_id
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.revised import ending_with
@@ -31,6 +33,7 @@ from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.connection import Connection
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.revocations import Revocations
+from holdfast_worker.mqtt.shadows import View
 from holdfast_worker.mqtt.topics import Settings
 
 REQUESTS_KEPT: Final = 20_000
@@ -43,10 +46,9 @@ log = logging.getLogger(__name__)
 
 
 class _Request(NamedTuple):
-    """One of a device. version: of the document before it. told: as from `Notices.expect`."""
+    """One of a device. told: as from `Notices.expect`."""
 
     token: str | None
-    version: int
     told: asyncio.Future[None]
 
 
@@ -71,6 +73,10 @@ class Notices:
         self._has_gap = asyncio.Event()
         self._requests: OrderedDict[tuple[str, int], _Request] = OrderedDict()
         self._being_read: dict[str, object] = {}  # the latest read of each device, until an event follows it
+        self._untold: dict[
+            str, tuple[View | None, int]
+        ] = {}  # by rollouts: the view before, the version after
+        self._offers: dict[str, asyncio.Event] = {}
         self.is_resending = True
 
     def _open(self) -> Watch:
@@ -86,19 +92,19 @@ class Notices:
 
     # ---- changes ----
 
-    def expect(self, device: str, request_id: str, token: str | None, version: int) -> asyncio.Future[None]:
+    def expect(self, device: str, request_id: str, token: str | None) -> asyncio.Future[None]:
         """The change by this request of a device gets its token, and its `accepted` comes from elsewhere.
 
-        version: of the document before it. The result is done when the change has been published.
+        The result is done when the change has been published.
         """
-        return self._remember((device, receipt_id(request_id)), token, version)
+        return self._remember((device, receipt_id(request_id)), token)
 
     def expect_deletion(self, device: str, version: int) -> None:
-        """As `expect`."""
-        self._remember((device, -version), None, version)
+        """As `expect`. version: of the document."""
+        self._remember((device, -version), None)
 
-    def _remember(self, key: tuple[str, int], token: str | None, version: int) -> asyncio.Future[None]:
-        self._requests[key] = request = _Request(token, version, asyncio.get_running_loop().create_future())
+    def _remember(self, key: tuple[str, int], token: str | None) -> asyncio.Future[None]:
+        self._requests[key] = request = _Request(token, asyncio.get_running_loop().create_future())
         self._requests.move_to_end(key)
         if len(self._requests) > REQUESTS_KEPT:
             self._requests.popitem(last=False)
@@ -142,10 +148,10 @@ class Notices:
         if event.kind is EventKind.TOUCHED:
             return None
         self._being_read.pop(device, None)
-        version = before.record.version if before else 0
-        if self._requests.pop((device, -version), None):
+        if before and self._requests.pop((device, -before.version), None):
             return None
-        return self._publish(device, "delete/accepted", {"version": version} if version else {})
+        body = f'"version":{shadows.view_of(before).version}' if before and before.version else ""
+        return self._publish(device, "delete/accepted", body)
 
     def _tell_update(self, before: Document | None, after: Document) -> asyncio.Future[bool] | None:
         device, record = after.device, after.record
@@ -156,35 +162,41 @@ class Notices:
             and before.record.reported.json == record.reported.json
         ):
             return None  # only its labels, or the time of the last contact
-        self._being_read.pop(device, None)
         receipt = record.receipts[-1] if record.receipts else None
         is_fresh = receipt is not None and receipt.answer == after.key_revision + 1
-        request = self._requests.get((device, receipt.id)) if receipt and is_fresh else None
-        token, current = request.token if request else None, after.message(with_fields=True)
-        if request is None and self._fetches.must_wait(current):
+        request = self._requests.pop((device, receipt.id), None) if receipt and is_fresh else None
+        current, is_told = shadows.view_of(after), before is not None and not _is_unfetched(before)
+        previous = shadows.view_of(before) if before and is_told else None
+        if _is_unfetched(after):
+            if request is None:  # else the request sees to it
+                if len(self._untold) < REQUESTS_KEPT:
+                    self._untold[device] = previous, current.version
+                self._fetches.offer(device)
             return None
-        # The delta first: some firmware drops it if another message has had its version.
-        self.publish_delta(current, token)
-        body = {"previous": shadows.snapshot(before.message(with_fields=True))} if before else {}
-        body["current"] = shadows.snapshot(current)
-        last = self._publish(device, "update/documents", body, token)
-        if request is not None:
-            if current.version > request.version and not request.told.done():
-                request.told.set_result(None)
-            return last
-        state = patches.difference(body["previous"]["state"] if before else {}, body["current"]["state"])
-        return self._publish(device, "update/accepted", shadows.accepted(state, current.version))
+        self._being_read.pop(device, None)
+        last = self._send(previous, current, after.delta(), request.token if request else None)
+        if request is None:
+            return self._send_change(shadows.view_of(before) if before else None, current)
+        if not request.told.done():
+            request.told.set_result(None)
+        return last
 
-    def publish_delta(self, document: pb.DeviceDocument, token: str | None = None) -> bool:
-        """Returns whether there is one."""
-        if self._is_revoked(document.device) or (body := shadows.delta(document)) is None:
-            return False
-        self._fetches.note_delta(document, self._publish(document.device, "update/delta", body, token))
-        return True
+    def send_delta(self, view: View, differing: Json, token: str | None) -> None:
+        """For a document that no rollout waits for the device to fetch."""
+        self._publish(view.device, "update/delta", shadows.delta(view, differing), token)
 
-    def _publish(
-        self, device: str, action: str, body: Json, token: str | None = None
+    def _send(
+        self, previous: View | None, current: View, differing: Json, token: str | None
     ) -> asyncio.Future[bool]:
+        if differing:  # first: some firmware drops it if another message has had its version
+            self.send_delta(current, differing, token)
+        return self._publish(current.device, "update/documents", shadows.documents(previous, current), token)
+
+    def _send_change(self, previous: View | None, current: View) -> asyncio.Future[bool]:
+        state = patches.difference(previous.state() if previous else {}, current.state())
+        return self._publish(current.device, "update/accepted", shadows.accepted(state, current.version))
+
+    def _publish(self, device: str, action: str, body: str, token: str | None = None) -> asyncio.Future[bool]:
         if self._is_revoked(device):
             (dropped := asyncio.get_running_loop().create_future()).set_result(False)
             return dropped
@@ -193,27 +205,70 @@ class Notices:
     def _is_revoked(self, device: str) -> bool:
         return self._revocations.has(self._settings.thing_of(device))
 
-    # ---- gaps ----
+    # ---- gaps and rollouts ----
 
     async def resend(
-        self, device: str, token: str | None = None, *, was_asked: bool = False
+        self, device: str, token: str | None = None, *, was_asked: bool = False, is_greeting: bool = False
     ) -> asyncio.Future[bool] | None:
-        """Sends the device's delta and document again, if it has a delta. Raises HoldfastError.
+        """Sends delta and document, if the device has a delta or a change to fetch. Raises HoldfastError.
 
-        was_asked: by a request of the device. Returns the last message that it has published.
+        was_asked: by a request of the device. is_greeting: only a change to fetch counts.
+        Returns the last message that it has published.
         """
+        if is_greeting:  # this read sends nothing, so it must not displace one that does
+            found = await self._client.devices._call(pb.DevicesGetRequest(device=device), None)
+            document = found.document if found.document.unfetched else None
+        else:
+            document = await self._read(device, fetch=False)
+        if is_offer := document is not None and document.unfetched:
+            assert document is not None
+            document = await self._fetch(document, was_asked=was_asked, is_greeting=is_greeting)
+        previous, version = self._untold.pop(device, (None, -1))
+        if document is None:
+            return None
+        current, differing = shadows.view_of_message(document), patches.loads(document.delta)
+        if previous is not None and version == current.version:
+            self._send(previous, current, differing, token)
+            return self._send_change(previous, current)
+        return self._send(None, current, differing, token) if differing or is_offer else None
+
+    async def _read(self, device: str, *, fetch: bool) -> pb.DeviceDocument | None:
+        """None: there is none, or a later one is sent in its place."""
         self._being_read[device] = this_read = object()
         try:
-            found = await self._client.devices._call(pb.DevicesGetRequest(device=device), None)
+            found = await self._client.devices._call(pb.DevicesGetRequest(device=device, fetch=fetch), None)
         finally:
             if is_latest := self._being_read.get(device) is this_read:
                 del self._being_read[device]
-        if not found.HasField("document") or not is_latest:
+        return found.document if found.HasField("document") and is_latest else None
+
+    async def _fetch(self, document: pb.DeviceDocument, **cause: bool) -> pb.DeviceDocument | None:
+        """Starts the device's deadline, unless a message could not reach it now. Returns what to send."""
+        device, fetches = document.device, self._fetches
+        self._offers[device] = has_ended = asyncio.Event()
+        try:
+            if not fetches.must_wait(document) and not fetches.seems_subscribed(device, **cause):
+                # The broker tells whether anybody would get the delta. Its version stays unused.
+                version = max(0, shadows.visible(document.version, document.hidden_versions) - 1)
+                is_subscribed = await self._publish(
+                    device, "update/delta", shadows.delta(View(device, version, {}), {})
+                )
+                fetches.note_delivery(device, had_subscriber=is_subscribed)
+            else:
+                is_subscribed = True
+            if is_subscribed and not fetches.must_wait(document) and not self._is_revoked(device):
+                return await self._read(device, fetch=True)
+            fetches.hold(device)
             return None
-        document = found.document
-        if (self._fetches.must_wait(document) and not was_asked) or not self.publish_delta(document, token):
-            return None
-        return self._publish(device, "update/documents", {"current": shadows.snapshot(document)}, token)
+        finally:
+            has_ended.set()
+            if self._offers.get(device) is has_ended:
+                del self._offers[device]
+
+    async def until_offered(self, device: str) -> None:
+        """Firmware that clears `desired` after each delta, also an empty one, must not clear too early."""
+        if has_ended := self._offers.get(device):
+            await has_ended.wait()
 
     async def _resend_some(self, devices: list[str]) -> None:
         for last in filter(None, await asyncio.gather(*map(self.resend, devices))):
@@ -247,3 +302,7 @@ class Notices:
                 await asyncio.sleep(PAUSE_S)
             else:
                 return
+
+
+def _is_unfetched(document: Document) -> bool:
+    return bool(document.record.marks and marks.unfetched(document.record))

@@ -8,8 +8,9 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import secrets
+import zlib
 from collections import deque
-from functools import partial
 from typing import Final, NamedTuple
 
 from holdfast._shared.documents import patches
@@ -17,6 +18,7 @@ from holdfast._shared.documents import patches
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.actions import Actions
 from holdfast_worker.mqtt.connection import UNACKNOWLEDGED_MAX, Connection, Message
+from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.presence import Presence
 from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.shadows import Rejected
@@ -66,8 +68,9 @@ class Requests:
         tasks: asyncio.TaskGroup,
         revocations: Revocations,
         presence: Presence,
+        fetches: Fetches,
     ) -> None:
-        self._revocations, self._presence = revocations, presence
+        self._revocations, self._presence, self._fetches = revocations, presence, fetches
         self._run, self._settings, self._connection, self._actions = run, settings, connection, actions
         self._tasks, self._now = tasks, asyncio.get_running_loop().time
         self._alone_at = self._now() + ALONE_S
@@ -105,6 +108,7 @@ class Requests:
         elif self._count >= WAITING_MAX or self._bytes >= WAITING_BYTES_MAX:
             self._turn_away(message, address, Rejected(429, "Too Many Requests", "the bridge is overloaded"))
         else:
+            self._fetches.note_arrival(address.thing)
             self._enter(_Waiting(message, address, self._now() + PATIENCE_S))
 
     async def _drop_when_alone(self, message: Message) -> None:
@@ -141,11 +145,11 @@ class Requests:
         line = self._lines[level]
         while line:
             waiting = line.popleft()
-            is_revoked = partial(self._revocations.has, waiting.address.thing)
-            if not is_revoked():
-                answer = await self._answer(waiting)
-                if not is_revoked():
-                    await self._connection.publish(*answer)
+            thing, device = waiting.address.thing, waiting.address.device
+            answer = None if self._revocations.has(thing) else await self._answer(waiting)
+            if answer and not self._revocations.has(thing):
+                self._fetches.note_delivery(device, had_subscriber=await self._connection.publish(*answer))
+                self._fetches.release(thing, but=device if answer[0].endswith("/accepted") else "")
             self._note(line, waiting, -1)
             self._connection.acknowledge(waiting.message)
             self._run.count(1)
@@ -156,6 +160,7 @@ class Requests:
         message, address, request = waiting.message, waiting.address, None
         try:
             request = shadows.request_of(address.action, message.payload)
+            request.identity, request.is_replay = _identity(message), message.is_duplicate
             body = await self._actions.carry_out(address, request, waiting.give_up_at)
         except Rejected as rejection:
             return self._rejection(message, address, rejection, request.token if request else None)
@@ -169,4 +174,11 @@ class Requests:
             self._rejected, self._last_rejected = self._rejected + 1, (address, rejection)
             self._presence.note_request(address.device, f"{rejection.body['code']} {rejection.cause}")
         token = shadows.guess_token(message.payload) if token is None else token
-        return message.topic + "/rejected", shadows.encoded(rejection.body, token)
+        return message.topic + "/rejected", shadows.encoded(shadows.members(rejection.body), token)
+
+
+def _identity(message: Message) -> str:
+    """The same if the broker delivers the message again. Firmware uses its tokens again."""
+    return (
+        f"mqtt {message.number} {zlib.crc32(message.payload)}" if message.number else secrets.token_urlsafe(9)
+    )

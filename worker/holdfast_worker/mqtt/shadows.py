@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from functools import lru_cache
+from itertools import repeat
+from json.encoder import encode_basestring
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import patches
+from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.patches import Json
 from holdfast.errors import InvalidError
-from holdfast.v1.devices_pb2 import DeviceDocument, DeviceSection
+from holdfast.v1.devices_pb2 import DeviceDocument
 
 PAYLOAD_BYTES_MAX: Final = 128 << 10
 TOKEN_BYTES_MAX: Final = 64
 SECTIONS: Final = ("desired", "reported")
-TIMESTAMPS: Final = (1e9, 1e16)
-"""Unix times, in seconds or finer. A lower number is an uptime or an unset clock, which start again."""
 TOO_LARGE: Final = "The payload exceeds the maximum size allowed"
 TOO_DEEP: Final = f"JSON contains too many levels of nesting; maximum is {patches.LEVELS_MAX - 2}"
 """A section is two levels down in its payload."""
+_EMPTY: Final = ("", "{}")
 _TOKEN: Final = re.compile(rb'"clientToken"\s{0,8}:\s{0,8}"([ !#-\[\]-~]{1,64})"')
 
 
@@ -40,22 +42,19 @@ class Request:
 
     Attributes:
         state: a patch for each section. None empties the section.
-        sequence: orders the reports of the device. 0: it does not say.
         since: of a sync: the device's point.
+        identity: of its receipt in the document.
+        is_replay: the broker has delivered it before, perhaps to another bridge.
+        may_be_stored: an earlier attempt may have left that receipt.
     """
 
     token: str | None = None
     state: dict[str, Json | None] = field(default_factory=dict)
     version: int | None = None
-    sequence: int = 0
     since: str = ""
-
-    @property
-    def identity(self) -> str:
-        """The same for each repeat. Empty: it has no token. Much firmware uses a token more than once."""
-        if not self.token:
-            return ""
-        return hashlib.sha256(f"{self.version} {self.sequence} {self.token}".encode()).hexdigest()[:32]
+    identity: str = ""
+    is_replay: bool = False
+    may_be_stored: bool = False
 
 
 def guess_token(payload: bytes) -> str | None:
@@ -73,10 +72,6 @@ def request_of(action: str, payload: bytes) -> Request:
         raise Rejected(400, "Invalid clientToken", f"it must be text of at most {TOKEN_BYTES_MAX} bytes")
     if version is not None and (type(version) is not int or not 0 <= version < 1 << 32):
         raise Rejected(400, "Invalid version", "it must be a whole number from 0 to 2^32 - 1")
-    # AWS ignores a timestamp, so no form of it is an error.
-    timestamp = body.get("timestamp")
-    if isinstance(timestamp, int | float) and TIMESTAMPS[0] <= timestamp < TIMESTAMPS[1]:
-        request.sequence = round(1000 * timestamp)
     if action == "update":
         request.state = _state_of(body)
     elif action == "sync":
@@ -127,66 +122,113 @@ def _state_of(body: Json) -> dict[str, Json | None]:
     return state
 
 
-def is_echo(patch: Json | None, document: DeviceDocument) -> bool:
-    """Whether a patch of `desired` only repeats values that the document has."""
-    desired = patches.loads(document.desired.json or "{}")
-    return patch is not None and all(
-        (wanted := patches.at(desired, path)) is not None and patches.agrees(wanted, value)
-        for path, value in patches.fields(patch).items()
+def is_acknowledgement(patch: Json | None, desired: Json) -> bool:
+    """Whether a patch of `desired` only deletes values, or repeats them."""
+    return all(
+        value is None or ((wanted := patches.at(desired, path)) is not None and patches.agrees(wanted, value))
+        for path, value in patches.fields(patch or {}).items()
     )
 
 
-# ---- answers ----
+# ---- answers: they are put together as text, from the JSON that a document has ----
 
 
-def encoded(body: Json, token: str | None = None) -> bytes:
-    """The payload, with the time and the token of the request."""
-    more = {"timestamp": int(time.time())} | ({} if token is None else {"clientToken": token})
-    return patches.dumps(body | more).encode()
+class View(NamedTuple):
+    """What a device sees of its document. It never sees labels.
+
+    Attributes:
+        sections: by name, each that is not empty: its JSON, and the times of its fields in their order.
+    """
+
+    device: str
+    version: int
+    sections: dict[str, tuple[str, tuple[int, ...]]]
+
+    def state(self) -> Json:
+        return {name: patches.loads(text) for name, (text, _) in self.sections.items()}
 
 
-def _times(value: Any, time_of: Callable[[patches.Path], int], path: patches.Path = ()) -> Any:
-    """Has the shape of the value, with a time in place of each leaf. Those in an array have its time."""
-    if type(value) is dict:
-        return {name: _times(inner, time_of, (*path, name)) for name, inner in value.items()}
+def visible(version: int, hidden_versions: int) -> int:
+    """The version that a device sees."""
+    return (version - hidden_versions) % (1 << 32)
+
+
+def view_of_message(document: DeviceDocument) -> View:
+    sections = {}
+    for name in SECTIONS:
+        if (part := getattr(document, name)).json not in _EMPTY:
+            sections[name] = part.json, tuple(each.time_ms // 1000 for each in part.fields)
+    return View(document.device, visible(document.version, document.hidden_versions), sections)
+
+
+def view_of(document: Document) -> View:
+    record, sections = document.record, {}
+    for name in SECTIONS:
+        if (text := (stored := getattr(record, name)).json) not in _EMPTY:
+            times = [(record.created_ms + each) // 1000 for each in stored.times_ms[:]]
+            sections[name] = text, tuple(map(times.__getitem__, stored.stamps[:]))
+    return View(document.device, visible(document.version, record.hidden_versions), sections)
+
+
+def encoded(body: str, token: str | None = None) -> bytes:
+    """The payload, with the time and the token of the request. body: the members of an object."""
+    more = "" if token is None else f',"clientToken":{encode_basestring(token)}'
+    return f'{{{body}{"," if body else ""}"timestamp":{int(time.time())}{more}}}'.encode()
+
+
+def members(body: Json) -> str:
+    return patches.dumps(body)[1:-1]
+
+
+def _times(values: Json, times: Iterator[int]) -> str:
+    """Has the shape of the values, with the next time in place of each field. An array is one field."""
+    parts = []
+    for name, value in values.items():
+        if type(value) is dict and value:
+            parts.append(f"{encode_basestring(name)}:{_times(value, times)}")
+        elif type(value) is list or type(value) is dict:
+            parts.append(f"{encode_basestring(name)}:{_one_time(value, next(times, 0))}")
+        else:
+            parts.append(f'{encode_basestring(name)}:{{"timestamp":{next(times, 0)}}}')
+    return f"{{{','.join(parts)}}}"
+
+
+def _one_time(value: Any, seconds: int) -> str:
     if type(value) is list:
-        return [_times(item, lambda _: time_of(path)) for item in value]
-    return {"timestamp": time_of(path)}
+        return f"[{','.join([_one_time(item, seconds) for item in value])}]"
+    return _times(value, repeat(seconds)) if type(value) is dict else f'{{"timestamp":{seconds}}}'
 
 
-def _metadata(values: Json, section: DeviceSection) -> Any:
-    times = {each.path: each.time_ms // 1000 for each in section.fields}
-    return _times(values, lambda path: times.get(patches.pointer(path), 0))
+@lru_cache(maxsize=4)  # most changes leave one section as it was
+def _metadata(text: str, times: tuple[int, ...]) -> str:
+    return _times(patches.loads(text), iter(times))
 
 
-def state_of(document: DeviceDocument) -> Json:
-    """The sections that are not empty. Devices never see labels."""
-    return {name: values for name in SECTIONS if (values := patches.loads(getattr(document, name).json))}
+def snapshot(view: View, differing: Json | None = None) -> str:
+    """For get/accepted, with the delta; and `previous` or `current` on update/documents."""
+    state = [f'"{name}":{text}' for name, (text, _) in view.sections.items()]
+    state += [f'"delta":{patches.dumps(differing)}'] if differing else []
+    metadata = ",".join([f'"{name}":{_metadata(*section)}' for name, section in view.sections.items()])
+    return f'"state":{{{",".join(state)}}},"metadata":{{{metadata}}},"version":{view.version}'
 
 
-def snapshot(document: DeviceDocument) -> Json:
-    """`previous` or `current` on update/documents."""
-    state = state_of(document)
-    metadata = {name: _metadata(values, getattr(document, name)) for name, values in state.items()}
-    return {"state": state, "metadata": metadata, "version": document.version}
+def documents(previous: View | None, current: View) -> str:
+    """For update/documents."""
+    return (
+        f'"previous":{{{snapshot(previous)}}},' if previous else ""
+    ) + f'"current":{{{snapshot(current)}}}'
 
 
-def whole(document: DeviceDocument) -> Json:
-    """For get/accepted."""
-    body = snapshot(document)
-    if differing := patches.loads(document.delta):
-        body["state"]["delta"] = differing
-    return body
+def delta(view: View, differing: Json) -> str:
+    """For update/delta."""
+    text, times = view.sections.get("desired", ("{}", ()))
+    known = dict(zip(patches.fields(patches.loads(text)), times, strict=False))
+    metadata = _times(differing, (known.get(path, 0) for path in patches.fields(differing)))
+    return f'"state":{patches.dumps(differing)},"metadata":{metadata},"version":{view.version}'
 
 
-def delta(document: DeviceDocument) -> Json | None:
-    """For update/delta. None: the device agrees."""
-    if not (state := patches.loads(document.delta)):
-        return None
-    return {"state": state, "metadata": _metadata(state, document.desired), "version": document.version}
-
-
-def accepted(state: Json, version: int) -> Json:
+def accepted(state: Json, version: int) -> str:
     """For update/accepted. state: the patches of the update."""
-    now = int(time.time())
-    return {"state": state, "metadata": _times(state, lambda _: now), "version": version}
+    return (
+        f'"state":{patches.dumps(state)},"metadata":{_one_time(state, int(time.time()))},"version":{version}'
+    )

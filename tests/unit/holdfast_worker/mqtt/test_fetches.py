@@ -5,7 +5,6 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
-from holdfast.testing import FakeClient
 from holdfast.v1.devices_pb2 import DeviceDocument
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.topics import Settings
@@ -25,7 +24,7 @@ from holdfast_worker.mqtt.topics import Settings
 @pytest.mark.parametrize(("level", "name"), [("a4:cf:12", "a4:cf:12"), ("x: a%2Fb (1)", "x: a/b (1)")])
 def test_a_rollout_waits_while_the_log_says_that_the_device_is_off(line, level, name):
     """It does not wait for a device that the log has not named."""
-    fetches, document = Fetches(FakeClient(), Settings(), Mock()), DeviceDocument(device=name, unfetched=True)
+    fetches, document = Fetches(Settings(), Mock()), DeviceDocument(device=name, unfetched=True)
     assert not fetches.must_wait(document)
     fetches.read_log(f"1798306029: {line.format(level)}".encode())
     assert fetches.must_wait(document)

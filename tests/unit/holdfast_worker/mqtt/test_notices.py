@@ -35,7 +35,7 @@ def test_of_two_reads_at_once_the_later_one_is_sent(monkeypatch):
     async def scenario():
         async with FakeClient() as client:
             notices = Notices(
-                client, Settings(), deltas := Deltas(), Fetches(client, Settings(), Mock()), NOBODY_REVOKED
+                client, Settings(), deltas := Deltas(), Fetches(Settings(), Mock()), NOBODY_REVOKED
             )
             answers = [asyncio.Future(), asyncio.Future()]
             monkeypatch.setattr(Devices, "_call", Mock(side_effect=answers))
@@ -59,7 +59,7 @@ def test_a_watch_that_has_fallen_behind_loses_no_delta():
         async with FakeClient() as client, asyncio.timeout(60), asyncio.TaskGroup() as group:
             await client.devices.update("d", {"a": 1})
             notices = Notices(
-                client, Settings(), deltas := Deltas(), Fetches(client, Settings(), Mock()), NOBODY_REVOKED
+                client, Settings(), deltas := Deltas(), Fetches(Settings(), Mock()), NOBODY_REVOKED
             )
             tasks = [group.create_task(notices.fill_gaps(()))]
             assert await deltas.get() == {"a": 1}

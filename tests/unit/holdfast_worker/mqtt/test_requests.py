@@ -14,8 +14,10 @@ from holdfast.testing import FakeClient
 from holdfast.v1.devices_pb2 import DevicesUpdateRequest
 from holdfast_worker.mqtt import actions, requests
 from holdfast_worker.mqtt.connection import Message
+from holdfast_worker.mqtt.contacts import Contacts
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.notices import Notices
+from holdfast_worker.mqtt.records import Records
 from holdfast_worker.mqtt.topics import Settings
 from holdfast_worker.run import RetryError, Run
 
@@ -37,14 +39,21 @@ class Recorder:
         self.events.append("acknowledged")
 
 
-async def report(client, recorder, **fields):
-    run, settings = Run(Job(namespace="default", name="mqtt", kind="mqtt"), client, **fields), Settings()
-    notices = Notices(client, settings, recorder, Fetches(client, settings, Mock()), NOBODY_REVOKED)
+async def report(client, recorder, *messages, **fields):
+    """Starts a bridge without its watch, and waits for its answers to these updates of the device d."""
+    run = Run(Job(namespace="default", name="mqtt", kind="mqtt"), client, **fields)
+    settings, records = Settings(), Records(client, 0)
+    notices = Notices(client, settings, recorder, fetches := Fetches(settings, Mock()), NOBODY_REVOKED)
     async with asyncio.TaskGroup() as tasks:
-        message = Message(settings.topic("d", "update"), b'{"state": {"reported": {"a": 1}}}', 1)
-        requests.Requests(
-            run, settings, recorder, actions.Actions(run, settings, notices), tasks, NOBODY_REVOKED, Mock()
-        ).receive(message)
+        acts = actions.Actions(run, settings, notices, records, Contacts(records, fetches, tasks))
+        lines = requests.Requests(run, settings, recorder, acts, tasks, NOBODY_REVOKED, Mock(), fetches)
+        for message in messages or [update(1, {"a": 1})]:
+            lines.receive(message)
+
+
+def update(number, reported, *, is_duplicate=False, **more):
+    payload = json.dumps({"state": {"reported": reported}, **more}).encode()
+    return Message(Settings().topic("d", "update"), payload, number, is_duplicate)
 
 
 @pytest.mark.parametrize(("patience_s", "answer"), [(45, "accepted"), (0, 500)])
@@ -82,7 +91,7 @@ def test_the_request_for_another_bridge_is_not_dropped():
     async def scenario():
         async with asyncio.TaskGroup() as tasks:
             lines = requests.Requests(
-                None, Settings(), recorder := Recorder(), None, tasks, NOBODY_REVOKED, Mock()
+                None, Settings(), recorder := Recorder(), None, tasks, NOBODY_REVOKED, Mock(), None
             )
             lines.receive(Message("other/d/shadow/update", b"{}", 1))
             assert recorder.events == []
@@ -113,5 +122,58 @@ def test_a_worker_that_froze_before_its_write_does_not_make_it(monkeypatch):
                 await report(client, recorder := Recorder(), is_held=is_held)
             assert raised.group_contains(RetryError)
             assert (recorder.events, (await client.devices.get("d")).version) == ([], 1)
+
+    asyncio.run(scenario())
+
+
+def test_a_frozen_worker_does_not_write_a_report_over_that_of_its_successor(monkeypatch):
+    """As above, for a document that exists, which the worker writes itself."""
+
+    async def scenario():
+        async with FakeClient() as client:
+            await client.devices.update("d", reported={"a": 0})
+            answers = iter((True, False))
+
+            async def late(records, document, write=Records.write, **options):
+                await client.devices.update("d", reported={"a": 2})
+                return await write(records, document, **options)
+
+            monkeypatch.setattr(Records, "write", late)
+            with pytest.raises(ExceptionGroup) as raised:
+                await report(client, Recorder(), is_held=lambda: next(answers))
+            assert raised.group_contains(RetryError)
+            assert (await client.devices.get("d")).reported == {"a": 2}
+
+    asyncio.run(scenario())
+
+
+def test_what_the_broker_delivers_again_takes_effect_once():
+    """Though its version has passed. A new message is applied, even with the number of an earlier one."""
+
+    async def scenario():
+        async with FakeClient() as client:
+            for is_duplicate in (False, True):
+                first = update(1, {"a": 1}, version=0, is_duplicate=is_duplicate)
+                await report(
+                    client, recorder := Recorder(), first, update(2, {"a": 2}, is_duplicate=is_duplicate)
+                )
+                assert (recorder.events.count("accepted"), (await client.devices.get("d")).version) == (2, 2)
+            await report(client, Recorder(), update(3, {"a": 3}), update(2, {"a": 2}))
+            assert (await client.devices.get("d")).reported == {"a": 2}
+
+    asyncio.run(scenario())
+
+
+def test_a_report_that_is_applied_again_does_not_undo_the_next_one():
+    """At first it has changed nothing, and so has left no receipt."""
+
+    async def scenario():
+        async with FakeClient() as client:
+            await client.devices.update("d", reported={"a": 1})
+            for is_duplicate in (False, True):
+                await report(
+                    client, Recorder(), *(update(n, {"a": n}, is_duplicate=is_duplicate) for n in (1, 2))
+                )
+                assert (await client.devices.get("d")).reported == {"a": 2}
 
     asyncio.run(scenario())

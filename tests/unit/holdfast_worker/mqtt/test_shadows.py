@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
+from holdfast._shared.documents.document import Document
 from holdfast_worker.mqtt import shadows
 
 
@@ -41,16 +44,29 @@ def test_a_bad_update_gets_the_rejection_of_aws(payload, code, message):
 
 
 def test_habits_of_firmware_are_accepted():
-    """The end of a C string, a deletion with any content, a state of null, and an uptime as timestamp."""
+    """The end of a C string, a deletion with any content, a state of null, and any timestamp."""
     assert shadows.request_of("get", b'{"clientToken": "t"}\0').token == "t"
     assert shadows.request_of("delete", b"now").token is None
     assert shadows.request_of("delete", b'{"clientToken": "t", "version": "x"}').token == "t"
     assert shadows.request_of("update", b'{"state": null}').state == {"desired": None, "reported": None}
-    assert shadows.request_of("update", b'{"state": {}, "timestamp": 86400000}').sequence == 0
+    assert shadows.request_of("update", b'{"state": {}, "timestamp": "noon"}').state == {}
 
 
 def test_metadata_has_the_shape_of_the_state():
     """Each element of an array has a time, and so has a deletion."""
-    body = shadows.accepted({"reported": {"a": [1, {"b": 2}], "c": None}}, 3)
+    body = json.loads(shadows.encoded(shadows.accepted({"reported": {"a": [1, {"b": 2}], "c": None}}, 3)))
     time = body["metadata"]["reported"]["c"]
     assert body["metadata"] == {"reported": {"a": [time, {"b": time}], "c": time}}
+
+
+def test_each_field_has_its_own_time():
+    """An array and an empty object are one field each. A record and its message give the same."""
+    document = Document("d", b"", 0, 1000)
+    document.patch("desired", {"a": {"b": [1], 'c"': {}}, "gone": 1}, replace=False)
+    document = Document("d", document.encoded(), 1, 2000)
+    document.patch("desired", {"gone": None, "z": 1}, replace=False)
+    document = Document("d", document.encoded(), 2, 3000)
+    for view in (shadows.view_of(document), shadows.view_of_message(document.message(with_fields=True))):
+        metadata = {"a": {"b": [{"timestamp": 1}], 'c"': {}}, "z": {"timestamp": 2}}
+        assert json.loads(shadows.encoded(shadows.snapshot(view)))["metadata"] == {"desired": metadata}
+        assert json.loads(shadows.encoded(shadows.delta(view, {"z": 1})))["metadata"] == {"z": metadata["z"]}

@@ -1,0 +1,72 @@
+"""Tells a sign of life from a last will, which a broker publishes like any other report of the device.
+
+While a rollout listens for a device, a report that may be a will is stored without a contact.
+
+Invariant: when such a report is proved to be the device's own, the contact gets the time of the report. The
+proof may itself be a will.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from contextlib import suppress
+
+from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.patches import Json
+from holdfast.errors import HoldfastError
+
+from holdfast_worker.mqtt import records
+from holdfast_worker.mqtt.fetches import CLIENTS_KEPT, LOG_S, Fetches
+from holdfast_worker.mqtt.records import Records
+
+
+def may_be_will(document: Document, report: Json) -> bool:
+    """Whether a rollout listens, and the report names neither its fields nor one that an undo waits for."""
+    age_ms, asked, is_listening = document.now_ms - document.record.created_ms, [], False
+    for mark in document.record.marks[:]:
+        if mark.withdrawn:
+            asked += marks.paths_of(mark, marks.Holder.UNCONFIRMED)
+        elif mark.HasField("fetched_ms") and (not mark.answered or age_ms < mark.fetched_ms + mark.listen_ms):
+            is_listening = True
+            asked += marks.paths_of(mark)
+    return is_listening and not any(
+        marks.overlap(at, path) for at in patches.fields(report) for path in asked
+    )
+
+
+class Contacts:
+    """See the module docstring."""
+
+    def __init__(self, store: Records, fetches: Fetches, tasks: asyncio.TaskGroup) -> None:
+        self._records, self._fetches, self._tasks = store, fetches, tasks
+        self._doubted: OrderedDict[str, tuple[str, int]] = OrderedDict()  # by thing: device and time
+
+    def doubt(self, thing: str, document: Document) -> None:
+        """For a report that was stored without a contact."""
+        self._doubted[thing] = report = document.device, document.now_ms
+        if len(self._doubted) > CLIENTS_KEPT:
+            self._doubted.popitem(last=False)
+        if self._fetches.is_connected(thing):
+            self._tasks.create_task(self._ask_log(thing, report))
+
+    async def _ask_log(self, thing: str, report: tuple[str, int]) -> None:
+        await asyncio.sleep(LOG_S)
+        if self._doubted.get(thing) is report and self._fetches.is_connected(thing):
+            await self.confirm(thing)
+
+    async def confirm(self, thing: str) -> None:
+        """The thing was alive after its last report."""
+        if report := self._doubted.pop(thing, None):
+            await self.record(*report)
+
+    async def record(self, device: str, at_ms: int = 0) -> None:
+        """at_ms: 0 for now. A contact that cannot be stored is left out."""
+        with suppress(HoldfastError):
+            while records.is_sealed(document := await self._records.read(device, at_ms=at_ms)):
+                age_ms = document.now_ms - document.record.created_ms
+                if age_ms < max((document.record.heard_ms, *(it.fetched_ms for it in document.record.marks))):
+                    return  # it answers no later fetch
+                if not records.hear(document, "") or await self._records.write(document):
+                    return

@@ -1,0 +1,74 @@
+"""Reads and writes documents as plain keys, for the reports of devices.
+
+The SDK packs concurrent operations on keys into one message, whereas each call of `Devices` is a request of
+its own and costs several times as much.
+
+Invariant: it writes only documents that have the seal of their home. All others are left to a node.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, cast
+
+from holdfast import Client, Level
+from holdfast._admin.clients import is_fake
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._session.session import Session
+from holdfast._shared.documents import marks
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.home import Home, home_of
+from holdfast._shared.documents.store import FULL
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1.cache_pb2 import CompareAndSet
+
+NO_WRITES: Final = (*FULL, Reason.READ_ONLY)
+
+
+class Records:
+    """Methods raise HoldfastError."""
+
+    def __init__(self, client: Client, home: int) -> None:
+        """home: as `Job.home`."""
+        self._client, self._drawn = client, home
+        self._session = None if is_fake(client) else cast("Session", client._backend)
+
+    async def read(self, device: str, *, at_ms: int = 0) -> Document:
+        """at_ms: the time of its changes, in place of the cluster's present time."""
+        found = await self._client.get(key := device.encode(), level=Level.LINEARIZABLE)
+        if (session := self._session) is None:
+            home, now_ms = Home(0), cast("Any", self._client._backend).now_ms
+        else:
+            home = home_of(self._client.namespace, self._drawn, session.token.incarnation, True)
+            shard = session.map.locate(self._client.namespace, key)
+            now_ms = int(session._group_clocks.stamp_at(shard.group if shard else 0, elapsed_ms()))
+        return Document(device, found.value or b"", found.revision, at_ms or now_ms, home)
+
+    async def write(self, document: Document, *, is_optional: bool = False) -> bool:
+        """False: another write came first. is_optional: a mirror or a full cluster may leave it out."""
+        swap = CompareAndSet(
+            revision=document.key_revision, value=document.encoded(), ends_with_revision=True
+        )
+        try:
+            await self._client._write(
+                document.device, wire._kind(wire.TAG_CAS, swap.SerializeToString()), None
+            )
+        except HoldfastError as problem:
+            if problem.reason is Reason.CONDITION_FAILED:
+                return False
+            if not is_optional or problem.reason not in NO_WRITES:
+                raise
+        return True
+
+
+def is_sealed(document: Document) -> bool:
+    """Whether it exists, and is no copy."""
+    return document.key_revision > 0 and not document.has_leapt
+
+
+def hear(document: Document, report: str) -> bool:
+    """Records a sign of life. Returns whether that alone requires a write."""
+    is_due = document.hear()
+    return (
+        bool(document.record.marks) and marks.note_contact(document, is_sync=False, reported=report)
+    ) or is_due
