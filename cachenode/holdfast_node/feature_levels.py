@@ -51,6 +51,7 @@ FEATURES: Final = {
         "write-behind keeps a removal before a write, and no restarted counter overwrites its row",
         "a full queue accepts the repair of a refused change",
         "one reader for each range of a consumer, and the right consume",
+        "whether MQTT devices are connected, and why their requests were rejected",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -81,6 +82,7 @@ REAL_TIME_LEVEL: Final = 5
 IDEMPOTENCY_LEVEL: Final = 5
 MARKS_LEVEL: Final = 5
 READERS_LEVEL: Final = 5
+CONNECTIONS_LEVEL: Final = 5
 
 
 def known(level: int) -> int:

@@ -10,6 +10,8 @@ from urllib.parse import quote
 import holdfast_node
 import msgspec
 import pytest
+from holdfast._shared.documents.connections import RUN
+from holdfast._shared.documents.store import BRIDGE_KEY
 from holdfast._shared.job_keys import JOBS_NAMESPACE, STATUSES
 from holdfast._shared.jobs.records import Progress, Status
 from playwright.sync_api import expect
@@ -406,3 +408,23 @@ def test_odd_keys_and_values_stay_bytes(page, node):
     assert download.value.path().read_bytes() == value
     assert re.fullmatch(r"\w+\.bin", download.value.suggested_filename)
     check_accessibility(page)
+
+
+def test_connections_are_shown_selected_and_forgotten_with_their_bridge(page, node):
+    """A rejection stays text. The page notices the end of the bridge, which changes no document."""
+    node.put(BRIDGE_KEY, RUN.pack(7), "fleet")
+    notes = {"on": {"connected": True, "rejection": f"400 {MARKUP}"}, "off": {"connected": False}, "new": {}}
+    for name, note in notes.items():
+        node.update(f"linked-{name}", desired={"a": 1})
+        node.call("Devices/Update", namespace="fleet", device=f"linked-{name}", connection={"run": 7, **note})
+    page.goto(node.url("devices?namespace=fleet&prefix=linked-"))
+    expect(row(page, "Devices", "linked-off")).to_contain_text("disconnected")
+    page.get_by_label("Connection").select_option("last request rejected")
+    links = page.get_by_role("table", name="Devices").get_by_role("link")
+    expect(links).to_have_text(["linked-on"])
+    links.press("Enter")
+    expect(page.locator(".notice")).to_contain_text(MARKUP)
+    expect(page.locator(".facts .badge")).to_have_text("connected")
+    check_accessibility(page)
+    node.put(BRIDGE_KEY, RUN.pack(8), "fleet")
+    expect(page.locator(".facts")).to_contain_text("unknown")

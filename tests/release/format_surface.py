@@ -36,6 +36,9 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.Take lease_ms": 5,
     "messages holdfast.v1.Take peek": 5,
     "layouts <QQqQ?": 5,
+    "messages holdfast.v1.DeviceRecord connection": 5,
+    "messages holdfast.v1.DeviceRecord.Connection": 5,
+    "messages holdfast.v1.DeviceSearch run": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
     "messages holdfast.v1.DeviceRecord hidden_versions": 5,
     "messages holdfast.v1.DeviceRecord.Mark fallbacks": 5,

@@ -45,6 +45,8 @@ def only_observes(caller: Caller, namespace: str, device: str) -> bool:
 
 def _beyond_a_device(method: str, request: Any) -> str:
     """What the request names that a device may not use; empty: nothing."""
+    if method == "Update" and request.HasField("connection"):
+        return "connection"
     if method == "Update":
         return "desired" if request.desired else "labels" if request.labels else ""
     if method == "Watch":

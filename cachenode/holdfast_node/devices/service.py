@@ -55,7 +55,9 @@ class DevicesService:
 
     def __init__(self, context: NodeContext, core: NodeCore, gateway: Gateway, forwarder: Forwarder) -> None:
         self._context, self._core = context, core
-        self._shared = Shared(context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock(), set())
+        self._shared = Shared(
+            context, gateway, DeviceReads(context, gateway).read, {}, asyncio.Lock(), set(), {}
+        )
         self._signals = Signals(context, forwarder)
         self._watch_prefix = WatchService(context, forwarder).watch_prefix
         # Three queues for each namespace, so that neither a returning fleet nor a search holds up others.

@@ -10,11 +10,12 @@ from typing import Final, NamedTuple
 
 from holdfast._shared.documents import methods, schema
 from holdfast._shared.documents.home import Home
-from holdfast.errors import ConditionFailedError, DeadlineError, Reason, error
+from holdfast._shared.documents.store import read_bridge_run
+from holdfast.errors import ConditionFailedError, DeadlineError, HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
-from holdfast_node.feature_levels import DEVICE_SEARCH_LEVEL, QUEUES_LEVEL
+from holdfast_node.feature_levels import CONNECTIONS_LEVEL, DEVICE_SEARCH_LEVEL, QUEUES_LEVEL
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
@@ -22,6 +23,8 @@ from holdfast_node.requests.request import Asked
 
 SCHEMA_VALID_S: Final = 0.5
 """From the start of its read. SetSchema answers this much later, when no node uses the old schema."""
+RUN_VALID_S, RUN_PATIENCE_S, RUN_RETRY_S = 0.5, 1.0, 5.0
+"""The key of the bridge may be in another shard, whose failure must not hold up the reads of documents."""
 CONFLICT_PAUSE_S: Final = 0.004
 LARGE_BYTES, LARGE_PAUSE_S = 4096, 0.001
 UNKNOWN_AGE_MS: Final = 2**32 - 1
@@ -36,6 +39,7 @@ class Shared(NamedTuple):
         schemas: by namespace, each with the time until which it is valid.
         large: held by the call whose turn it is to work on a large document.
         scanning: the calls that wait for a scan, or for their turn to start one.
+        runs: of the bridges, as `schemas`.
     """
 
     context: NodeContext
@@ -44,13 +48,16 @@ class Shared(NamedTuple):
     schemas: dict[str, tuple[float, str]]
     large: asyncio.Lock
     scanning: set[ClusterStore]
+    runs: dict[str, tuple[float, int]] = {}  # noqa: RUF012 - the service gives its own
 
 
 class ClusterStore:
     """The rights of the caller must have been checked."""
 
     def __init__(self, shared: Shared, namespace: str, call: Call, home: Home) -> None:
-        self._context, self._gateway, self._read, self._schemas, self._large, self._scanning = shared
+        self._context, self._gateway, self._read, self._schemas, self._large, self._scanning, self._runs = (
+            shared
+        )
         self._namespace, self._caller = namespace, call.caller.cleared(namespace, call.clearance)
         self._call, self._answered_at = call, call.began
         self._has_begun, self._is_large, self._rules = False, False, ""
@@ -63,6 +70,10 @@ class ClusterStore:
     @property
     def searches_at_shards(self) -> bool:
         return self._context.feature_level >= DEVICE_SEARCH_LEVEL
+
+    @property
+    def has_connections(self) -> bool:
+        return self._context.feature_level >= CONNECTIONS_LEVEL
 
     @property
     def elapsed_ms(self) -> int:
@@ -162,6 +173,19 @@ class ClusterStore:
             self._rules = text
             await self.make_way(0)
         return text
+
+    async def bridge_run(self) -> int:
+        now, (until, run) = self._context.now(), self._runs.get(self._namespace, (0.0, 0))
+        if now >= until:
+            try:
+                async with asyncio.timeout(RUN_PATIENCE_S):
+                    until, run = now + RUN_VALID_S, await read_bridge_run(self)
+            except TimeoutError:
+                until, run = now + RUN_RETRY_S, 0
+            except HoldfastError:
+                return 0
+            self._runs[self._namespace] = until, run
+        return run
 
     def place_of(self, key: bytes) -> bytes:
         units = self._context.routing.hashed_by(self._namespace)

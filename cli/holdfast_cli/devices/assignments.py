@@ -111,13 +111,22 @@ def _value(section: str, names: patches.Path, text: str) -> Any:
     return value
 
 
-def labels_of(pairs: tuple[tuple[str, str], ...]) -> dict[str, str]:
-    if len(dict(pairs)) < len(set(pairs)) or any(re.search(",[^,]+=", value) for _, value in pairs):
-        raise click.UsageError("give each label once, with a --label of its own")
+def labels_of(pairs: tuple[tuple[str, str], ...], way_out: str) -> dict[str, str]:
+    """way_out: how to give a value that looks like several labels. Empty: such a value is taken as it is."""
+    advice = "give each label once, with a --label of its own"
+    if len(dict(pairs)) < len(set(pairs)):
+        raise click.UsageError(advice)
     for name, value in pairs:
+        if way_out and is_like_several(value):
+            raise click.UsageError(f"{advice}. {way_out}")
         if re.search(r"[\s:!<>]$", name) or re.match(r"""null$|.*\*|[\s="'\u2018\u201c]""", value):
             note(f"warning: the label's name is {name!r}, and its value is the text {value!r}")
     return dict(pairs)
+
+
+def is_like_several(value: str) -> bool:
+    """Whether a label's value may be meant as a list of labels, as in site=oslo,floor=2."""
+    return bool(re.search(",[^,]+=", value))
 
 
 def of_file(file: Path, section: str) -> patches.Json:

@@ -185,7 +185,8 @@ def _note_merged(words: tuple[str, ...], patch: Fields, before: Fields, replaced
 def show(options: Options, device: str, namespace: str) -> None:
     """Shows a device's settings beside what it has reported.
 
-    REVISION and TIME are those of the desired value, if there is one. Exit code 1: there is no such device.
+    REVISION and TIME are those of the desired value, if there is one. Only an MQTT bridge knows the
+    connection and rejections. Exit code 1: there is no such device.
     """
     found = _existing(_ask(options, namespace, lambda devices: devices.get(device)), device, namespace)
     note_age([found.age_ms])
@@ -195,8 +196,9 @@ def show(options: Options, device: str, namespace: str) -> None:
         }
         print_json({**showing.fields(found), "point": found.desired.point, "stamps": stamps})
         return
+    heard = f"last heard: {time_text(found.heard_ms or 0) or 'never'}"
     click.echo(
-        f"last heard: {time_text(found.heard_ms or 0) or 'never'}\nlabels: {showing.labels(found) or '-'}"
+        "\n".join([heard, *showing.connection_lines(found), f"labels: {showing.labels(found) or '-'}"])
     )
     if found.version:
         click.echo(f"version: {found.version}")
@@ -249,7 +251,8 @@ def set_fields(
                 f"--replace-path {habits.quoted(path)}: name an object that this command sets"
             )
     given["replace"] = ["desired" + patches.pointer(path) for path in replaced] or replace
-    given["labels"] = assignments.labels_of(labels) or None
+    way_out = "" if literal else "If this is one value, add --literal"
+    given["labels"] = assignments.labels_of(labels, way_out) or None
 
     async def work(devices: Devices) -> tuple[Updated, bool]:
         found, is_new = await _before(devices, device, literal=literal)

@@ -39,6 +39,9 @@ $ holdfast device list --differs --label site=oslo -n fleet
 # Who has old firmware; how many have each
 $ holdfast device list --where 'reported/firmware<1.2' -n fleet
 $ holdfast device list --count-by reported/firmware -n fleet
+
+# Whose last MQTT request was rejected
+$ holdfast device list --where connection/rejected=true -n fleet
 """
 WATCH_EXAMPLES = """
 # Each changed field of each device, until Ctrl-C
@@ -69,6 +72,7 @@ def list_devices(
 
     A CONDITION is a PATH, one of = != < <= > >= has in, and a value. A PATH begins with desired/, reported/,
     labels/ or delta/. Texts such as 1.10 are ordered as versions. PATH=null finds those without the field.
+    MQTT devices also have connection/state (connected, disconnected or unknown) and connection/rejected.
     """
     if count or count_by:
         _count(options, namespace, selection, count_by, limit)
@@ -79,7 +83,7 @@ def list_devices(
     rows, ages_ms, doubts = [], set(), list["Doubt"]()
 
     def row(device: Device) -> tuple[str, ...]:
-        values = (showing.cell(value_at(getattr(device, path[0]), path[1:])) for path in paths)
+        values = (showing.cell(value_at(showing.part(device, path[0]), path[1:])) for path in paths)
         delta = showing.cut(",".join(map(patches.where, patches.fields(device.delta))))
         name, heard = patches.printable(device.name), time_text(device.heard_ms or 0)
         return name, heard, delta, showing.cut(showing.labels(device)), *values

@@ -132,6 +132,11 @@ def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
     """As `checked_patch`, for many devices. No one document can tell what is meant, so it refuses more."""
     for path, value in patches.fields(patch).items() if is_typed else ():
         _refuse_habit(path, {})
+        if path[0] == "labels" and len(path) > 1:
+            raise click.UsageError(
+                f"{quoted(path)} would be a setting, as a rollout changes no labels. Select devices with"
+                f" --label NAME=VALUE, and set labels with `holdfast device set --label`. {_LITERAL}"
+            )
         is_item = value is None and any(name.isdecimal() for name in path[1:])
         if is_item or any(map(_OTHER_SYNTAX.search, path)):
             raise click.UsageError(

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import functools
+import json
+import shlex
 from typing import Any
 
 import click
+from holdfast._shared.documents import patches
 from holdfast.errors import HoldfastError
 
 from holdfast_cli.data.options import note_pattern
@@ -23,6 +26,14 @@ def _checked(_ctx: click.Context, _parameter: click.Parameter, texts: tuple[str,
             advice = "" if {*text} & {*"<>= "} else ". In a shell, put it in single quotes"
             raise click.BadParameter(problem.message.removeprefix("where: ") + advice) from None
     return texts
+
+
+def _way_out(labels: tuple[tuple[str, str], ...]) -> str:
+    for name, value in labels:
+        if assignments.is_like_several(value):
+            path = f"labels/{name}" if name.isalnum() else json.dumps("labels" + patches.pointer((name,)))
+            return f"If this is one value, write --where {shlex.quote(f'{path}={json.dumps(value)}')}"
+    return ""
 
 
 _OPTIONS = (
@@ -53,7 +64,7 @@ def selection_options(function: Any) -> Any:
         note_pattern(prefix)
         selection = {
             "prefix": prefix,
-            "labels": assignments.labels_of(labels),
+            "labels": assignments.labels_of(labels, _way_out(labels)),
             "where": list(where),
             "differs": differs,
             "silent_for": silent_for or 0,

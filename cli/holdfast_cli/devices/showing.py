@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from holdfast._shared.documents import patches
 
-from holdfast_cli.output import Fields
+from holdfast_cli.output import Fields, time_text
 
 if TYPE_CHECKING:
     from holdfast.devices import Device
@@ -27,10 +27,25 @@ def labels(device: Device) -> str:
     return patches.printable(",".join(f"{name}={value}" for name, value in device.labels.items()))
 
 
+def connection_lines(device: Device) -> list[str]:
+    found = device.connection
+    lines = [f"connection: {found.state}" + f" since {time_text(found.since_ms or 0)}" * bool(found.since_ms)]
+    if found.rejection:
+        title = "last request rejected" if found.rejected else "an earlier request was rejected"
+        lines.append(f"{title}: {time_text(found.rejection_ms or 0)}, {patches.printable(found.rejection)}")
+    return lines
+
+
+def part(device: Device, root: str) -> Any:
+    """What a path that begins with this name reads."""
+    return vars(device.connection) if root == "connection" else getattr(device, root)
+
+
 def fields(device: Device) -> Fields:
     sections = {name: getattr(device, name) for name in SECTIONS}
     return {
         "device": device.name, **sections, "delta": device.delta,
         "revisions": {name: section.revision for name, section in sections.items()},
         "created_ms": device.created_ms, "heard_ms": device.heard_ms, "version": device.version,
+        "connection": part(device, "connection"),
     }  # fmt: skip

@@ -50,7 +50,8 @@ type DeviceRecord struct {
 	// See DeviceDocument.
 	HiddenVersions uint32 `protobuf:"varint,14,opt,name=hidden_versions,json=hiddenVersions,proto3" json:"hidden_versions,omitempty"`
 	// Oldest first.
-	Marks         []*DeviceRecord_Mark `protobuf:"bytes,15,rep,name=marks,proto3" json:"marks,omitempty"`
+	Marks         []*DeviceRecord_Mark     `protobuf:"bytes,15,rep,name=marks,proto3" json:"marks,omitempty"`
+	Connection    *DeviceRecord_Connection `protobuf:"bytes,16,opt,name=connection,proto3" json:"connection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -183,6 +184,13 @@ func (x *DeviceRecord) GetMarks() []*DeviceRecord_Mark {
 	return nil
 }
 
+func (x *DeviceRecord) GetConnection() *DeviceRecord_Connection {
+	if x != nil {
+		return x.Connection
+	}
+	return nil
+}
+
 // What a node asks of a shard in Scan.device_search. ScanPage.device_tally is then a DevicesCountResponse.
 type DeviceSearch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -190,7 +198,9 @@ type DeviceSearch struct {
 	Selection *DeviceSelection `protobuf:"bytes,1,opt,name=selection,proto3" json:"selection,omitempty"`
 	By        []string         `protobuf:"bytes,2,rep,name=by,proto3" json:"by,omitempty"`
 	// The page ends after so many matches, which are its items. 0: they are only counted.
-	Limit         uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The Connection.run that is valid. 0: none.
+	Run           uint64 `protobuf:"fixed64,4,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -242,6 +252,13 @@ func (x *DeviceSearch) GetBy() []string {
 func (x *DeviceSearch) GetLimit() uint32 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *DeviceSearch) GetRun() uint64 {
+	if x != nil {
+		return x.Run
 	}
 	return 0
 }
@@ -572,12 +589,105 @@ func (x *DeviceRecord_Mark) GetRestoredMs() int64 {
 	return 0
 }
 
+// From DeviceConnectionNote. Its times count from 1970.
+type DeviceRecord_Connection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// That of the note, combined with the home. 0: the state was never known.
+	Run           uint64 `protobuf:"fixed64,1,opt,name=run,proto3" json:"run,omitempty"`
+	Number        uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Connected     bool   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
+	SinceMs       uint64 `protobuf:"varint,4,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	Rejection     string `protobuf:"bytes,5,opt,name=rejection,proto3" json:"rejection,omitempty"`
+	RejectionMs   uint64 `protobuf:"varint,6,opt,name=rejection_ms,json=rejectionMs,proto3" json:"rejection_ms,omitempty"`
+	AcceptedSince bool   `protobuf:"varint,7,opt,name=accepted_since,json=acceptedSince,proto3" json:"accepted_since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceRecord_Connection) Reset() {
+	*x = DeviceRecord_Connection{}
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceRecord_Connection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceRecord_Connection) ProtoMessage() {}
+
+func (x *DeviceRecord_Connection) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_device_record_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceRecord_Connection.ProtoReflect.Descriptor instead.
+func (*DeviceRecord_Connection) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_device_record_proto_rawDescGZIP(), []int{0, 3}
+}
+
+func (x *DeviceRecord_Connection) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Connection) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Connection) GetConnected() bool {
+	if x != nil {
+		return x.Connected
+	}
+	return false
+}
+
+func (x *DeviceRecord_Connection) GetSinceMs() uint64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Connection) GetRejection() string {
+	if x != nil {
+		return x.Rejection
+	}
+	return ""
+}
+
+func (x *DeviceRecord_Connection) GetRejectionMs() uint64 {
+	if x != nil {
+		return x.RejectionMs
+	}
+	return 0
+}
+
+func (x *DeviceRecord_Connection) GetAcceptedSince() bool {
+	if x != nil {
+		return x.AcceptedSince
+	}
+	return false
+}
+
 var File_holdfast_v1_device_record_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\n" +
-	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xb2\n" +
-	"\n" +
+	"\x1fholdfast/v1/device_record.proto\x12\vholdfast.v1\x1a\x19holdfast/v1/devices.proto\"\xd2\f\n" +
 	"\fDeviceRecord\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\x01 \x01(\x04R\tcreatedMs\x12\x1e\n" +
@@ -595,7 +705,10 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"sequenceMs\x12#\n" +
 	"\rfirst_version\x18\r \x01(\rR\ffirstVersion\x12'\n" +
 	"\x0fhidden_versions\x18\x0e \x01(\rR\x0ehiddenVersions\x124\n" +
-	"\x05marks\x18\x0f \x03(\v2\x1e.holdfast.v1.DeviceRecord.MarkR\x05marks\x1a\x9e\x01\n" +
+	"\x05marks\x18\x0f \x03(\v2\x1e.holdfast.v1.DeviceRecord.MarkR\x05marks\x12D\n" +
+	"\n" +
+	"connection\x18\x10 \x01(\v2$.holdfast.v1.DeviceRecord.ConnectionR\n" +
+	"connection\x1a\x9e\x01\n" +
 	"\aSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x18\n" +
 	"\adeleted\x18\x02 \x01(\tR\adeleted\x12\x16\n" +
@@ -628,12 +741,22 @@ const file_holdfast_v1_device_record_proto_rawDesc = "" +
 	"\vrestored_ms\x18\x0e \x01(\x12R\n" +
 	"restoredMsB\v\n" +
 	"\t_given_msB\r\n" +
-	"\v_fetched_msB\v\n" +
-	"\t_heard_msJ\x04\b\a\x10\b\"p\n" +
+	"\v_fetched_ms\x1a\xd7\x01\n" +
+	"\n" +
+	"Connection\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1c\n" +
+	"\tconnected\x18\x03 \x01(\bR\tconnected\x12\x19\n" +
+	"\bsince_ms\x18\x04 \x01(\x04R\asinceMs\x12\x1c\n" +
+	"\trejection\x18\x05 \x01(\tR\trejection\x12!\n" +
+	"\frejection_ms\x18\x06 \x01(\x04R\vrejectionMs\x12%\n" +
+	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSinceB\v\n" +
+	"\t_heard_msJ\x04\b\a\x10\b\"\x82\x01\n" +
 	"\fDeviceSearch\x12:\n" +
 	"\tselection\x18\x01 \x01(\v2\x1c.holdfast.v1.DeviceSelectionR\tselection\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limitB%\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x10\n" +
+	"\x03run\x18\x04 \x01(\x06R\x03runB%\n" +
 	"\vholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3"
 
 var (
@@ -648,14 +771,15 @@ func file_holdfast_v1_device_record_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_device_record_proto_rawDescData
 }
 
-var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_holdfast_v1_device_record_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_holdfast_v1_device_record_proto_goTypes = []any{
-	(*DeviceRecord)(nil),         // 0: holdfast.v1.DeviceRecord
-	(*DeviceSearch)(nil),         // 1: holdfast.v1.DeviceSearch
-	(*DeviceRecord_Section)(nil), // 2: holdfast.v1.DeviceRecord.Section
-	(*DeviceRecord_Receipt)(nil), // 3: holdfast.v1.DeviceRecord.Receipt
-	(*DeviceRecord_Mark)(nil),    // 4: holdfast.v1.DeviceRecord.Mark
-	(*DeviceSelection)(nil),      // 5: holdfast.v1.DeviceSelection
+	(*DeviceRecord)(nil),            // 0: holdfast.v1.DeviceRecord
+	(*DeviceSearch)(nil),            // 1: holdfast.v1.DeviceSearch
+	(*DeviceRecord_Section)(nil),    // 2: holdfast.v1.DeviceRecord.Section
+	(*DeviceRecord_Receipt)(nil),    // 3: holdfast.v1.DeviceRecord.Receipt
+	(*DeviceRecord_Mark)(nil),       // 4: holdfast.v1.DeviceRecord.Mark
+	(*DeviceRecord_Connection)(nil), // 5: holdfast.v1.DeviceRecord.Connection
+	(*DeviceSelection)(nil),         // 6: holdfast.v1.DeviceSelection
 }
 var file_holdfast_v1_device_record_proto_depIdxs = []int32{
 	2, // 0: holdfast.v1.DeviceRecord.desired:type_name -> holdfast.v1.DeviceRecord.Section
@@ -663,12 +787,13 @@ var file_holdfast_v1_device_record_proto_depIdxs = []int32{
 	2, // 2: holdfast.v1.DeviceRecord.labels:type_name -> holdfast.v1.DeviceRecord.Section
 	3, // 3: holdfast.v1.DeviceRecord.receipts:type_name -> holdfast.v1.DeviceRecord.Receipt
 	4, // 4: holdfast.v1.DeviceRecord.marks:type_name -> holdfast.v1.DeviceRecord.Mark
-	5, // 5: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	5, // 5: holdfast.v1.DeviceRecord.connection:type_name -> holdfast.v1.DeviceRecord.Connection
+	6, // 6: holdfast.v1.DeviceSearch.selection:type_name -> holdfast.v1.DeviceSelection
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_device_record_proto_init() }
@@ -685,7 +810,7 @@ func file_holdfast_v1_device_record_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_device_record_proto_rawDesc), len(file_holdfast_v1_device_record_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -77,7 +77,7 @@ func (x DevicesImportResponse_Result) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DevicesImportResponse_Result.Descriptor instead.
 func (DevicesImportResponse_Result) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{7, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8, 0}
 }
 
 type DeviceDoubt_Kind int32
@@ -139,7 +139,7 @@ func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeviceDoubt_Kind.Descriptor instead.
 func (DeviceDoubt_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type DevicesUpdateRequest struct {
@@ -181,7 +181,10 @@ type DevicesUpdateRequest struct {
 	// rollouts keep the field.
 	FromDevice bool `protobuf:"varint,16,opt,name=from_device,json=fromDevice,proto3" json:"from_device,omitempty"`
 	// The report is no sign of life, as it may be a last will. It does not count for `heard_ms` or as a rollout's answer.
-	Unheard       bool `protobuf:"varint,17,opt,name=unheard,proto3" json:"unheard,omitempty"`
+	Unheard bool `protobuf:"varint,17,opt,name=unheard,proto3" json:"unheard,omitempty"`
+	// Of an MQTT bridge, in place of all patches and options. It creates no document, and changes no version, revision or
+	// `heard_ms`. The response has only `version`; 0: there is no document. Needs feature level 5.
+	Connection    *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -335,6 +338,110 @@ func (x *DevicesUpdateRequest) GetUnheard() bool {
 	return false
 }
 
+func (x *DevicesUpdateRequest) GetConnection() *DeviceConnectionNote {
+	if x != nil {
+		return x.Connection
+	}
+	return nil
+}
+
+// What a bridge has seen of a device. See docs/design/devices.md.
+type DeviceConnectionNote struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Drawn by the bridge at each start, and a number that rises with each of its notes.
+	Run    uint64 `protobuf:"fixed64,1,opt,name=run,proto3" json:"run,omitempty"`
+	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	// Absent: not known.
+	Connected  *bool  `protobuf:"varint,3,opt,name=connected,proto3,oneof" json:"connected,omitempty"`
+	SinceAgoMs uint64 `protobuf:"varint,4,opt,name=since_ago_ms,json=sinceAgoMs,proto3" json:"since_ago_ms,omitempty"`
+	// Cut to 200 characters. Empty: the stored one stays.
+	Rejection      string `protobuf:"bytes,5,opt,name=rejection,proto3" json:"rejection,omitempty"`
+	RejectionAgoMs uint64 `protobuf:"varint,6,opt,name=rejection_ago_ms,json=rejectionAgoMs,proto3" json:"rejection_ago_ms,omitempty"`
+	// A later request was accepted.
+	AcceptedSince bool `protobuf:"varint,7,opt,name=accepted_since,json=acceptedSince,proto3" json:"accepted_since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceConnectionNote) Reset() {
+	*x = DeviceConnectionNote{}
+	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceConnectionNote) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceConnectionNote) ProtoMessage() {}
+
+func (x *DeviceConnectionNote) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceConnectionNote.ProtoReflect.Descriptor instead.
+func (*DeviceConnectionNote) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DeviceConnectionNote) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *DeviceConnectionNote) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *DeviceConnectionNote) GetConnected() bool {
+	if x != nil && x.Connected != nil {
+		return *x.Connected
+	}
+	return false
+}
+
+func (x *DeviceConnectionNote) GetSinceAgoMs() uint64 {
+	if x != nil {
+		return x.SinceAgoMs
+	}
+	return 0
+}
+
+func (x *DeviceConnectionNote) GetRejection() string {
+	if x != nil {
+		return x.Rejection
+	}
+	return ""
+}
+
+func (x *DeviceConnectionNote) GetRejectionAgoMs() uint64 {
+	if x != nil {
+		return x.RejectionAgoMs
+	}
+	return 0
+}
+
+func (x *DeviceConnectionNote) GetAcceptedSince() bool {
+	if x != nil {
+		return x.AcceptedSince
+	}
+	return false
+}
+
 type DevicesUpdateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The highest revision of these sections afterwards. It stays the same if the patches change nothing.
@@ -356,7 +463,7 @@ type DevicesUpdateResponse struct {
 
 func (x *DevicesUpdateResponse) Reset() {
 	*x = DevicesUpdateResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -368,7 +475,7 @@ func (x *DevicesUpdateResponse) String() string {
 func (*DevicesUpdateResponse) ProtoMessage() {}
 
 func (x *DevicesUpdateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[1]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -381,7 +488,7 @@ func (x *DevicesUpdateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesUpdateResponse.ProtoReflect.Descriptor instead.
 func (*DevicesUpdateResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{1}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *DevicesUpdateResponse) GetRevision() uint64 {
@@ -448,7 +555,7 @@ type DeviceChanges struct {
 
 func (x *DeviceChanges) Reset() {
 	*x = DeviceChanges{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -460,7 +567,7 @@ func (x *DeviceChanges) String() string {
 func (*DeviceChanges) ProtoMessage() {}
 
 func (x *DeviceChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[2]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -473,7 +580,7 @@ func (x *DeviceChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceChanges.ProtoReflect.Descriptor instead.
 func (*DeviceChanges) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{2}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *DeviceChanges) GetDesired() string {
@@ -518,7 +625,7 @@ type DevicesHistoryRequest struct {
 
 func (x *DevicesHistoryRequest) Reset() {
 	*x = DevicesHistoryRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +637,7 @@ func (x *DevicesHistoryRequest) String() string {
 func (*DevicesHistoryRequest) ProtoMessage() {}
 
 func (x *DevicesHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[3]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +650,7 @@ func (x *DevicesHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesHistoryRequest.ProtoReflect.Descriptor instead.
 func (*DevicesHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{3}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DevicesHistoryRequest) GetNamespace() string {
@@ -586,7 +693,7 @@ type DevicesHistoryResponse struct {
 
 func (x *DevicesHistoryResponse) Reset() {
 	*x = DevicesHistoryResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +705,7 @@ func (x *DevicesHistoryResponse) String() string {
 func (*DevicesHistoryResponse) ProtoMessage() {}
 
 func (x *DevicesHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[4]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +718,7 @@ func (x *DevicesHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesHistoryResponse.ProtoReflect.Descriptor instead.
 func (*DevicesHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{4}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DevicesHistoryResponse) GetChanges() []*DeviceFieldChange {
@@ -653,7 +760,7 @@ type DeviceFieldChange struct {
 
 func (x *DeviceFieldChange) Reset() {
 	*x = DeviceFieldChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +772,7 @@ func (x *DeviceFieldChange) String() string {
 func (*DeviceFieldChange) ProtoMessage() {}
 
 func (x *DeviceFieldChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[5]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +785,7 @@ func (x *DeviceFieldChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceFieldChange.ProtoReflect.Descriptor instead.
 func (*DeviceFieldChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{5}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DeviceFieldChange) GetRevision() uint64 {
@@ -766,7 +873,7 @@ type DevicesImportRequest struct {
 
 func (x *DevicesImportRequest) Reset() {
 	*x = DevicesImportRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +885,7 @@ func (x *DevicesImportRequest) String() string {
 func (*DevicesImportRequest) ProtoMessage() {}
 
 func (x *DevicesImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[6]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +898,7 @@ func (x *DevicesImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesImportRequest.ProtoReflect.Descriptor instead.
 func (*DevicesImportRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{6}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DevicesImportRequest) GetNamespace() string {
@@ -854,7 +961,7 @@ type DevicesImportResponse struct {
 
 func (x *DevicesImportResponse) Reset() {
 	*x = DevicesImportResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +973,7 @@ func (x *DevicesImportResponse) String() string {
 func (*DevicesImportResponse) ProtoMessage() {}
 
 func (x *DevicesImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[7]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +986,7 @@ func (x *DevicesImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesImportResponse.ProtoReflect.Descriptor instead.
 func (*DevicesImportResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DevicesImportResponse) GetResult() DevicesImportResponse_Result {
@@ -909,7 +1016,7 @@ type DevicesGetRequest struct {
 
 func (x *DevicesGetRequest) Reset() {
 	*x = DevicesGetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -921,7 +1028,7 @@ func (x *DevicesGetRequest) String() string {
 func (*DevicesGetRequest) ProtoMessage() {}
 
 func (x *DevicesGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[8]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -934,7 +1041,7 @@ func (x *DevicesGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DevicesGetRequest) GetNamespace() string {
@@ -970,7 +1077,7 @@ type DevicesGetResponse struct {
 
 func (x *DevicesGetResponse) Reset() {
 	*x = DevicesGetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1089,7 @@ func (x *DevicesGetResponse) String() string {
 func (*DevicesGetResponse) ProtoMessage() {}
 
 func (x *DevicesGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[9]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1102,7 @@ func (x *DevicesGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DevicesGetResponse) GetDocument() *DeviceDocument {
@@ -1035,14 +1142,16 @@ type DeviceDocument struct {
 	Unfetched bool `protobuf:"varint,15,opt,name=unfetched,proto3" json:"unfetched,omitempty"`
 	// By JSON Pointer into `desired`: the rollout that has set or deleted the field, and whose undo would change it. An
 	// update takes the field from it. Present with `fields`, unless the caller is the device.
-	Rollouts      map[string]string `protobuf:"bytes,16,rep,name=rollouts,proto3" json:"rollouts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Rollouts map[string]string `protobuf:"bytes,16,rep,name=rollouts,proto3" json:"rollouts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// In listings, and in Get without `fetch`. Absent: no MQTT bridge has noted anything, so the state is unknown.
+	Connection    *DeviceConnection `protobuf:"bytes,17,opt,name=connection,proto3" json:"connection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeviceDocument) Reset() {
 	*x = DeviceDocument{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1054,7 +1163,7 @@ func (x *DeviceDocument) String() string {
 func (*DeviceDocument) ProtoMessage() {}
 
 func (x *DeviceDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[10]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1067,7 +1176,7 @@ func (x *DeviceDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDocument.ProtoReflect.Descriptor instead.
 func (*DeviceDocument) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DeviceDocument) GetDevice() string {
@@ -1147,6 +1256,95 @@ func (x *DeviceDocument) GetRollouts() map[string]string {
 	return nil
 }
 
+func (x *DeviceDocument) GetConnection() *DeviceConnection {
+	if x != nil {
+		return x.Connection
+	}
+	return nil
+}
+
+// What an MQTT bridge knows of a device. It is some seconds late, and longer if many devices change at once.
+type DeviceConnection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "connected", "disconnected" or "unknown". It is known only if the bridge that runs now has seen the device come or
+	// go in its broker's log. So it is unknown in a mirror and after a restore.
+	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	// When the state began. 0: it is unknown.
+	SinceMs uint64 `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// No request was accepted after `rejection`.
+	Rejected bool `protobuf:"varint,3,opt,name=rejected,proto3" json:"rejected,omitempty"`
+	// Why a request was last rejected, in at most 200 characters. It may quote the device. Empty: none was.
+	Rejection     string `protobuf:"bytes,4,opt,name=rejection,proto3" json:"rejection,omitempty"`
+	RejectionMs   uint64 `protobuf:"varint,5,opt,name=rejection_ms,json=rejectionMs,proto3" json:"rejection_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeviceConnection) Reset() {
+	*x = DeviceConnection{}
+	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeviceConnection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeviceConnection) ProtoMessage() {}
+
+func (x *DeviceConnection) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeviceConnection.ProtoReflect.Descriptor instead.
+func (*DeviceConnection) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *DeviceConnection) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *DeviceConnection) GetSinceMs() uint64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *DeviceConnection) GetRejected() bool {
+	if x != nil {
+		return x.Rejected
+	}
+	return false
+}
+
+func (x *DeviceConnection) GetRejection() string {
+	if x != nil {
+		return x.Rejection
+	}
+	return ""
+}
+
+func (x *DeviceConnection) GetRejectionMs() uint64 {
+	if x != nil {
+		return x.RejectionMs
+	}
+	return 0
+}
+
 type DeviceSection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Json  string                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
@@ -1162,7 +1360,7 @@ type DeviceSection struct {
 
 func (x *DeviceSection) Reset() {
 	*x = DeviceSection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1372,7 @@ func (x *DeviceSection) String() string {
 func (*DeviceSection) ProtoMessage() {}
 
 func (x *DeviceSection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[11]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1385,7 @@ func (x *DeviceSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSection.ProtoReflect.Descriptor instead.
 func (*DeviceSection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeviceSection) GetJson() string {
@@ -1231,7 +1429,7 @@ type DeviceField struct {
 
 func (x *DeviceField) Reset() {
 	*x = DeviceField{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1441,7 @@ func (x *DeviceField) String() string {
 func (*DeviceField) ProtoMessage() {}
 
 func (x *DeviceField) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[12]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1454,7 @@ func (x *DeviceField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceField.ProtoReflect.Descriptor instead.
 func (*DeviceField) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeviceField) GetPath() string {
@@ -1297,6 +1495,8 @@ type DeviceSelection struct {
 	//	has        The array has this element.
 	//	in         VALUE is an array, which has the field's value.
 	//
+	// PATH may also be a field of DeviceConnection, as in "connection/state = connected". That needs feature level 5,
+	// and rollouts refuse it.
 	// A device does not match if its field is missing or cannot be compared with VALUE. Responses tell of such devices.
 	Where []string `protobuf:"bytes,3,rep,name=where,proto3" json:"where,omitempty"`
 	// The delta is not empty.
@@ -1309,7 +1509,7 @@ type DeviceSelection struct {
 
 func (x *DeviceSelection) Reset() {
 	*x = DeviceSelection{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1321,7 +1521,7 @@ func (x *DeviceSelection) String() string {
 func (*DeviceSelection) ProtoMessage() {}
 
 func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[13]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1334,7 +1534,7 @@ func (x *DeviceSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSelection.ProtoReflect.Descriptor instead.
 func (*DeviceSelection) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeviceSelection) GetPrefix() string {
@@ -1395,7 +1595,7 @@ type DevicesListRequest struct {
 
 func (x *DevicesListRequest) Reset() {
 	*x = DevicesListRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1607,7 @@ func (x *DevicesListRequest) String() string {
 func (*DevicesListRequest) ProtoMessage() {}
 
 func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[14]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1620,7 @@ func (x *DevicesListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListRequest.ProtoReflect.Descriptor instead.
 func (*DevicesListRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DevicesListRequest) GetNamespace() string {
@@ -1493,7 +1693,7 @@ type DevicesListResponse struct {
 
 func (x *DevicesListResponse) Reset() {
 	*x = DevicesListResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1505,7 +1705,7 @@ func (x *DevicesListResponse) String() string {
 func (*DevicesListResponse) ProtoMessage() {}
 
 func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[15]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1518,7 +1718,7 @@ func (x *DevicesListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesListResponse.ProtoReflect.Descriptor instead.
 func (*DevicesListResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DevicesListResponse) GetDocuments() []*DeviceDocument {
@@ -1556,7 +1756,7 @@ type DevicesFindRequest struct {
 
 func (x *DevicesFindRequest) Reset() {
 	*x = DevicesFindRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1568,7 +1768,7 @@ func (x *DevicesFindRequest) String() string {
 func (*DevicesFindRequest) ProtoMessage() {}
 
 func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[16]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1581,7 +1781,7 @@ func (x *DevicesFindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindRequest.ProtoReflect.Descriptor instead.
 func (*DevicesFindRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DevicesFindRequest) GetNamespace() string {
@@ -1632,7 +1832,7 @@ type DevicesFindResponse struct {
 
 func (x *DevicesFindResponse) Reset() {
 	*x = DevicesFindResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1644,7 +1844,7 @@ func (x *DevicesFindResponse) String() string {
 func (*DevicesFindResponse) ProtoMessage() {}
 
 func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[17]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1657,7 +1857,7 @@ func (x *DevicesFindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesFindResponse.ProtoReflect.Descriptor instead.
 func (*DevicesFindResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DevicesFindResponse) GetDocuments() []*DeviceDocument {
@@ -1704,7 +1904,7 @@ type DeviceDoubt struct {
 
 func (x *DeviceDoubt) Reset() {
 	*x = DeviceDoubt{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1916,7 @@ func (x *DeviceDoubt) String() string {
 func (*DeviceDoubt) ProtoMessage() {}
 
 func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[18]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1929,7 @@ func (x *DeviceDoubt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceDoubt.ProtoReflect.Descriptor instead.
 func (*DeviceDoubt) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeviceDoubt) GetAbout() string {
@@ -1783,7 +1983,7 @@ type DevicesCountRequest struct {
 
 func (x *DevicesCountRequest) Reset() {
 	*x = DevicesCountRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1795,7 +1995,7 @@ func (x *DevicesCountRequest) String() string {
 func (*DevicesCountRequest) ProtoMessage() {}
 
 func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[19]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1808,7 +2008,7 @@ func (x *DevicesCountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountRequest.ProtoReflect.Descriptor instead.
 func (*DevicesCountRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DevicesCountRequest) GetNamespace() string {
@@ -1862,7 +2062,7 @@ type DevicesCountResponse struct {
 
 func (x *DevicesCountResponse) Reset() {
 	*x = DevicesCountResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1874,7 +2074,7 @@ func (x *DevicesCountResponse) String() string {
 func (*DevicesCountResponse) ProtoMessage() {}
 
 func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[20]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1887,7 +2087,7 @@ func (x *DevicesCountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DevicesCountResponse) GetTotal() uint64 {
@@ -1938,7 +2138,7 @@ type DevicesWatchFleetRequest struct {
 
 func (x *DevicesWatchFleetRequest) Reset() {
 	*x = DevicesWatchFleetRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2150,7 @@ func (x *DevicesWatchFleetRequest) String() string {
 func (*DevicesWatchFleetRequest) ProtoMessage() {}
 
 func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[21]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2163,7 @@ func (x *DevicesWatchFleetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DevicesWatchFleetRequest) GetNamespace() string {
@@ -2000,7 +2200,7 @@ type DevicesWatchFleetResponse struct {
 
 func (x *DevicesWatchFleetResponse) Reset() {
 	*x = DevicesWatchFleetResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2012,7 +2212,7 @@ func (x *DevicesWatchFleetResponse) String() string {
 func (*DevicesWatchFleetResponse) ProtoMessage() {}
 
 func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[22]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2025,7 +2225,7 @@ func (x *DevicesWatchFleetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchFleetResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchFleetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DevicesWatchFleetResponse) GetChanges() []*FleetChange {
@@ -2061,7 +2261,7 @@ type FleetChange struct {
 
 func (x *FleetChange) Reset() {
 	*x = FleetChange{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2273,7 @@ func (x *FleetChange) String() string {
 func (*FleetChange) ProtoMessage() {}
 
 func (x *FleetChange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[23]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2286,7 @@ func (x *FleetChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FleetChange.ProtoReflect.Descriptor instead.
 func (*FleetChange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FleetChange) GetDevice() string {
@@ -2158,7 +2358,7 @@ type DevicesSyncRequest struct {
 
 func (x *DevicesSyncRequest) Reset() {
 	*x = DevicesSyncRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2170,7 +2370,7 @@ func (x *DevicesSyncRequest) String() string {
 func (*DevicesSyncRequest) ProtoMessage() {}
 
 func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[24]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2183,7 +2383,7 @@ func (x *DevicesSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSyncRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DevicesSyncRequest) GetNamespace() string {
@@ -2269,7 +2469,7 @@ type DevicesSyncResponse struct {
 
 func (x *DevicesSyncResponse) Reset() {
 	*x = DevicesSyncResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2481,7 @@ func (x *DevicesSyncResponse) String() string {
 func (*DevicesSyncResponse) ProtoMessage() {}
 
 func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[25]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2494,7 @@ func (x *DevicesSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSyncResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSyncResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DevicesSyncResponse) GetPatch() string {
@@ -2352,7 +2552,7 @@ type DevicesWatchRequest struct {
 
 func (x *DevicesWatchRequest) Reset() {
 	*x = DevicesWatchRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2564,7 @@ func (x *DevicesWatchRequest) String() string {
 func (*DevicesWatchRequest) ProtoMessage() {}
 
 func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[26]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2577,7 @@ func (x *DevicesWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchRequest.ProtoReflect.Descriptor instead.
 func (*DevicesWatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DevicesWatchRequest) GetNamespace() string {
@@ -2426,7 +2626,7 @@ type DevicesWatchResponse struct {
 
 func (x *DevicesWatchResponse) Reset() {
 	*x = DevicesWatchResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2638,7 @@ func (x *DevicesWatchResponse) String() string {
 func (*DevicesWatchResponse) ProtoMessage() {}
 
 func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[27]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2651,7 @@ func (x *DevicesWatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesWatchResponse.ProtoReflect.Descriptor instead.
 func (*DevicesWatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DevicesWatchResponse) GetPatch() string {
@@ -2512,7 +2712,7 @@ type DevicesDeleteRequest struct {
 
 func (x *DevicesDeleteRequest) Reset() {
 	*x = DevicesDeleteRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2524,7 +2724,7 @@ func (x *DevicesDeleteRequest) String() string {
 func (*DevicesDeleteRequest) ProtoMessage() {}
 
 func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[28]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2537,7 +2737,7 @@ func (x *DevicesDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteRequest.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DevicesDeleteRequest) GetNamespace() string {
@@ -2587,7 +2787,7 @@ type DevicesDeleteResponse struct {
 
 func (x *DevicesDeleteResponse) Reset() {
 	*x = DevicesDeleteResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2599,7 +2799,7 @@ func (x *DevicesDeleteResponse) String() string {
 func (*DevicesDeleteResponse) ProtoMessage() {}
 
 func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[29]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2612,7 +2812,7 @@ func (x *DevicesDeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesDeleteResponse.ProtoReflect.Descriptor instead.
 func (*DevicesDeleteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DevicesDeleteResponse) GetDeleted() bool {
@@ -2638,7 +2838,7 @@ type DevicesGetSchemaRequest struct {
 
 func (x *DevicesGetSchemaRequest) Reset() {
 	*x = DevicesGetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2650,7 +2850,7 @@ func (x *DevicesGetSchemaRequest) String() string {
 func (*DevicesGetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[30]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2663,7 +2863,7 @@ func (x *DevicesGetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DevicesGetSchemaRequest) GetNamespace() string {
@@ -2683,7 +2883,7 @@ type DevicesGetSchemaResponse struct {
 
 func (x *DevicesGetSchemaResponse) Reset() {
 	*x = DevicesGetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2895,7 @@ func (x *DevicesGetSchemaResponse) String() string {
 func (*DevicesGetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[31]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2908,7 @@ func (x *DevicesGetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesGetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesGetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DevicesGetSchemaResponse) GetSchema() string {
@@ -2729,7 +2929,7 @@ type DevicesSetSchemaRequest struct {
 
 func (x *DevicesSetSchemaRequest) Reset() {
 	*x = DevicesSetSchemaRequest{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2741,7 +2941,7 @@ func (x *DevicesSetSchemaRequest) String() string {
 func (*DevicesSetSchemaRequest) ProtoMessage() {}
 
 func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[32]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2754,7 +2954,7 @@ func (x *DevicesSetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DevicesSetSchemaRequest) GetNamespace() string {
@@ -2779,7 +2979,7 @@ type DevicesSetSchemaResponse struct {
 
 func (x *DevicesSetSchemaResponse) Reset() {
 	*x = DevicesSetSchemaResponse{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2791,7 +2991,7 @@ func (x *DevicesSetSchemaResponse) String() string {
 func (*DevicesSetSchemaResponse) ProtoMessage() {}
 
 func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[33]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2804,7 +3004,7 @@ func (x *DevicesSetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesSetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DevicesSetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{35}
 }
 
 type DevicesCountResponse_Group struct {
@@ -2818,7 +3018,7 @@ type DevicesCountResponse_Group struct {
 
 func (x *DevicesCountResponse_Group) Reset() {
 	*x = DevicesCountResponse_Group{}
-	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2830,7 +3030,7 @@ func (x *DevicesCountResponse_Group) String() string {
 func (*DevicesCountResponse_Group) ProtoMessage() {}
 
 func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_devices_proto_msgTypes[37]
+	mi := &file_holdfast_v1_devices_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2843,7 +3043,7 @@ func (x *DevicesCountResponse_Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DevicesCountResponse_Group.ProtoReflect.Descriptor instead.
 func (*DevicesCountResponse_Group) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{20, 0}
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{22, 0}
 }
 
 func (x *DevicesCountResponse_Group) GetValues() []string {
@@ -2864,7 +3064,7 @@ var File_holdfast_v1_devices_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xb9\x04\n" +
+	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xfc\x04\n" +
 	"\x14DevicesUpdateRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x18\n" +
@@ -2887,9 +3087,23 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x0ewith_documents\x18\x0f \x01(\bR\rwithDocuments\x12\x1f\n" +
 	"\vfrom_device\x18\x10 \x01(\bR\n" +
 	"fromDevice\x12\x18\n" +
-	"\aunheard\x18\x11 \x01(\bR\aunheardB\x0e\n" +
+	"\aunheard\x18\x11 \x01(\bR\aunheard\x12A\n" +
+	"\n" +
+	"connection\x18\x12 \x01(\v2!.holdfast.v1.DeviceConnectionNoteR\n" +
+	"connectionB\x0e\n" +
 	"\f_if_revisionB\r\n" +
-	"\v_if_version\"\xa9\x02\n" +
+	"\v_if_version\"\x82\x02\n" +
+	"\x14DeviceConnectionNote\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\x06R\x03run\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12!\n" +
+	"\tconnected\x18\x03 \x01(\bH\x00R\tconnected\x88\x01\x01\x12 \n" +
+	"\fsince_ago_ms\x18\x04 \x01(\x04R\n" +
+	"sinceAgoMs\x12\x1c\n" +
+	"\trejection\x18\x05 \x01(\tR\trejection\x12(\n" +
+	"\x10rejection_ago_ms\x18\x06 \x01(\x04R\x0erejectionAgoMs\x12%\n" +
+	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSinceB\f\n" +
+	"\n" +
+	"_connected\"\xa9\x02\n" +
 	"\x15DevicesUpdateResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x18\n" +
@@ -2946,7 +3160,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x05fetch\x18\x0f \x01(\bR\x05fetch\"d\n" +
 	"\x12DevicesGetResponse\x127\n" +
 	"\bdocument\x18\x01 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bdocument\x12\x15\n" +
-	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\"\xff\x03\n" +
+	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\"\xbe\x04\n" +
 	"\x0eDeviceDocument\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x124\n" +
 	"\adesired\x18\x02 \x01(\v2\x1a.holdfast.v1.DeviceSectionR\adesired\x126\n" +
@@ -2959,10 +3173,19 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\rR\aversion\x12'\n" +
 	"\x0fhidden_versions\x18\t \x01(\rR\x0ehiddenVersions\x12\x1c\n" +
 	"\tunfetched\x18\x0f \x01(\bR\tunfetched\x12E\n" +
-	"\brollouts\x18\x10 \x03(\v2).holdfast.v1.DeviceDocument.RolloutsEntryR\brollouts\x1a;\n" +
+	"\brollouts\x18\x10 \x03(\v2).holdfast.v1.DeviceDocument.RolloutsEntryR\brollouts\x12=\n" +
+	"\n" +
+	"connection\x18\x11 \x01(\v2\x1d.holdfast.v1.DeviceConnectionR\n" +
+	"connection\x1a;\n" +
 	"\rRolloutsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x87\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa0\x01\n" +
+	"\x10DeviceConnection\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x19\n" +
+	"\bsince_ms\x18\x02 \x01(\x04R\asinceMs\x12\x1a\n" +
+	"\brejected\x18\x03 \x01(\bR\brejected\x12\x1c\n" +
+	"\trejection\x18\x04 \x01(\tR\trejection\x12!\n" +
+	"\frejection_ms\x18\x05 \x01(\x04R\vrejectionMs\"\x87\x01\n" +
 	"\rDeviceSection\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
@@ -3135,104 +3358,108 @@ func file_holdfast_v1_devices_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_holdfast_v1_devices_proto_goTypes = []any{
 	(DevicesImportResponse_Result)(0),  // 0: holdfast.v1.DevicesImportResponse.Result
 	(DeviceDoubt_Kind)(0),              // 1: holdfast.v1.DeviceDoubt.Kind
 	(*DevicesUpdateRequest)(nil),       // 2: holdfast.v1.DevicesUpdateRequest
-	(*DevicesUpdateResponse)(nil),      // 3: holdfast.v1.DevicesUpdateResponse
-	(*DeviceChanges)(nil),              // 4: holdfast.v1.DeviceChanges
-	(*DevicesHistoryRequest)(nil),      // 5: holdfast.v1.DevicesHistoryRequest
-	(*DevicesHistoryResponse)(nil),     // 6: holdfast.v1.DevicesHistoryResponse
-	(*DeviceFieldChange)(nil),          // 7: holdfast.v1.DeviceFieldChange
-	(*DevicesImportRequest)(nil),       // 8: holdfast.v1.DevicesImportRequest
-	(*DevicesImportResponse)(nil),      // 9: holdfast.v1.DevicesImportResponse
-	(*DevicesGetRequest)(nil),          // 10: holdfast.v1.DevicesGetRequest
-	(*DevicesGetResponse)(nil),         // 11: holdfast.v1.DevicesGetResponse
-	(*DeviceDocument)(nil),             // 12: holdfast.v1.DeviceDocument
-	(*DeviceSection)(nil),              // 13: holdfast.v1.DeviceSection
-	(*DeviceField)(nil),                // 14: holdfast.v1.DeviceField
-	(*DeviceSelection)(nil),            // 15: holdfast.v1.DeviceSelection
-	(*DevicesListRequest)(nil),         // 16: holdfast.v1.DevicesListRequest
-	(*DevicesListResponse)(nil),        // 17: holdfast.v1.DevicesListResponse
-	(*DevicesFindRequest)(nil),         // 18: holdfast.v1.DevicesFindRequest
-	(*DevicesFindResponse)(nil),        // 19: holdfast.v1.DevicesFindResponse
-	(*DeviceDoubt)(nil),                // 20: holdfast.v1.DeviceDoubt
-	(*DevicesCountRequest)(nil),        // 21: holdfast.v1.DevicesCountRequest
-	(*DevicesCountResponse)(nil),       // 22: holdfast.v1.DevicesCountResponse
-	(*DevicesWatchFleetRequest)(nil),   // 23: holdfast.v1.DevicesWatchFleetRequest
-	(*DevicesWatchFleetResponse)(nil),  // 24: holdfast.v1.DevicesWatchFleetResponse
-	(*FleetChange)(nil),                // 25: holdfast.v1.FleetChange
-	(*DevicesSyncRequest)(nil),         // 26: holdfast.v1.DevicesSyncRequest
-	(*DevicesSyncResponse)(nil),        // 27: holdfast.v1.DevicesSyncResponse
-	(*DevicesWatchRequest)(nil),        // 28: holdfast.v1.DevicesWatchRequest
-	(*DevicesWatchResponse)(nil),       // 29: holdfast.v1.DevicesWatchResponse
-	(*DevicesDeleteRequest)(nil),       // 30: holdfast.v1.DevicesDeleteRequest
-	(*DevicesDeleteResponse)(nil),      // 31: holdfast.v1.DevicesDeleteResponse
-	(*DevicesGetSchemaRequest)(nil),    // 32: holdfast.v1.DevicesGetSchemaRequest
-	(*DevicesGetSchemaResponse)(nil),   // 33: holdfast.v1.DevicesGetSchemaResponse
-	(*DevicesSetSchemaRequest)(nil),    // 34: holdfast.v1.DevicesSetSchemaRequest
-	(*DevicesSetSchemaResponse)(nil),   // 35: holdfast.v1.DevicesSetSchemaResponse
-	nil,                                // 36: holdfast.v1.DeviceDocument.RolloutsEntry
-	nil,                                // 37: holdfast.v1.DeviceSelection.LabelsEntry
-	nil,                                // 38: holdfast.v1.DevicesListRequest.LabelsEntry
-	(*DevicesCountResponse_Group)(nil), // 39: holdfast.v1.DevicesCountResponse.Group
+	(*DeviceConnectionNote)(nil),       // 3: holdfast.v1.DeviceConnectionNote
+	(*DevicesUpdateResponse)(nil),      // 4: holdfast.v1.DevicesUpdateResponse
+	(*DeviceChanges)(nil),              // 5: holdfast.v1.DeviceChanges
+	(*DevicesHistoryRequest)(nil),      // 6: holdfast.v1.DevicesHistoryRequest
+	(*DevicesHistoryResponse)(nil),     // 7: holdfast.v1.DevicesHistoryResponse
+	(*DeviceFieldChange)(nil),          // 8: holdfast.v1.DeviceFieldChange
+	(*DevicesImportRequest)(nil),       // 9: holdfast.v1.DevicesImportRequest
+	(*DevicesImportResponse)(nil),      // 10: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),          // 11: holdfast.v1.DevicesGetRequest
+	(*DevicesGetResponse)(nil),         // 12: holdfast.v1.DevicesGetResponse
+	(*DeviceDocument)(nil),             // 13: holdfast.v1.DeviceDocument
+	(*DeviceConnection)(nil),           // 14: holdfast.v1.DeviceConnection
+	(*DeviceSection)(nil),              // 15: holdfast.v1.DeviceSection
+	(*DeviceField)(nil),                // 16: holdfast.v1.DeviceField
+	(*DeviceSelection)(nil),            // 17: holdfast.v1.DeviceSelection
+	(*DevicesListRequest)(nil),         // 18: holdfast.v1.DevicesListRequest
+	(*DevicesListResponse)(nil),        // 19: holdfast.v1.DevicesListResponse
+	(*DevicesFindRequest)(nil),         // 20: holdfast.v1.DevicesFindRequest
+	(*DevicesFindResponse)(nil),        // 21: holdfast.v1.DevicesFindResponse
+	(*DeviceDoubt)(nil),                // 22: holdfast.v1.DeviceDoubt
+	(*DevicesCountRequest)(nil),        // 23: holdfast.v1.DevicesCountRequest
+	(*DevicesCountResponse)(nil),       // 24: holdfast.v1.DevicesCountResponse
+	(*DevicesWatchFleetRequest)(nil),   // 25: holdfast.v1.DevicesWatchFleetRequest
+	(*DevicesWatchFleetResponse)(nil),  // 26: holdfast.v1.DevicesWatchFleetResponse
+	(*FleetChange)(nil),                // 27: holdfast.v1.FleetChange
+	(*DevicesSyncRequest)(nil),         // 28: holdfast.v1.DevicesSyncRequest
+	(*DevicesSyncResponse)(nil),        // 29: holdfast.v1.DevicesSyncResponse
+	(*DevicesWatchRequest)(nil),        // 30: holdfast.v1.DevicesWatchRequest
+	(*DevicesWatchResponse)(nil),       // 31: holdfast.v1.DevicesWatchResponse
+	(*DevicesDeleteRequest)(nil),       // 32: holdfast.v1.DevicesDeleteRequest
+	(*DevicesDeleteResponse)(nil),      // 33: holdfast.v1.DevicesDeleteResponse
+	(*DevicesGetSchemaRequest)(nil),    // 34: holdfast.v1.DevicesGetSchemaRequest
+	(*DevicesGetSchemaResponse)(nil),   // 35: holdfast.v1.DevicesGetSchemaResponse
+	(*DevicesSetSchemaRequest)(nil),    // 36: holdfast.v1.DevicesSetSchemaRequest
+	(*DevicesSetSchemaResponse)(nil),   // 37: holdfast.v1.DevicesSetSchemaResponse
+	nil,                                // 38: holdfast.v1.DeviceDocument.RolloutsEntry
+	nil,                                // 39: holdfast.v1.DeviceSelection.LabelsEntry
+	nil,                                // 40: holdfast.v1.DevicesListRequest.LabelsEntry
+	(*DevicesCountResponse_Group)(nil), // 41: holdfast.v1.DevicesCountResponse.Group
 }
 var file_holdfast_v1_devices_proto_depIdxs = []int32{
-	4,  // 0: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
-	12, // 1: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
-	12, // 2: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
-	7,  // 3: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
-	12, // 4: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
-	0,  // 5: holdfast.v1.DevicesImportResponse.result:type_name -> holdfast.v1.DevicesImportResponse.Result
-	12, // 6: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
-	13, // 7: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
-	13, // 8: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
-	13, // 9: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
-	36, // 10: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
-	14, // 11: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
-	37, // 12: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
-	38, // 13: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
-	12, // 14: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	15, // 15: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	12, // 16: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	20, // 17: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	1,  // 18: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
-	15, // 19: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	39, // 20: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
-	20, // 21: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	25, // 22: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
-	2,  // 23: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
-	10, // 24: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
-	5,  // 25: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
-	16, // 26: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
-	18, // 27: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
-	21, // 28: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
-	23, // 29: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
-	26, // 30: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
-	28, // 31: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
-	30, // 32: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
-	8,  // 33: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
-	32, // 34: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
-	34, // 35: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
-	3,  // 36: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
-	11, // 37: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
-	6,  // 38: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
-	17, // 39: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
-	19, // 40: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
-	22, // 41: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
-	24, // 42: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
-	27, // 43: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
-	29, // 44: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
-	31, // 45: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
-	9,  // 46: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
-	33, // 47: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
-	35, // 48: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
-	36, // [36:49] is the sub-list for method output_type
-	23, // [23:36] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	3,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
+	5,  // 1: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
+	13, // 2: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
+	13, // 3: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
+	8,  // 4: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
+	13, // 5: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
+	0,  // 6: holdfast.v1.DevicesImportResponse.result:type_name -> holdfast.v1.DevicesImportResponse.Result
+	13, // 7: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
+	15, // 8: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
+	15, // 9: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
+	15, // 10: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
+	38, // 11: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
+	14, // 12: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
+	16, // 13: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
+	39, // 14: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
+	40, // 15: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
+	13, // 16: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	17, // 17: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	13, // 18: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	22, // 19: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	1,  // 20: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
+	17, // 21: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	41, // 22: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
+	22, // 23: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	27, // 24: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
+	2,  // 25: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
+	11, // 26: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
+	6,  // 27: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
+	18, // 28: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
+	20, // 29: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
+	23, // 30: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
+	25, // 31: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
+	28, // 32: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
+	30, // 33: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
+	32, // 34: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
+	9,  // 35: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
+	34, // 36: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
+	36, // 37: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
+	4,  // 38: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
+	12, // 39: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
+	7,  // 40: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
+	19, // 41: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
+	21, // 42: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
+	24, // 43: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
+	26, // 44: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
+	29, // 45: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
+	31, // 46: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
+	33, // 47: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
+	10, // 48: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
+	35, // 49: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
+	37, // 50: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
+	38, // [38:51] is the sub-list for method output_type
+	25, // [25:38] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_devices_proto_init() }
@@ -3241,14 +3468,15 @@ func file_holdfast_v1_devices_proto_init() {
 		return
 	}
 	file_holdfast_v1_devices_proto_msgTypes[0].OneofWrappers = []any{}
-	file_holdfast_v1_devices_proto_msgTypes[28].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[1].OneofWrappers = []any{}
+	file_holdfast_v1_devices_proto_msgTypes[30].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_devices_proto_rawDesc), len(file_holdfast_v1_devices_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   38,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -9,13 +9,23 @@ from holdfast.devices._client import (
     DeviceWatch,
 )
 from holdfast.devices._fleet_watch import FleetWatch
-from holdfast.devices._results import Changes, Counts, Device, Doubt, FleetChange, Section, Updated
+from holdfast.devices._results import (
+    Changes,
+    Connection,
+    Counts,
+    Device,
+    Doubt,
+    FleetChange,
+    Section,
+    Updated,
+)
 
 __all__ = [
     "BlockingDeviceWatch",
     "BlockingDevices",
     "BlockingFleetWatch",
     "Changes",
+    "Connection",
     "Counts",
     "Device",
     "DeviceWatch",

@@ -9,7 +9,7 @@ from typing import Any
 from holdfast._shared.documents import methods
 from holdfast._shared.documents.fleet_changes import change_of
 from holdfast._shared.documents.home import Home
-from holdfast._shared.documents.store import DELETED_PREFIX
+from holdfast._shared.documents.store import DELETED_PREFIX, read_bridge_run
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.rpcs import rpc_of
@@ -24,7 +24,7 @@ _NAMES = {"GetSchema": "get_schema", "SetSchema": "set_schema", "Find": "list", 
 class FakeDevices:
     """`_client.Service` and `store.Store` over a `FakeBackend`."""
 
-    has_queues, searches_at_shards = True, False
+    has_queues, has_connections, searches_at_shards = True, True, False
     elapsed_ms = age_ms = 0
     home = Home(0)
 
@@ -99,6 +99,9 @@ class FakeDevices:
 
     async def schema(self) -> str:
         return (await methods.get_schema(self)).schema
+
+    async def bridge_run(self) -> int:
+        return await read_bridge_run(self)
 
     async def take_turn(self) -> None:
         await asyncio.sleep(0)

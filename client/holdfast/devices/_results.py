@@ -41,6 +41,26 @@ class _Aged:
 
 
 @dataclass(frozen=True)
+class Connection:
+    """What an MQTT bridge knows of a device. Times are ms since 1970.
+
+    Attributes:
+        state: "connected", "disconnected" or "unknown". It is known only if the bridge that runs now has seen
+            the device come or go in its broker's log.
+        since_ms: when that state began. None: it is unknown.
+        rejected: no request was accepted after `rejection`.
+        rejection: why a request was last rejected. It may quote the device. None: none was.
+        rejection_ms: when that was.
+    """
+
+    state: str = "unknown"
+    since_ms: int | None = None
+    rejected: bool = False
+    rejection: str | None = None
+    rejection_ms: int | None = None
+
+
+@dataclass(frozen=True)
 class Device(_Aged):
     """A device's document. Times are ms since 1970.
 
@@ -51,9 +71,11 @@ class Device(_Aged):
         version: rises by 1 with each change, and leaps after a restore or a copy. For `if_version`.
         age_ms: from a mirror: how old the document may be. 0: it is from the primary.
         unfetched: a rollout waits for the device to fetch its settings.
+        connection: what an MQTT bridge knows of it. Not in a `get` with `fetch`, or by the device itself.
     """
 
     unfetched = False  # no field, as the age
+    connection = Connection()
     name: str
     desired: Section
     reported: Section
@@ -136,6 +158,8 @@ def device_of(message: Any, age_ms: int) -> Device:
     )._aged(age_ms, message.version)
     if message.unfetched:
         object.__setattr__(device, "unfetched", True)
+    if given := {field.name: value for field, value in message.connection.ListFields()}:
+        object.__setattr__(device, "connection", Connection(**given))
     return device
 
 

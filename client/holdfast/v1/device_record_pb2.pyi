@@ -179,6 +179,44 @@ class DeviceRecord(_message.Message):
         @_typing.overload
         def WhichOneof(self, oneof_group: _WhichOneofArgType__given_ms) -> _WhichOneofReturnType__given_ms | None: ...
 
+    @_typing.final
+    class Connection(_message.Message):
+        """From DeviceConnectionNote. Its times count from 1970."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        RUN_FIELD_NUMBER: _builtins.int
+        NUMBER_FIELD_NUMBER: _builtins.int
+        CONNECTED_FIELD_NUMBER: _builtins.int
+        SINCE_MS_FIELD_NUMBER: _builtins.int
+        REJECTION_FIELD_NUMBER: _builtins.int
+        REJECTION_MS_FIELD_NUMBER: _builtins.int
+        ACCEPTED_SINCE_FIELD_NUMBER: _builtins.int
+        run: _builtins.int
+        """That of the note, combined with the home. 0: the state was never known."""
+        number: _builtins.int
+        connected: _builtins.bool
+        since_ms: _builtins.int
+        rejection: _builtins.str
+        rejection_ms: _builtins.int
+        accepted_since: _builtins.bool
+        def __init__(
+            self,
+            *,
+            run: _builtins.int = ...,
+            number: _builtins.int = ...,
+            connected: _builtins.bool = ...,
+            since_ms: _builtins.int = ...,
+            rejection: _builtins.str = ...,
+            rejection_ms: _builtins.int = ...,
+            accepted_since: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_since", b"accepted_since", "connected", b"connected", "number", b"number", "rejection", b"rejection", "rejection_ms", b"rejection_ms", "run", b"run", "since_ms", b"since_ms"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CREATED_MS_FIELD_NUMBER: _builtins.int
     HEARD_MS_FIELD_NUMBER: _builtins.int
     DESIRED_FIELD_NUMBER: _builtins.int
@@ -193,6 +231,7 @@ class DeviceRecord(_message.Message):
     FIRST_VERSION_FIELD_NUMBER: _builtins.int
     HIDDEN_VERSIONS_FIELD_NUMBER: _builtins.int
     MARKS_FIELD_NUMBER: _builtins.int
+    CONNECTION_FIELD_NUMBER: _builtins.int
     created_ms: _builtins.int
     heard_ms: _builtins.int
     version: _builtins.int
@@ -224,6 +263,8 @@ class DeviceRecord(_message.Message):
     def marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceRecord.Mark]:
         """Oldest first."""
 
+    @_builtins.property
+    def connection(self) -> Global___DeviceRecord.Connection: ...
     def __init__(
         self,
         *,
@@ -241,10 +282,11 @@ class DeviceRecord(_message.Message):
         first_version: _builtins.int = ...,
         hidden_versions: _builtins.int = ...,
         marks: _abc.Iterable[Global___DeviceRecord.Mark] | None = ...,
+        connection: Global___DeviceRecord.Connection | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "connection", b"connection", "desired", b"desired", "heard_ms", b"heard_ms", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms", "connection", b"connection", "created_ms", b"created_ms", "desired", b"desired", "first_version", b"first_version", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "marks", b"marks", "receipts", b"receipts", "reported", b"reported", "seal", b"seal", "sequence", b"sequence", "sequence_ms", b"sequence_ms", "unsealed_until", b"unsealed_until", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__heard_ms: _TypeAlias = _typing.Literal["heard_ms"]  # noqa: Y015
     _WhichOneofArgType__heard_ms: _TypeAlias = _typing.Literal["_heard_ms", b"_heard_ms"]  # noqa: Y015
@@ -261,8 +303,11 @@ class DeviceSearch(_message.Message):
     SELECTION_FIELD_NUMBER: _builtins.int
     BY_FIELD_NUMBER: _builtins.int
     LIMIT_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
     limit: _builtins.int
     """The page ends after so many matches, which are its items. 0: they are only counted."""
+    run: _builtins.int
+    """The Connection.run that is valid. 0: none."""
     @_builtins.property
     def selection(self) -> _devices_pb2.DeviceSelection:
         """The range of the scan stands for its prefix."""
@@ -275,10 +320,11 @@ class DeviceSearch(_message.Message):
         selection: _devices_pb2.DeviceSelection | None = ...,
         by: _abc.Iterable[_builtins.str] | None = ...,
         limit: _builtins.int = ...,
+        run: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["selection", b"selection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "limit", b"limit", "selection", b"selection"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "limit", b"limit", "run", b"run", "selection", b"selection"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

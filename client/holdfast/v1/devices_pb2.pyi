@@ -40,6 +40,7 @@ class DevicesUpdateRequest(_message.Message):
     WITH_DOCUMENTS_FIELD_NUMBER: _builtins.int
     FROM_DEVICE_FIELD_NUMBER: _builtins.int
     UNHEARD_FIELD_NUMBER: _builtins.int
+    CONNECTION_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     desired: _builtins.str
@@ -91,6 +92,12 @@ class DevicesUpdateRequest(_message.Message):
         section and a JSON Pointer, which may be empty. At most 1000.
         """
 
+    @_builtins.property
+    def connection(self) -> Global___DeviceConnectionNote:
+        """Of an MQTT bridge, in place of all patches and options. It creates no document, and changes no version, revision or
+        `heard_ms`. The response has only `version`; 0: there is no document. Needs feature level 5.
+        """
+
     def __init__(
         self,
         *,
@@ -111,10 +118,11 @@ class DevicesUpdateRequest(_message.Message):
         with_documents: _builtins.bool = ...,
         from_device: _builtins.bool = ...,
         unheard: _builtins.bool = ...,
+        connection: Global___DeviceConnectionNote | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -126,6 +134,51 @@ class DevicesUpdateRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
 
 Global___DevicesUpdateRequest: _TypeAlias = DevicesUpdateRequest  # noqa: Y015
+
+@_typing.final
+class DeviceConnectionNote(_message.Message):
+    """What a bridge has seen of a device. See docs/design/devices.md."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
+    SINCE_AGO_MS_FIELD_NUMBER: _builtins.int
+    REJECTION_FIELD_NUMBER: _builtins.int
+    REJECTION_AGO_MS_FIELD_NUMBER: _builtins.int
+    ACCEPTED_SINCE_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
+    """Drawn by the bridge at each start, and a number that rises with each of its notes."""
+    number: _builtins.int
+    connected: _builtins.bool
+    """Absent: not known."""
+    since_ago_ms: _builtins.int
+    rejection: _builtins.str
+    """Cut to 200 characters. Empty: the stored one stays."""
+    rejection_ago_ms: _builtins.int
+    accepted_since: _builtins.bool
+    """A later request was accepted."""
+    def __init__(
+        self,
+        *,
+        run: _builtins.int = ...,
+        number: _builtins.int = ...,
+        connected: _builtins.bool | None = ...,
+        since_ago_ms: _builtins.int = ...,
+        rejection: _builtins.str = ...,
+        rejection_ago_ms: _builtins.int = ...,
+        accepted_since: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "connected", b"connected"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_connected", b"_connected", "accepted_since", b"accepted_since", "connected", b"connected", "number", b"number", "rejection", b"rejection", "rejection_ago_ms", b"rejection_ago_ms", "run", b"run", "since_ago_ms", b"since_ago_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__connected: _TypeAlias = _typing.Literal["connected"]  # noqa: Y015
+    _WhichOneofArgType__connected: _TypeAlias = _typing.Literal["_connected", b"_connected"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__connected) -> _WhichOneofReturnType__connected | None: ...
+
+Global___DeviceConnectionNote: _TypeAlias = DeviceConnectionNote  # noqa: Y015
 
 @_typing.final
 class DevicesUpdateResponse(_message.Message):
@@ -497,6 +550,7 @@ class DeviceDocument(_message.Message):
     HIDDEN_VERSIONS_FIELD_NUMBER: _builtins.int
     UNFETCHED_FIELD_NUMBER: _builtins.int
     ROLLOUTS_FIELD_NUMBER: _builtins.int
+    CONNECTION_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     delta: _builtins.str
     """A JSON object of the desired fields that are not reported with the same value. 1 is 1.0, a number is its
@@ -528,6 +582,10 @@ class DeviceDocument(_message.Message):
         update takes the field from it. Present with `fields`, unless the caller is the device.
         """
 
+    @_builtins.property
+    def connection(self) -> Global___DeviceConnection:
+        """In listings, and in Get without `fetch`. Absent: no MQTT bridge has noted anything, so the state is unknown."""
+
     def __init__(
         self,
         *,
@@ -542,14 +600,54 @@ class DeviceDocument(_message.Message):
         hidden_versions: _builtins.int = ...,
         unfetched: _builtins.bool = ...,
         rollouts: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        connection: Global___DeviceConnection | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["desired", b"desired", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "desired", b"desired", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeviceDocument: _TypeAlias = DeviceDocument  # noqa: Y015
+
+@_typing.final
+class DeviceConnection(_message.Message):
+    """What an MQTT bridge knows of a device. It is some seconds late, and longer if many devices change at once."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATE_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    REJECTED_FIELD_NUMBER: _builtins.int
+    REJECTION_FIELD_NUMBER: _builtins.int
+    REJECTION_MS_FIELD_NUMBER: _builtins.int
+    state: _builtins.str
+    """"connected", "disconnected" or "unknown". It is known only if the bridge that runs now has seen the device come or
+    go in its broker's log. So it is unknown in a mirror and after a restore.
+    """
+    since_ms: _builtins.int
+    """When the state began. 0: it is unknown."""
+    rejected: _builtins.bool
+    """No request was accepted after `rejection`."""
+    rejection: _builtins.str
+    """Why a request was last rejected, in at most 200 characters. It may quote the device. Empty: none was."""
+    rejection_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        state: _builtins.str = ...,
+        since_ms: _builtins.int = ...,
+        rejected: _builtins.bool = ...,
+        rejection: _builtins.str = ...,
+        rejection_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rejected", b"rejected", "rejection", b"rejection", "rejection_ms", b"rejection_ms", "since_ms", b"since_ms", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceConnection: _TypeAlias = DeviceConnection  # noqa: Y015
 
 @_typing.final
 class DeviceSection(_message.Message):
@@ -662,6 +760,8 @@ class DeviceSelection(_message.Message):
                      are ordered by character, but their runs of digits as numbers.
           has        The array has this element.
           in         VALUE is an array, which has the field's value.
+        PATH may also be a field of DeviceConnection, as in "connection/state = connected". That needs feature level 5,
+        and rollouts refuse it.
         A device does not match if its field is missing or cannot be compared with VALUE. Responses tell of such devices.
         """
 

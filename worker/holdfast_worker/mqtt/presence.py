@@ -1,19 +1,234 @@
-"""Records whether devices are connected, and why their last message was rejected."""
+"""Notes in the documents whether devices are connected, and why their last request was rejected.
+
+Invariants:
+- Only a change is written, and the writes of each device and of all have a limited rate.
+- The notes about connections count only while this run renews BRIDGE_KEY. If it cannot write a device's
+  departure in time, it begins a new run, which makes them all unknown.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import heapq
+import logging
+import secrets
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count, islice
+from time import monotonic
+from typing import Final
+
+from holdfast import Level
+from holdfast._shared.documents.connections import REJECTION_CHARS_MAX, RUN
+from holdfast._shared.documents.store import BRIDGE_KEY
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_worker.mqtt.topics import Settings
 from holdfast_worker.run import Run
+
+DEVICES_MAX, SHADOWS_MAX = 200_000, 100
+"""Of a bridge, and of one thing. Further ones stay unknown."""
+BATCH, BATCH_S = 50, 0.1
+BURST, EVERY_S = 8, 30.0
+"""A device gets so many writes at once, and then one in this time. A departure does not wait for that."""
+RENEW_S, KEY_MS = 3.0, 10_000
+LATE_S: Final = 10.0
+"""So long a departure may wait for its write."""
+CALL_S, LAST_CALL_S, PAUSE_S = 3.0, 0.5, 2.0
+LOGS_MAX: Final = 10
+"""Of rejected devices without a document, in each RENEW_S."""
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Device:
+    """What the bridge knows of one. Times are monotonic.
+
+    Attributes:
+        may_show_connected: its document may say so in this run.
+        rested_at: from then on it has its whole BURST again.
+        shadows: the named ones that it has used.
+    """
+
+    is_connected: bool | None = None
+    since: float = 0.0
+    rejection: str = ""
+    rejected_at: float = 0.0
+    is_rejected: bool = False
+    has_document: bool = False
+    may_show_connected: bool = False
+    is_queued: bool = False
+    rested_at: float = 0.0
+    shadows: tuple[str, ...] = ()
 
 
 class Presence:
+    """See the module docstring."""
+
     def __init__(self, run: Run) -> None:
-        self._run = run
+        self._run, self._settings = run, run.settings(Settings)
+        self._has_shadows = "named" in self._settings.allow
+        self._devices: dict[str, _Device] = {}
+        self._queue: list[tuple[float, str]] = []  # a heap, by the earliest time of the write
+        self._departures: dict[str, float] = {}  # of those that may show as connected; oldest first
+        self._id, self._numbers = secrets.randbits(64), count(1)
+        self._has_log, self._has_key, self._logs = asyncio.Event(), False, 0
+
+    # ---- the hot path ----
 
     def note_connection(self, thing: str, *, is_connected: bool) -> None:
         """From the broker's log."""
+        self._has_log.set()
+        if (device := self._find(thing)) is not None:
+            now = monotonic()
+            for name in (thing, *device.shadows):
+                self._set_state(name, is_connected, now)
 
     def note_request(self, device: str, rejection: str) -> None:
         """rejection: empty if it was accepted."""
+        if self._has_shadows and "/" in device:
+            self._follow_thing(device)
+        if rejection:
+            if (known := self._find(device)) is not None:
+                known.rejection, known.rejected_at = rejection[:REJECTION_CHARS_MAX], monotonic()
+                known.is_rejected = True
+                self._enqueue(device, known)
+        elif (known := self._devices.get(device)) and (known.is_rejected or not known.has_document):
+            known.is_rejected = False
+            self._enqueue(device, known)
+
+    def _find(self, name: str) -> _Device | None:
+        if name not in self._devices and len(self._devices) < DEVICES_MAX:
+            self._devices[name] = _Device()
+        return self._devices.get(name)
+
+    def _follow_thing(self, name: str) -> None:
+        thing = self._devices.get(thing_name := self._settings.thing_of(name))
+        if thing is None or thing.is_connected is None or thing_name == name:
+            return
+        if name not in thing.shadows and len(thing.shadows) < SHADOWS_MAX:
+            thing.shadows += (name,)
+            self._set_state(name, thing.is_connected, thing.since)
+
+    def _set_state(self, name: str, is_connected: bool, since: float) -> None:
+        if (device := self._find(name)) is None or (device.is_connected is False and not is_connected):
+            return
+        device.is_connected, device.since = is_connected, since
+        if device.may_show_connected and not is_connected:
+            self._departures.setdefault(name, monotonic())
+        else:
+            self._departures.pop(name, None)
+            self._enqueue(name, device)
+
+    def _enqueue(self, name: str, device: _Device) -> None:
+        if not device.is_queued:
+            device.is_queued = True
+            heapq.heappush(self._queue, (max(monotonic(), device.rested_at - (BURST - 1) * EVERY_S), name))
+
+    # ---- writing ----
 
     async def keep(self) -> None:
         """Stores what has changed, until it is cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._keep_key())
+                while True:
+                    is_well = all(await asyncio.gather(*map(self._write, self._due())))
+                    await asyncio.sleep(BATCH_S if is_well else PAUSE_S)
+        finally:
+            if self._has_key:
+                await self._drop_key()
+
+    def _due(self) -> list[str]:
+        names, now = dict.fromkeys(islice(self._departures, BATCH)), monotonic()
+        while len(names) < BATCH and self._queue and self._queue[0][0] <= now:
+            device = self._devices[name := heapq.heappop(self._queue)[1]]
+            device.is_queued = False
+            names[name] = None
+        return [*names]
+
+    def _note_of(self, device: _Device) -> pb.DeviceConnectionNote:
+        now, note = monotonic(), pb.DeviceConnectionNote(run=self._id, number=next(self._numbers))
+        if device.is_connected is not None and (self._has_key or device.may_show_connected):
+            note.connected, note.since_ago_ms = device.is_connected, int(1000 * (now - device.since))
+            device.may_show_connected |= device.is_connected
+        if device.rejection:
+            note.rejection = device.rejection.encode(errors="replace").decode()
+            note.rejection_ago_ms = int(1000 * (now - device.rejected_at))
+            note.accepted_since = not device.is_rejected
+        return note
+
+    async def _write(self, name: str) -> bool:
+        """False: the cluster has failed, and the device waits again."""
+        if (device := self._devices.get(name)) is None:
+            return True
+        note, version = self._note_of(device), 0
+        if not note.HasField("connected") and not note.rejection:
+            return True
+        try:
+            request = pb.DevicesUpdateRequest(device=name, connection=note)
+            version = (await self._run.client.devices._call(request, CALL_S)).version
+        except HoldfastError as problem:
+            if problem.reason is not Reason.WRONG_TYPE and problem.field != "device":
+                self._enqueue(name, device)
+                return False
+        device.has_document, device.rested_at = version > 0, max(monotonic(), device.rested_at) + EVERY_S
+        if not note.connected or not version:
+            device.may_show_connected = False
+            self._departures.pop(name, None)
+        if not version and device.is_rejected and self._logs < LOGS_MAX:
+            self._logs += 1
+            log.warning("mqtt.rejected device=%r cause=%r", name[:200], device.rejection)
+        return True
+
+    # ---- the key that makes the notes valid ----
+
+    async def _keep_key(self) -> None:
+        await self._drop_key()  # of an earlier run, which has missed what happened since
+        while True:
+            if self._has_log.is_set():
+                await self._renew()
+                await asyncio.sleep(RENEW_S)
+            else:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._has_log.wait(), RENEW_S)
+            self._logs = 0
+            if len(self._devices) > 0.9 * DEVICES_MAX:
+                self._devices = {
+                    name: each
+                    for name, each in self._devices.items()
+                    if each.is_connected or each.is_queued or each.may_show_connected
+                }
+
+    async def _renew(self) -> None:
+        """Of two bridges of one namespace, the first keeps the key."""
+        if monotonic() - next(iter(self._departures.values()), monotonic()) > LATE_S:
+            self._id, self._has_key = secrets.randbits(64), False
+            self._departures.clear()
+            for device in self._devices.values():
+                device.may_show_connected = False
+        client, job = self._run.client, self._run.job.id.encode()
+        with suppress(HoldfastError):  # as in a mirror, whose devices stay unknown
+            found = await client.get(BRIDGE_KEY, level=Level.LINEARIZABLE, timeout_s=CALL_S)
+            if not self._run.is_held() or (found.value and found.value[RUN.size :] != job):
+                return
+            if found.value == (value := RUN.pack(self._id) + job):
+                await client.touch(BRIDGE_KEY, ttl_ms=KEY_MS, timeout_s=CALL_S)
+            else:
+                await client.compare_and_set(
+                    BRIDGE_KEY, found.revision, value, ttl_ms=KEY_MS, timeout_s=CALL_S
+                )
+            if not self._has_key:
+                self._has_key = True
+                for name, device in self._devices.items():
+                    self._enqueue(name, device)
+
+    async def _drop_key(self) -> None:
+        """If this fails, the key expires."""
+        client = self._run.client
+        with suppress(HoldfastError):
+            found = await client.get(BRIDGE_KEY, level=Level.LINEARIZABLE, timeout_s=LAST_CALL_S)
+            if self._run.is_held() and (found.value or b"")[RUN.size :] == self._run.job.id.encode():
+                await client.delete(BRIDGE_KEY, if_revision=found.revision, timeout_s=LAST_CALL_S)

@@ -22,7 +22,7 @@ import {
   useSession,
   useState,
 } from "../kit.js";
-import { Agreement, DeviceLink, Heard, Labels } from "./fleet/cells.js";
+import { Agreement, Connection, DeviceLink, Heard, Labels } from "./fleet/cells.js";
 import { Count, Doubts } from "./fleet/counts.js";
 import { Device } from "./fleet/device.js";
 import { fieldsOf } from "./fleet/json.js";
@@ -39,11 +39,22 @@ const SILENCES = [
   { value: "86400000", label: "over 1 d ago" },
   { value: "604800000", label: "over 7 d ago" },
 ];
+const CONNECTIONS = [
+  { value: "", label: "any" },
+  { value: "state=connected", label: "connected" },
+  { value: "state=disconnected", label: "disconnected" },
+  { value: "state=unknown", label: "unknown" },
+  { value: "rejected=true", label: "last request rejected" },
+];
 
-/** A filter has the parameters of the address: `prefix`, `where` (a condition a line), `silent` and `differs`. */
+/**
+ * A filter has the parameters of the address: `prefix`, `where` (a condition a line), `silent`, `connection` and
+ * `differs`.
+ */
 const conditionsOf = (filter) => filter.where.split("\n").filter((line) => line.trim());
 
-const isOnlyByName = (filter) => conditionsOf(filter).length === 0 && !filter.silent && !filter.differs;
+const isOnlyByName = (filter) =>
+  conditionsOf(filter).length === 0 && !filter.silent && !filter.connection && !filter.differs;
 
 function Search({ filter, onSearch, children }) {
   const [draft, setDraft] = useState(filter);
@@ -69,6 +80,8 @@ function Search({ filter, onSearch, children }) {
     <div class="toolbar">
       ${lines.map(condition)}
       <${Select} label="Last contact" value=${draft.silent} options=${SILENCES} onChange=${(silent) => search({ silent })} />
+      <${Select} label="Connection" value=${draft.connection} options=${CONNECTIONS}
+        onChange=${(connection) => search({ connection })} />
       <${Checkbox} label="Not in sync" checked=${Boolean(draft.differs)}
         onChange=${(isOn) => search({ differs: isOn ? "yes" : "" })} />
       ${children}
@@ -149,8 +162,12 @@ function Found({ namespace, filter, selection }) {
       cell: (row) => html`<${Heard} ms=${row.heardMs} />`,
       sort: (row) => format.number(row.heardMs),
     },
+    scan.items.some((row) => row.connection) && {
+      title: "Connection",
+      cell: (row) => html`<${Connection} connection=${row.connection} />`,
+    },
     { title: "Labels", wide: true, cell: (row) => html`<${Labels} json=${row.labels?.json} />` },
-  ];
+  ].filter(Boolean);
   return html`<${Card} flush>
     <${Doubts} namespace=${namespace} doubts=${scan.doubts} />
     <${Scanned} scan=${scan} summary=${format.plural(scan.items.length, "device")} total=${isAll && total}
@@ -165,7 +182,7 @@ function Fleet({ namespace, filter }) {
   const [isCounting, setCounting] = useState(false);
   const selection = {
     prefix: filter.prefix,
-    where: conditionsOf(filter),
+    where: conditionsOf(filter).concat(filter.connection ? `connection/${filter.connection}` : []),
     differs: Boolean(filter.differs),
     silentMs: filter.silent || "0",
   };
@@ -204,8 +221,8 @@ export function DevicesPage({ params }) {
     <${Command} words="namespace create fleet --hashed --noevict" />
   <//>`;
   const fleet = ({ namespace, prefix }) => {
-    const { where = "", differs = "", silent = "" } = params;
-    const filter = { prefix, where, differs, silent };
+    const { where = "", differs = "", silent = "", connection = "" } = params;
+    const filter = { prefix, where, differs, silent, connection };
     return html`<${Fleet} key=${namespace} namespace=${namespace} filter=${filter} />`;
   };
   const fits = (namespace) => namespace.eviction === "EVICTION_NOEVICT";

@@ -12,7 +12,7 @@ import unicodedata
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import connections, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.protocol.argument_types import text as checked_text
 from holdfast.errors import HoldfastError
@@ -54,7 +54,10 @@ def path_of(text: str, field: str) -> patches.Path:
         raise invalid(field, f"a path has at most {BYTES_MAX} bytes")
     is_quoted = text.startswith('"')
     path = patches.path_of("/" + (_json(text, field) if is_quoted else text).removeprefix("/"))
-    if path[0] not in ROOTS or len(path) < 2 or (not is_quoted and _OTHER_SYNTAX.search(text)):
+    if path[0] == connections.ROOT:
+        if len(path) != 2 or path[1] not in connections.FIELDS:
+            raise invalid(field, f"connection/ must be followed by one of {', '.join(connections.FIELDS)}")
+    elif path[0] not in ROOTS or len(path) < 2 or (not is_quoted and _OTHER_SYNTAX.search(text)):
         raise invalid(
             field,
             f"{patches.printable(text[:80]) or 'the path'} must be desired, reported, labels or delta, and"
@@ -68,6 +71,8 @@ def _guess(text: str) -> str:
     """The path that someone may mean who knows the queries of AWS, Azure or Ditto."""
     names = [name for name in re.findall(r"[\w-]+", text) if name not in ("shadow", "state", "properties")]
     first = names[0].lower() if names else ""
+    if first.startswith("connect"):
+        return "connection/state"
     if (root := "labels" if first in ("tags", "attributes", "label") else first) in ROOTS:
         return "/".join([root, *(names[1:] or ["firmware"])])
     return "/".join(["reported", *(names or ["firmware"])])
@@ -128,7 +133,7 @@ class Condition:
     """One parsed condition.
 
     Attributes:
-        path: begins with one of ROOTS.
+        path: begins with one of ROOTS, or is a field of the connection.
     """
 
     def __init__(self, text: str) -> None:
@@ -160,6 +165,10 @@ class Condition:
         self._has_text = str in map(type, self._values)
         self._pattern = _WILDCARD.split(self._value) if type(self._value) is str else []
         self._verdicts: dict[str, Verdict] = {}
+        if self.path == (connections.ROOT, "state") and any(
+            each not in connections.STATES for each in self._values
+        ):
+            raise self._refusal("needs connected, disconnected or unknown")
         if self._operator in _ORDERS:
             if self._word is None or len(self._word) > ORDERED_CHARS_MAX:
                 raise self._refusal(f"only numbers and texts of {ORDERED_CHARS_MAX} characters have an order")

@@ -6,9 +6,10 @@ import itertools
 from contextlib import suppress
 from typing import Any
 
+from holdfast._shared.documents import connections
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.search import Search, Tally
-from holdfast._shared.documents.store import Store
+from holdfast._shared.documents.store import Store, shown
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast.errors import DeadlineError, InvalidError, Reason, RefusedError, error
 from holdfast.v1 import cache_pb2 as cache
@@ -19,6 +20,16 @@ PAGE_DEFAULT, PAGE_MAX, PAGE_BYTES = 100, 1000, 1 << 20
 PAGE_SCANS, PAGE_MS = 20, 250
 SCAN_KEYS, SEARCH_KEYS = 100, 500
 """That one scan returns, and that it examines at a shard. Other work runs between two scans."""
+
+
+async def _search_of(store: Store, asked: DeviceSearch) -> Search:
+    """Also fills in `asked.run`."""
+    if not (search := Search(asked)).reads_connections:
+        return search
+    if not store.has_connections:
+        raise connections.unfinished_upgrade("where" if asked.selection.where else "by")
+    asked.run = await store.bridge_run()
+    return Search(asked)
 
 
 async def _scan(
@@ -51,7 +62,7 @@ async def _scan(
 async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindResponse:
     if request.limit > PAGE_MAX:
         raise invalid("limit", f"may be {PAGE_MAX}, is {request.limit}")
-    search, tally = Search(asked := DeviceSearch(selection=request.selection)), Tally()
+    search, tally = await _search_of(store, asked := DeviceSearch(selection=request.selection)), Tally()
     response, size, limit = pb.DevicesFindResponse(next=request.page), 0, request.limit or PAGE_DEFAULT
     for scans in itertools.count(1):
         asked.limit = min(SCAN_KEYS, limit - len(response.documents))
@@ -62,7 +73,9 @@ async def find(store: Store, request: pb.DevicesFindRequest) -> pb.DevicesFindRe
                 break
             with suppress(RefusedError):  # it is damaged
                 document = Document(item.key.decode(), item.value, item.revision, store.now_ms, store.home)
-                response.documents.append(message := document.message(with_fields=request.with_fields))
+                response.documents.append(
+                    message := await shown(store, document, with_fields=request.with_fields)
+                )
                 size += message.ByteSize()
         is_full = len(response.documents) >= limit or size >= PAGE_BYTES
         # Each shard takes a scan, also an empty one. So their number alone ends no empty page.
@@ -83,8 +96,8 @@ async def list_page(store: Store, request: pb.DevicesListRequest) -> pb.DevicesL
 
 
 async def count(store: Store, request: pb.DevicesCountRequest) -> pb.DevicesCountResponse:
-    search, tally = Search(asked := DeviceSearch(selection=request.selection, by=request.by)), Tally()
-    start = request.page
+    search = await _search_of(store, asked := DeviceSearch(selection=request.selection, by=request.by))
+    start, tally = request.page, Tally()
     while True:
         try:
             _, start = await _scan(store, asked, search, start, tally)

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import listing, marks, patches, schema
+from holdfast._shared.documents import connections, listing, marks, patches, schema
 from holdfast._shared.documents.document import SECTIONS, Document
 from holdfast._shared.documents.edits import Edit, Imported
 from holdfast._shared.documents.store import (
@@ -15,9 +15,11 @@ from holdfast._shared.documents.store import (
     SCHEMA_KEY,
     Store,
     deleted_version,
+    edited,
     keep_version,
     read_document,
     read_or_begin,
+    shown,
     unless_changed,
     write_document,
 )
@@ -179,10 +181,27 @@ def _hear(document: Document, request: Any) -> bool:
     return document.hear()
 
 
+async def _note_connection(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
+    if not request.HasField("connection"):
+        raise invalid("desired", "is required, unless reported or labels is given")
+    if not store.has_connections:
+        raise connections.unfinished_upgrade("connection")
+    if any(getattr(request, name) for name in SECTIONS):
+        raise invalid("connection", "cannot be given together with a patch")
+
+    async def edit(document: Document) -> bool:
+        return document.key_revision > 0 and connections.apply(
+            document.record, request.connection, document.now_ms, store.home.number
+        )
+
+    document = await edited(store, request.device, edit)
+    return pb.DevicesUpdateResponse(version=document.key_revision and document.version)
+
+
 async def update(store: Store, request: pb.DevicesUpdateRequest) -> pb.DevicesUpdateResponse:
     texts = {name: text for name in SECTIONS if (text := getattr(request, name))}
-    if not texts:
-        raise invalid("desired", "is required, unless reported or labels is given")
+    if not texts or request.HasField("connection"):
+        return await _note_connection(store, request)
     if not store.home.seals and (field := new_field(request)):
         raise unfinished_upgrade(field)
     given = {name: patches.patch_of(text, name) for name, text in texts.items()}
@@ -280,6 +299,8 @@ async def missed(
 
 async def get(store: Store, request: pb.DevicesGetRequest) -> pb.DevicesGetResponse:
     document = await _look(store, request.device, is_fetch=request.fetch)
+    if document.key_revision and not request.fetch:
+        return pb.DevicesGetResponse(document=await shown(store, document, with_fields=True))
     return pb.DevicesGetResponse(
         document=document.message(with_fields=True) if document.key_revision else None
     )

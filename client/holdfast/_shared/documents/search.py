@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from holdfast._shared.documents import patches
+from holdfast._shared.documents import connections, patches
 from holdfast._shared.documents.conditions import INCOMPARABLE, Doubt, path_of
 from holdfast._shared.documents.document import DEFLATED, PLAIN, unpacked
 from holdfast._shared.documents.selection import DAMAGE, Selection, reader_of
@@ -106,7 +106,11 @@ class Found(NamedTuple):
 
 
 class Search:
-    """A checked `DeviceSearch`."""
+    """A checked `DeviceSearch`.
+
+    Attributes:
+        reads_connections: its result depends on `DeviceSearch.run`.
+    """
 
     def __init__(self, message: DeviceSearch | bytes) -> None:
         """Raises INVALID."""
@@ -117,10 +121,11 @@ class Search:
         self.limit = message.limit
         if len(message.by) > BY_MAX:
             raise invalid("by", f"has {len(message.by)} paths, at most {BY_MAX} are allowed")
-        self.selection, self._by = Selection(message.selection), message.by[:]
+        self.selection, self._by = Selection(message.selection, message.run), message.by[:]
         paths = [path_of(each, "by") for each in self._by]
-        self._readers = [*map(reader_of, paths)]
+        self._readers = [reader_of(path, message.run) for path in paths]
         paths += [each.path for each in self.selection.conditions]
+        self.reads_connections = any(path[0] == connections.ROOT for path in paths)
         deltas = message.selection.differs + sum(path[0] == "delta" for path in paths)
         self._weight = max(1, len(paths) // 2) + DELTA_WEIGHT * deltas
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from holdfast._shared.device_names import DEVICE_BYTES_MAX
-from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents import connections, marks, patches
 from holdfast._shared.documents.conditions import Condition, Doubt, value_at
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text, wrong_type
@@ -52,11 +52,11 @@ def selection_of(
         differs=flag(differs, "differs"),
         silent_ms=round(1000 * seconds),
     )
-    Selection(message)
+    Selection(message, run=0)
     return message
 
 
-def reader_of(path: patches.Path) -> Callable[[DeviceRecord], Any]:
+def reader_of(path: patches.Path, run: int = 0) -> Callable[[DeviceRecord], Any]:
     """A function that gives the value at a path; None: there is none.
 
     It mostly parses only that value. Stored JSON has no spaces, and quotes inside its strings are escaped.
@@ -65,6 +65,8 @@ def reader_of(path: patches.Path) -> Callable[[DeviceRecord], Any]:
     root, names, inner = path[0], path[1:], path[2:]
     if root == "delta":
         return lambda record: value_at(marks.delta(record), names)
+    if root == connections.ROOT:
+        return lambda record: connections.fields_of(record, run).get(names[0])
     label, is_plain = patches.dumps(names[0]) + ":", names[0][:1].isalnum()
 
     def read(record: DeviceRecord) -> Any:
@@ -86,8 +88,8 @@ class Selection:
         is_open: it has no condition but the prefix.
     """
 
-    def __init__(self, message: pb.DeviceSelection) -> None:
-        """Raises INVALID."""
+    def __init__(self, message: pb.DeviceSelection, run: int | None = None) -> None:
+        """Raises INVALID. run: as `DeviceSearch.run`. None: it is for a rollout."""
         if (size := len(message.prefix.encode())) > DEVICE_BYTES_MAX:
             raise invalid("prefix", f"has {size} bytes, at most {DEVICE_BYTES_MAX} are allowed")
         if (count := len(message.where)) > CONDITIONS_MAX:
@@ -98,7 +100,10 @@ class Selection:
         self._prefix, self._labels = message.prefix, dict(message.labels)
         self._differs, self._silent_ms = message.differs, message.silent_ms
         self.conditions = [Condition(each) for each in dict.fromkeys(message.where)]
-        self._readers = [(each, reader_of(each.path)) for each in self.conditions]
+        if run is None and any(each.path[0] == connections.ROOT for each in self.conditions):
+            advice = "a device that is off gets the change when it returns. Or name the devices"
+            raise invalid("where", f"a rollout cannot select by connection/: {advice}")
+        self._readers = [(each, reader_of(each.path, run or 0)) for each in self.conditions]
         self.is_open = not (self._labels or self._differs or self._silent_ms or self.conditions)
 
     def matches(self, document: Document) -> bool:

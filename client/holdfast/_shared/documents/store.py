@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
+from holdfast._shared.documents import connections
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.home import Home
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import cache_pb2 as cache
+from holdfast.v1.devices_pb2 import DeviceConnection, DeviceDocument
 
 SCHEMA_KEY: Final = b"\xffschema"
 """Not UTF-8, so no device has this name."""
@@ -22,6 +24,8 @@ DELETED_PREFIX: Final = b"\xffdeleted/"
 Such keys are written only if the key without a name exists, which an MQTT bridge writes. Programs that watch
 other namespaces expect no key but SCHEMA_KEY beside the names of devices.
 """
+BRIDGE_KEY: Final = DELETED_PREFIX + b"\xffbridge"
+"""Exists while a bridge follows its broker's log: see connections.py. Programs already skip this prefix."""
 DELETED_MS: Final = 48 * 3600_000
 """As at AWS."""
 FULL: Final = (Reason.OUT_OF_SPACE, Reason.DISK_FULL)
@@ -45,6 +49,10 @@ class Store(Protocol):
         """Whether all nodes know `Scan.device_search`."""
 
     @property
+    def has_connections(self) -> bool:
+        """Whether all nodes know `DeviceRecord.connection`."""
+
+    @property
     def elapsed_ms(self) -> int:
         """The time from the start of the call to the last answer."""
 
@@ -57,6 +65,9 @@ class Store(Protocol):
     async def schema(self) -> str:
         """The text at SCHEMA_KEY."""
 
+    async def bridge_run(self) -> int:
+        """A recent result of `read_bridge_run`; 0 if there is none."""
+
     async def take_turn(self) -> None:
         """Lets other work run before a long computation."""
 
@@ -67,6 +78,21 @@ class Store(Protocol):
 async def read_document(store: Store, device: str) -> Document:
     value, revision = await store.read(device.encode())
     return Document(device, value, revision, store.now_ms, store.home)
+
+
+async def read_bridge_run(store: Store) -> int:
+    """The run whose notes about connections are valid; 0: none."""
+    value, _ = await store.read(BRIDGE_KEY)
+    return 0 if store.age_ms else connections.run_in(value, store.home.number)
+
+
+async def shown(store: Store, document: Document, *, with_fields: bool) -> DeviceDocument:
+    """The document's message, with its connection."""
+    message, record = document.message(with_fields=with_fields), document.record
+    if record.HasField("connection"):
+        run = record.connection.run and await store.bridge_run()
+        message.connection.CopyFrom(DeviceConnection(**connections.fields_of(record, run)))
+    return message
 
 
 async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable[bool]]) -> Document:

@@ -1,8 +1,14 @@
 """`holdfast device list` and `watch`."""
 
+import asyncio
 import json
+import shlex
 
+import click
 import pytest
+from holdfast._shared.documents import methods
+from holdfast.v1.devices_pb2 import DevicesUpdateRequest
+from holdfast_cli.devices import habits
 
 from tests.unit.holdfast_cli.console import Console
 
@@ -45,3 +51,30 @@ def test_a_watch_resumes_from_its_file(console, tmp_path):
     assert f"delete {file}" in console.run(*words).stderr
     file.write_text("{}")
     assert "not the position" in console.run(*words).stderr
+
+
+def test_a_rejection_is_shown_as_text_and_can_be_selected(console):
+    """It may quote the device, so it must not steer the terminal or forge a line."""
+    note = DevicesUpdateRequest(device="a", connection={"run": 1, "rejection": "400 \x1b[2J\nlabels: x"})
+    asyncio.run(methods.update(console.fake.devices._service, note))
+    shown = console.run("device", "show", "a").stdout
+    assert "\nconnection: unknown\nlast request rejected: " in shown
+    listed = console.run("device", "list", "--where", "connection/rejection!=null").stdout
+    assert len(listed.splitlines()) == 2
+    assert "\x1b" not in shown + listed
+    assert "\nlabels: x" not in shown
+
+
+def test_a_label_that_looks_like_several_has_a_way_out(console):
+    """Each refusal names one, and it works."""
+    label = "--label", "x.509=CN=fleet,O=example"
+    assert "add --literal" in console.run("device", "set", "a", *label).stderr
+    console.run("device", "set", "a", *label, "--literal")
+    advice = console.run("device", "list", *label).stderr.partition("one value, write ")[2]
+    assert console.json("device", "list", *shlex.split(advice))["device"] == "a"
+
+
+def test_a_rollout_takes_no_label_for_a_setting():
+    """The refusal names what sets a label, and what sets such a field."""
+    with pytest.raises(click.UsageError, match=r"device set --label.*--literal"):
+        habits.checked_for_fleet({"labels": {"x": 1}}, is_typed=True)

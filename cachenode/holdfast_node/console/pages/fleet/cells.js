@@ -39,6 +39,16 @@ export const Agreement = ({ found }) =>
 
 export const Heard = ({ ms }) => (ms ? html`<${Time} ms=${ms} />` : html`<span class="absent">never</span>`);
 
+const TONES = { connected: "ok", disconnected: "warn" };
+
+/** What an MQTT bridge knows. Without one, the state is unknown. */
+export function Connection({ connection: { state = "unknown", rejected } = {} }) {
+  const known = TONES[state] && html`<${Badge} tone=${TONES[state]}>${state}<//>`;
+  return html`<span class="chips">
+    ${known ?? html`<span class="absent">unknown</span>`} ${rejected && html`<${Badge} tone="bad">rejected<//>`}
+  </span>`;
+}
+
 export function Labels({ json }) {
   const labels = [...membersOf(json)];
   if (labels.length === 0) return html`<span class="absent">none</span>`;

@@ -18,7 +18,7 @@ import {
   useSession,
   useState,
 } from "../../kit.js";
-import { Agreement, commandFor, Heard, Labels, Path, Value } from "./cells.js";
+import { Agreement, Connection, commandFor, Heard, Labels, Path, Value } from "./cells.js";
 import { Fields } from "./fields.js";
 import { CommandsBelow, HistoryCard } from "./history.js";
 import { fieldsOf } from "./json.js";
@@ -68,13 +68,23 @@ function History({ namespace, device, found, ownChanges }) {
 }
 
 function Summary({ found }) {
+  const { state, sinceMs, rejection, rejectionMs } = found.connection ?? {};
+  const since = sinceMs && html` <${Time} ms=${sinceMs} />`;
   const facts = [
+    ["Connection", html`<${Connection} connection=${{ state }} />${since}`],
     ["Last contact", html`<${Heard} ms=${found.heardMs} />`],
     ["Created", html`<${Time} ms=${found.createdMs} />`],
     found.version && ["Version", format.count(found.version)],
     ["Labels", html`<${Labels} json=${found.labels?.json} />`],
   ];
+  const title = found.connection?.rejected ? "Its last request was rejected" : "An earlier request was rejected";
   return html`
+    ${
+      rejection &&
+      html`<${Notice} tone=${found.connection.rejected ? "warn" : undefined} title=${title}>
+        <${Time} ms=${rejectionMs} />: <${Text} value=${rejection} max=${200} />
+      <//>`
+    }
     ${found.unfetched && html`<${Notice}>A rollout waits for this device to fetch its settings.<//>`}
     <${Card}><${Facts} items=${facts} /><//>
   `;
@@ -90,7 +100,8 @@ export function Device({ namespace, device }) {
   const { identity } = useSession();
   // The document is stored under the device's name. A device's own credential may not look at that key, so it never
   // gets as far as Get, which would count as its fetch.
-  const query = useStored(namespace, device, (signal) => call("Devices/Get", { namespace, device }, { signal }));
+  const load = (signal) => call("Devices/Get", { namespace, device }, { signal });
+  const query = useStored(namespace, device, load, (content) => content.document?.connection);
   const [editing, setEditing] = useState(null);
   const [ownChanges, setOwnChanges] = useState(0);
   const changed = () => {

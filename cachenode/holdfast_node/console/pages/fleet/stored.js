@@ -3,6 +3,7 @@
 import { base64Of, call, useEffect, usePoll, useRef } from "../../kit.js";
 
 const LOOK_MS = 1000;
+const AGING_MS = 3000;
 // What keeps changing is read again only after a pause, so that it costs a node about 0.5 % of a core at most.
 // For a value the pause follows from its size, and for a history from the time that the node took.
 const VALUE_BYTES_A_MS = 25;
@@ -19,16 +20,19 @@ export async function peek(namespace, key, signal, { keysOnly = false } = {}) {
 /**
  * Polls the revision of a key, and calls `load(signal)` only when it has changed. The query's data is
  * that of `peek`, without the value, and `content`: the result of `load`, which is absent if the key is.
+ * `ages(content)`: it can change without the key, so it is loaded again every few seconds.
  */
-export function useStored(namespace, key, load) {
+export function useStored(namespace, key, load, ages = () => false) {
   const kept = useRef({});
   const look = async (signal) => {
     const { item, ageMs } = await peek(namespace, key, signal, { keysOnly: true });
+    const isOutdated = item?.revision !== kept.current.revision || Date.now() >= kept.current.validUntil;
     if (!item) kept.current = {};
-    else if (item.revision !== kept.current.revision && Date.now() >= (kept.current.pausedUntil ?? 0)) {
+    else if (isOutdated && Date.now() >= (kept.current.pausedUntil ?? 0)) {
       const content = await load(signal);
       const pauseMs = Math.min(JSON.stringify(content ?? "").length / VALUE_BYTES_A_MS, PAUSE_MAX_MS);
-      kept.current = { revision: item.revision, content, pausedUntil: Date.now() + pauseMs };
+      const validUntil = ages(content) ? Date.now() + AGING_MS : Infinity;
+      kept.current = { revision: item.revision, content, validUntil, pausedUntil: Date.now() + pauseMs };
     }
     return { item, ageMs, content: kept.current.content };
   };

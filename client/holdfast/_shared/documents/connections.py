@@ -1,0 +1,61 @@
+"""What an MQTT bridge has noted in a document: whether the device is connected, and its last rejection.
+
+Invariant: a note about a connection counts only while BRIDGE_KEY names the run of the bridge that made it,
+and only in the home where it was made. Otherwise the state is unknown. See docs/design/devices.md.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final
+
+from holdfast._shared.protocol.argument_types import invalid
+from holdfast.errors import HoldfastError
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.device_record_pb2 import DeviceRecord
+
+RUN: Final = struct.Struct("<Q")
+"""The value of BRIDGE_KEY is this, and then the id of the bridge's job."""
+ROOT: Final = "connection"
+FIELDS: Final = ("state", "since_ms", "rejected", "rejection", "rejection_ms")
+STATES = CONNECTED, DISCONNECTED, UNKNOWN = "connected", "disconnected", "unknown"
+REJECTION_CHARS_MAX: Final = 200
+
+
+def run_in(value: bytes, home: int) -> int:
+    """What valid notes have as their run, given the value of BRIDGE_KEY. 0: none is valid."""
+    return RUN.unpack_from(value)[0] ^ home if len(value) >= RUN.size else 0
+
+
+def unfinished_upgrade(field: str) -> HoldfastError:
+    return invalid(
+        field, "connections need feature level 5: `holdfast cluster upgrade` tells how to get there"
+    )
+
+
+def fields_of(record: DeviceRecord, run: int) -> dict[str, Any]:
+    """Those of `DeviceConnection` that have a value. run: as from `run_in`."""
+    noted = record.connection
+    found: dict[str, Any] = {"state": UNKNOWN, "rejected": False}
+    if run and noted.run == run:
+        found["state"], found["since_ms"] = CONNECTED if noted.connected else DISCONNECTED, noted.since_ms
+    if noted.rejection:
+        # A bridge that has restarted does not know which devices it has rejected before.
+        was_heard = record.HasField("heard_ms") and record.created_ms + record.heard_ms > noted.rejection_ms
+        found["rejected"] = not (noted.accepted_since or was_heard)
+        found["rejection"], found["rejection_ms"] = noted.rejection, noted.rejection_ms
+    return found
+
+
+def apply(record: DeviceRecord, note: pb.DeviceConnectionNote, now_ms: int, home: int) -> bool:
+    """Returns whether the record has changed. A repeat or a late note changes nothing."""
+    noted, run = record.connection, note.run ^ home
+    if noted.run == run and note.number <= noted.number:
+        return False
+    if note.HasField("connected"):
+        noted.run, noted.number, noted.connected = run, note.number, note.connected
+        noted.since_ms = max(1, now_ms - note.since_ago_ms)
+    if note.rejection:
+        noted.rejection, noted.accepted_since = note.rejection[:REJECTION_CHARS_MAX], note.accepted_since
+        noted.rejection_ms = max(1, now_ms - note.rejection_ago_ms)
+    return note.HasField("connected") or bool(note.rejection)
