@@ -87,7 +87,7 @@ def plan_of(seed: int) -> Plan:
     harms = ["cut", "cut", "hangs"] if heard_again else ["hangs", "loops"]
     harmed_share = {"bad": 1, "partly bad": 0.4}.get(purpose, 0)
     # Devices that were heard last go first, so a canary may pass before the value meets those that it harms.
-    harms_the_early = purpose == "partly bad" and rng.random() < 0.5
+    harms_the_early = purpose == "partly bad" and seed % 4 == 3
     devices = []
     for number in range(1, rng.randint(6, 10) + 1):
         own = {kind for kind in kinds if rng.random() < 0.5}

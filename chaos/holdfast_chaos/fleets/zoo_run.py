@@ -23,9 +23,9 @@ from holdfast_chaos.fleets.zoo_plan import FIELD, GROWTH, SOAK_S, plan_of
 WAVE: Final = 40
 """So many consecutive seeds share a cluster and its faults. Every second wave hides the broker's log."""
 FAULTS: Final = ("bridge killed", "broker stopped", "broker killed", "leader killed")
-DEADLINE_S: Final = 3
 PATIENT_S: Final = 120
-"""The deadline of an obedient fleet."""
+DEADLINES_S: Final = {"obedient": PATIENT_S, "bad": 3, "partly bad": 5, "good": 10, "unset": 5}
+"""By purpose. Short ones make a seed cheap, but then a restart aborts the rollout before its later stages."""
 STARTS_S: Final = 6
 """The rollouts start within this time, so that a fault meets them in different states."""
 POLL_S: Final = 0.5
@@ -182,7 +182,7 @@ class _Seed:
             animal.is_busy = True
         await self._rollouts.start(
             self._name, {FIELD: plan.value}, prefix=f"{self._name}-", canary=plan.canary, growth=GROWTH,
-            soak=SOAK_S, deadline=PATIENT_S if is_obedient else DEADLINE_S, max_failures="0%",
+            soak=SOAK_S, deadline=DEADLINES_S[plan.purpose], max_failures="0%",
             heard_again=plan.heard_again,
         )  # fmt: skip
         for _ in range(20):  # its whole canary may be away
