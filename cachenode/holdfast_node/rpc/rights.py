@@ -100,6 +100,8 @@ def _administers(grants: Grants, method: str, request: Any) -> bool:
     """Whether the method is about one namespace, on which the caller has the right admin."""
     if method.startswith(("Mirrors/", "Rollouts/")):
         return grants.administers(request.namespace or DEFAULT_NAMESPACE)
+    if method == "Access/ListRevocations":
+        return bool(request.namespace) and grants.administers(request.namespace)
     return method in _FOR_NAMESPACE_ADMINS and grants.administers(request.name)
 
 

@@ -374,7 +374,7 @@ func (x *ApiToken) GetSigns() bool {
 type Revocation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The SHA-256 of its SubjectPublicKeyInfo in DER, as 64 of [0-9a-f]. That of "/" and a device's name stands for
-	// all credentials of the device, while rights are on.
+	// all credentials of the device: at nodes while rights are on, and at MQTT bridges always.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// For people. At most 128 bytes.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -2254,7 +2254,14 @@ func (x *RevokeTokenResponse) GetToken() *ApiToken {
 }
 
 type ListRevocationsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For those who serve the devices of this namespace, such as an MQTT bridge: ADMIN on it is enough. The node answers from
+	// its own copy, also while the placement group is down, with `keys` and `version`. Empty: the answer has `revocations`.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// With `namespace`: the version of an earlier answer. While the node has that one, it sends no keys. 0: none.
+	KnownVersion uint64 `protobuf:"varint,2,opt,name=known_version,json=knownVersion,proto3" json:"known_version,omitempty"`
+	// How long the node waits for another version than that. More than 1000 counts as 1000.
+	WaitMs        uint32 `protobuf:"varint,3,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2289,10 +2296,35 @@ func (*ListRevocationsRequest) Descriptor() ([]byte, []int) {
 	return file_holdfast_v1_access_proto_rawDescGZIP(), []int{38}
 }
 
+func (x *ListRevocationsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListRevocationsRequest) GetKnownVersion() uint64 {
+	if x != nil {
+		return x.KnownVersion
+	}
+	return 0
+}
+
+func (x *ListRevocationsRequest) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
 type ListRevocationsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The oldest first.
-	Revocations   []*Revocation `protobuf:"bytes,1,rep,name=revocations,proto3" json:"revocations,omitempty"`
+	Revocations []*Revocation `protobuf:"bytes,1,rep,name=revocations,proto3" json:"revocations,omitempty"`
+	// Of the revocations in all namespaces, in no order.
+	Keys []string `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// As in GetAccessResponse. 0: the answer has `revocations`, as always from a node up to release 0.3.0.
+	Version       uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2332,6 +2364,20 @@ func (x *ListRevocationsResponse) GetRevocations() []*Revocation {
 		return x.Revocations
 	}
 	return nil
+}
+
+func (x *ListRevocationsResponse) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *ListRevocationsResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 type RevokeCertificateRequest struct {
@@ -2708,10 +2754,15 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"allDevices\"u\n" +
 	"\x13RevokeTokenResponse\x121\n" +
 	"\x06change\x18\x01 \x01(\v2\x19.holdfast.v1.AccessChangeR\x06change\x12+\n" +
-	"\x05token\x18\x02 \x01(\v2\x15.holdfast.v1.ApiTokenR\x05token\"\x18\n" +
-	"\x16ListRevocationsRequest\"T\n" +
+	"\x05token\x18\x02 \x01(\v2\x15.holdfast.v1.ApiTokenR\x05token\"t\n" +
+	"\x16ListRevocationsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12#\n" +
+	"\rknown_version\x18\x02 \x01(\x04R\fknownVersion\x12\x17\n" +
+	"\await_ms\x18\x03 \x01(\rR\x06waitMs\"\x82\x01\n" +
 	"\x17ListRevocationsResponse\x129\n" +
-	"\vrevocations\x18\x01 \x03(\v2\x17.holdfast.v1.RevocationR\vrevocations\"y\n" +
+	"\vrevocations\x18\x01 \x03(\v2\x17.holdfast.v1.RevocationR\vrevocations\x12\x12\n" +
+	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"y\n" +
 	"\x18RevokeCertificateRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +

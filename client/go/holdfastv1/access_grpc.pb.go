@@ -82,7 +82,7 @@ type AccessClient interface {
 	CreateDeviceToken(ctx context.Context, in *CreateDeviceTokenRequest, opts ...grpc.CallOption) (*CreateDeviceTokenResponse, error)
 	// Ends an API token, or the tokens of devices that it has signed.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
-	// Lists the keys of certificates that are shut out.
+	// Lists the keys of certificates that are shut out. With a namespace, it needs ADMIN only on that.
 	ListRevocations(ctx context.Context, in *ListRevocationsRequest, opts ...grpc.CallOption) (*ListRevocationsResponse, error)
 	// Shuts out every certificate with a key, also while rights are off. Refused while a member or the caller uses the key.
 	// Needs feature level 4.
@@ -317,7 +317,7 @@ type AccessServer interface {
 	CreateDeviceToken(context.Context, *CreateDeviceTokenRequest) (*CreateDeviceTokenResponse, error)
 	// Ends an API token, or the tokens of devices that it has signed.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
-	// Lists the keys of certificates that are shut out.
+	// Lists the keys of certificates that are shut out. With a namespace, it needs ADMIN only on that.
 	ListRevocations(context.Context, *ListRevocationsRequest) (*ListRevocationsResponse, error)
 	// Shuts out every certificate with a key, also while rights are off. Refused while a member or the caller uses the key.
 	// Needs feature level 4.

@@ -202,7 +202,7 @@ class Revocation(_message.Message):
     EARLIER_THAN_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The SHA-256 of its SubjectPublicKeyInfo in DER, as 64 of [0-9a-f]. That of "/" and a device's name stands for
-    all credentials of the device, while rights are on.
+    all credentials of the device: at nodes while rights are on, and at MQTT bridges always.
     """
     name: _builtins.str
     """For people. At most 128 bytes."""
@@ -1058,12 +1058,27 @@ Global___RevokeTokenResponse: _TypeAlias = RevokeTokenResponse  # noqa: Y015
 class ListRevocationsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KNOWN_VERSION_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """For those who serve the devices of this namespace, such as an MQTT bridge: ADMIN on it is enough. The node answers from
+    its own copy, also while the placement group is down, with `keys` and `version`. Empty: the answer has `revocations`.
+    """
+    known_version: _builtins.int
+    """With `namespace`: the version of an earlier answer. While the node has that one, it sends no keys. 0: none."""
+    wait_ms: _builtins.int
+    """How long the node waits for another version than that. More than 1000 counts as 1000."""
     def __init__(
         self,
+        *,
+        namespace: _builtins.str = ...,
+        known_version: _builtins.int = ...,
+        wait_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["known_version", b"known_version", "namespace", b"namespace", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1074,18 +1089,28 @@ class ListRevocationsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REVOCATIONS_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    """As in GetAccessResponse. 0: the answer has `revocations`, as always from a node up to release 0.3.0."""
     @_builtins.property
     def revocations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Revocation]:
         """The oldest first."""
+
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Of the revocations in all namespaces, in no order."""
 
     def __init__(
         self,
         *,
         revocations: _abc.Iterable[Global___Revocation] | None = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revocations", b"revocations"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "revocations", b"revocations", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

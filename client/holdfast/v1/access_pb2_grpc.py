@@ -245,7 +245,7 @@ class AccessServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListRevocations(self, request, context):
-        """Lists the keys of certificates that are shut out.
+        """Lists the keys of certificates that are shut out. With a namespace, it needs ADMIN only on that.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

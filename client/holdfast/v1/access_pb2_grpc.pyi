@@ -72,7 +72,7 @@ class AccessStub:
     RevokeToken: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]
     """Ends an API token, or the tokens of devices that it has signed."""
     ListRevocations: _grpc.UnaryUnaryMultiCallable[_access_pb2.ListRevocationsRequest, _access_pb2.ListRevocationsResponse]
-    """Lists the keys of certificates that are shut out."""
+    """Lists the keys of certificates that are shut out. With a namespace, it needs ADMIN only on that."""
     RevokeCertificate: _grpc.UnaryUnaryMultiCallable[_access_pb2.RevokeCertificateRequest, _access_pb2.RevokeCertificateResponse]
     """Shuts out every certificate with a key, also while rights are off. Refused while a member or the caller uses the key.
     Needs feature level 4.
@@ -120,7 +120,7 @@ class AccessAsyncStub(AccessStub):
     RevokeToken: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeTokenRequest, _access_pb2.RevokeTokenResponse]  # type: ignore[assignment]
     """Ends an API token, or the tokens of devices that it has signed."""
     ListRevocations: _aio.UnaryUnaryMultiCallable[_access_pb2.ListRevocationsRequest, _access_pb2.ListRevocationsResponse]  # type: ignore[assignment]
-    """Lists the keys of certificates that are shut out."""
+    """Lists the keys of certificates that are shut out. With a namespace, it needs ADMIN only on that."""
     RevokeCertificate: _aio.UnaryUnaryMultiCallable[_access_pb2.RevokeCertificateRequest, _access_pb2.RevokeCertificateResponse]  # type: ignore[assignment]
     """Shuts out every certificate with a key, also while rights are off. Refused while a member or the caller uses the key.
     Needs feature level 4.
@@ -261,7 +261,7 @@ class AccessServicer(metaclass=_abc_1.ABCMeta):
         request: _access_pb2.ListRevocationsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_access_pb2.ListRevocationsResponse, _abc.Awaitable[_access_pb2.ListRevocationsResponse]]:
-        """Lists the keys of certificates that are shut out."""
+        """Lists the keys of certificates that are shut out. With a namespace, it needs ADMIN only on that."""
 
     @_abc_1.abstractmethod
     def RevokeCertificate(

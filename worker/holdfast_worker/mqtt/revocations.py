@@ -1,19 +1,78 @@
-"""Knows the things whose credentials are revoked. The bridge neither serves nor hears them."""
+"""Knows the things that are revoked by name. The bridge neither serves nor hears them.
+
+Invariants:
+- The bridge runs only while a node confirms the list. Nodes answer from their own copy of the rights, so an
+  outage of the placement group does not stop it.
+- A node with an older copy never lets a thing in again.
+
+The bridge sees no certificate. The broker refuses single ones, by the list of `holdfast certs crl`.
+"""
 
 from __future__ import annotations
 
-from holdfast_worker.run import Run
+import asyncio
+from typing import Final
+
+from holdfast._admin.clients import admin_of, cluster_of
+from holdfast._shared.device_names import revocation_key
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import access_pb2 as pb
+
+from holdfast_worker.run import RetryError, Run
+
+WAIT_MS: Final = 1000
+"""The node answers at once when the rights change, and otherwise after this time."""
+ANSWER_S: Final = 8.0
+"""A node that doubts its rights holds calls for up to 4 s."""
+PAUSE_S, PAUSE_OLDER_S = 0.02, 0.5
+"""Between calls. An older release, or a node with older rights, does not wait and sends the whole list."""
 
 
 class Revocations:
+    """See the module docstring. `load` and `follow` raise RetryError."""
+
     def __init__(self, run: Run) -> None:
         self._run = run
+        self._keys: set[str] = set()
+        self._version = self._incarnation = 0
 
     async def load(self) -> None:
         """Call it before the first message."""
+        await self._update()
 
     async def follow(self) -> None:
         """Keeps the list up to date, until it is cancelled."""
+        while True:
+            is_current = await self._update()
+            await asyncio.sleep(PAUSE_S if is_current else PAUSE_OLDER_S)
 
     def has(self, thing: str) -> bool:
-        return False
+        return bool(self._keys) and revocation_key(thing) in self._keys
+
+    async def _update(self) -> bool:
+        """Returns whether the node will wait for a change the next time."""
+        if (incarnation := cluster_of(self._run.client).incarnation) != self._incarnation:
+            self._version, self._incarnation = 0, incarnation  # a recovery may set the version back
+        answer = await self._ask()
+        keys = {*answer.keys, *(each.key for each in answer.revocations)}
+        if not answer.version:  # from the placement leader, through a node of an older release
+            self._keys, self._version = keys, 0
+            return False
+        if answer.version > self._version:
+            self._keys, self._version = keys, answer.version
+        else:
+            self._keys |= keys
+        return answer.version == self._version
+
+    async def _ask(self) -> pb.ListRevocationsResponse:
+        request = pb.ListRevocationsRequest(
+            namespace=self._run.job.namespace, known_version=self._version, wait_ms=WAIT_MS
+        )
+        try:
+            return await admin_of(self._run.client).list_revocations(request, timeout_s=ANSWER_S)
+        except HoldfastError as problem:
+            advice = ". Admin on the namespace is enough once all nodes are upgraded"
+            raise RetryError(
+                f"it serves no device while it cannot learn which are revoked: {problem}"
+                + advice * (problem.reason is Reason.PERMISSION_DENIED)
+            ) from None

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
 from holdfast._shared.network.revoked import Revoked
 from holdfast.errors import Reason, error
@@ -33,6 +34,8 @@ from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 from holdfast_node.rpc.placement.node_view import NodeView
 
+WAIT_MS_MAX: Final = 1000
+"""So a caller that has lost its right is answered for no longer than on any other call."""
 _CHANGES: dict[str, Callable[[Change, Any], dict[str, Any]]] = {
     "EnableAccess": Change.enable,
     "DisableAccess": Change.disable,
@@ -126,7 +129,19 @@ class AccessService:
         acts["ListRevocations"] = _revocations
         handlers = {name: self._writer.leader.handler(act) for name, act in acts.items()}
         handlers["RevokeCertificate"] = partial(_unless_own, handlers["RevokeCertificate"])
+        handlers["ListRevocations"] = partial(self._revoked_keys, handlers["ListRevocations"])
         return methods_of(pb, "Access", handlers | {"WhoAmI": self._who_am_i})
+
+    async def _revoked_keys(self, by_leader: Handler, request: Any, call: Call) -> Any:
+        """For a namespace: what this node itself refuses, without the names, which may be other tenants'."""
+        if not request.namespace:
+            return await by_leader(request, call)
+        gate, known = self._context.gate, request.known_version
+        if gate.table.version == known:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(gate.reached(known + 1), min(request.wait_ms, WAIT_MS_MAX) / 1000)
+        version = gate.table.version
+        return pb.ListRevocationsResponse(version=version, keys=() if version == known else gate.revoked.keys)
 
     async def _who_am_i(self, _: Any, call: Call) -> Any:
         caller = call.caller
