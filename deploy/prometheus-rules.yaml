@@ -400,6 +400,34 @@ groups:
           runbook_url: docs/operations/runbooks.md#holdfastmirrorbehind
           summary: "Mirror {{ $labels.namespace }} in cluster {{ $labels.cluster }} is more than a minute behind, or not complete"
           action: "holdfast mirror status names the cause. A promotion now would lose the changes since then."
+      - alert: HoldfastMqttCertificateExpiresSoon
+        # of: bridge and broker come from workers, devices and replaced from `holdfast certs show --metrics`.
+        expr: >-
+          holdfast_mqtt_expiry_timestamp_seconds{of!="replaced"} - time() < 14 * 86400 >= 2 * 86400
+          or holdfast_mqtt_expiry_timestamp_seconds{of="replaced"} - time() < 14 * 86400 > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastmqttcertificateexpiressoon
+          summary: "A certificate for MQTT ({{ $labels.of }}) of cluster {{ $labels.cluster }}, or its CA, expires within 14 days"
+          action: "holdfast certs renew in the folder of the broker's CA; install the files."
+      - alert: HoldfastMqttCertificateExpiresNow
+        expr: holdfast_mqtt_expiry_timestamp_seconds{of!="replaced"} - time() < 2 * 86400
+        labels: {severity: critical}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastmqttcertificateexpiresnow
+          summary: "A certificate for MQTT ({{ $labels.of }}) of cluster {{ $labels.cluster }}, or its CA, expires within 2 days or has expired"
+          action: "Renew it now: a device that cannot connect cannot be sent a new one."
+      - alert: HoldfastDeviceExpiryUnknown
+        expr: >-
+          count by (cluster) (holdfast_mqtt_expiry_timestamp_seconds{of="bridge"})
+          unless count by (cluster) (holdfast_mqtt_expiry_timestamp_seconds{of="devices"})
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastdeviceexpiryunknown
+          summary: "Nothing tells when the certificates of the MQTT devices of cluster {{ $labels.cluster }} expire"
+          action: "Export holdfast certs show --metrics. If devices have no certificates, or their CA warns you, remove this rule."
       - alert: HoldfastWorkerDown
         expr: up{job="holdfast-worker"} == 0 or holdfast_worker_ready == 0
         for: 5m

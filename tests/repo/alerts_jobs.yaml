@@ -68,3 +68,29 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastJobFailing", alertstate="firing", severity="warning", cluster="blue", namespace="shop", name="down"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastJobFailing", alertstate="firing", severity="warning", cluster="blue", namespace="shop", name="flapping"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastJobLagging", alertstate="firing", severity="warning", cluster="blue", namespace="shop", name="slow"}', value: 1}
+  - name: certificates for MQTT with 15 days left, and a replaced one that has expired
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="w1", of="bridge"}', values: "1296000x70"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="w1", of="broker"}', values: "1296000x70"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="ca", of="devices"}', values: "1296000x70"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="ca", of="replaced"}', values: "60x70"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 70m, exp_samples: []}
+  - name: certificates for MQTT with 13 days, one day and no time left, and a fleet of which nothing is known
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="w1", of="bridge"}', values: "1123200x70"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="w1", of="broker"}', values: "86400x70"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="ca", of="devices"}', values: "60x70"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="blue", instance="ca", of="replaced"}', values: "86400x70"}
+      - {series: 'holdfast_mqtt_expiry_timestamp_seconds{cluster="green", instance="w2", of="bridge"}', values: "1296000x70"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 70m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastMqttCertificateExpiresSoon", alertstate="firing", severity="warning", cluster="blue", instance="w1", of="bridge"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastMqttCertificateExpiresSoon", alertstate="firing", severity="warning", cluster="blue", instance="ca", of="replaced"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastMqttCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="w1", of="broker"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastMqttCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="ca", of="devices"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastDeviceExpiryUnknown", alertstate="firing", severity="warning", cluster="green"}', value: 1}

@@ -24,7 +24,7 @@ from holdfast_cli.app import root
 from holdfast_node.config import first_map, from_mapping, load
 from holdfast_node.monitoring.metrics import METRICS
 from holdfast_worker.config import Config
-from holdfast_worker.monitoring import JOB_FIGURES
+from holdfast_worker.monitoring import JOB_FIGURES, MQTT_EXPIRY
 
 from tests.certificates import Certificates
 from tests.repo.sources import PACKAGES, ROOT
@@ -136,6 +136,7 @@ def test_the_container_file_copies_existing_paths():
 def test_alerts_use_existing_metrics():
     """Renaming a metric must not disable an alert."""
     known = {"holdfast_worker_ready", "holdfast_worker_config_valid", *(each.name for each in JOB_FIGURES)}
+    known.add(MQTT_EXPIRY)
     for metric in METRICS:
         if metric.kind == "histogram":
             known.update(metric.name + suffix for suffix in HISTOGRAM_SERIES)

@@ -12,12 +12,15 @@ from holdfast._shared.http.pages import METRICS_TYPE, Asked, Page, PageServer, t
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from holdfast_worker.destinations import Broker
 from holdfast_worker.holder import Holder
+from holdfast_worker.mqtt.expiries import expiries
 from holdfast_worker.worker import WorkerProcess
 
 IDLE_S: Final = 30.0
 CONNECTIONS_MAX: Final = 256
 JOB_LABELS: Final = ("namespace", "name", "kind")
+MQTT_EXPIRY: Final = "holdfast_mqtt_expiry_timestamp_seconds"
 
 
 class Figure(NamedTuple):
@@ -58,6 +61,18 @@ class _Figures:
                 if holder.phase and (value := figure.value(holder)) is not None:
                     family.add_metric((holder.job.namespace, holder.job.name, holder.job.kind), value)
             yield family
+        yield self._expiries()
+
+    def _expiries(self) -> Metric:
+        """Of each destination, so that a worker that stands by tells of its own certificate too."""
+        meaning = "When the certificate of a bridge or its broker, or the CA of that, expires."
+        family = GaugeMetricFamily(MQTT_EXPIRY, meaning, labels=("destination", "of"))
+        used = {holder.job.destination for holder in self._worker.holders.values() if holder.phase}
+        for name, binding in self._worker._config.bindings.items():
+            if isinstance(binding.destination, Broker):
+                for whose, until in expiries(binding.destination, is_used=name in used).items():
+                    family.add_metric((name, whose), until)
+        return family
 
 
 async def serve(worker: WorkerProcess, host: str, port: int, stack: AsyncExitStack) -> None:

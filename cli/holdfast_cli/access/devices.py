@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.device_names import name_problem, revocation_key
+from holdfast.errors import HoldfastError, InvalidError
+from holdfast.keys import DEFAULT_NAMESPACE
 
 from holdfast_cli.access.calls import change
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import Function, Options, note
+from holdfast_cli.data.client import open_client
 from holdfast_cli.files import device_lists
 from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.lazy import asyncio, placement_pb2
+
+if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
 
 
 def device_options(function: Function) -> Function:
@@ -50,7 +59,32 @@ def revoke_device(options: Options, device: str) -> None:
     request = pb.RevokeCertificateRequest(key=key_of(device), name=revocation_name(f"device {device}"))
     change(options, lambda admin: admin.revoke_certificate(request), done)
     if not ask(options, lambda admin: admin.get_access(pb.GetAccessRequest())).enabled:
-        note("warning: this has no effect while rights are off. `certs revoke FILE` has")
+        note("warning: while rights are off, only MQTT bridges refuse it. Nodes need `certs revoke FILE`")
+    if doubt := ask(options, lambda admin: _doubt_about(options, admin, device)):
+        note(f"warning: {doubt}. If the name is mistyped, undo this with `holdfast certs unrevoke --device`")
+
+
+async def _doubt_about(options: Options, admin: Connection, device: str) -> str:
+    """Why the name may be wrong. Empty: it has a document or a named shadow."""
+    from holdfast._admin.clients import client_of  # it loads the SDK
+
+    try:
+        listed = await admin.list_namespaces(placement_pb2.ListNamespacesRequest())
+        async with asyncio.timeout(options.timeout_s), open_client(options, DEFAULT_NAMESPACE) as client:
+            fleets = []
+            for devices in (client_of(client, each.name).devices for each in listed.namespaces):
+                with contextlib.suppress(InvalidError):  # the namespace cannot have devices
+                    if await devices.get(device) is not None:
+                        return ""
+                    fleets.append(devices)
+            for devices in fleets:  # last, because a hashed namespace is searched as a whole
+                async for _ in devices.list(f"{device}/"):
+                    return ""
+    except (HoldfastError, TimeoutError) as problem:
+        return (
+            f"no document of device {device!r} was found, but the search failed: {str(problem) or 'timeout'}"
+        )
+    return f"no namespace has a document of device {device!r}"
 
 
 def revocation_name(text: str) -> str:

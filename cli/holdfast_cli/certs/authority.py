@@ -35,6 +35,7 @@ BACKDATED = timedelta(hours=1)
 """A certificate is valid so long before it was made, for machines whose clock is behind."""
 _DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")
 _COMMENT = x509.ObjectIdentifier("2.16.840.1.113730.1.13")
+_CRL = re.compile(rb"-----BEGIN X509 CRL-----[^-]*-----END X509 CRL-----")
 _PEM = serialization.Encoding.PEM
 
 
@@ -104,6 +105,43 @@ class Authority:
         renewals = (*fields.renewals, renewal(fields.key, int(1000 * now.timestamp())))[-RENEWALS_MAX:]
         return self._issue(file.stem, old["name"], others, valid_for, now, is_node=False, renewals=renewals)
 
+    def write_crl(self, file: Path, revoked: Sequence[Path]) -> tuple[datetime, list[Path]]:
+        """Writes a revocation list. Returns its end, and the certificates that it cannot shut out.
+
+        A broker refuses all clients of a CA whose list has expired or is missing. So a list lasts as long as
+        its CA, and the file keeps those of earlier CAs, which can sign no more.
+        """
+        (ca, key), now = self._signer(), datetime.now(UTC)
+        if ca.not_valid_after_utc <= now:
+            raise CommandError(f"the CA in {self.folder} has expired: run `holdfast certs ca --rotate`")
+        earlier = {each.subject for each in read(self.bundle)} - {ca.subject}
+        kept = {each.issuer: each for each in _lists_in(file) if each.issuer in earlier}
+        if earlier - kept.keys():
+            raise CommandError(
+                f"{file} has no list of the earlier CA in {self.bundle}, so a broker would refuse all its"
+                " devices: name the file that you wrote before, or finish with `holdfast certs ca --retire`"
+            )
+        entries, left_out = {}, []
+        for source in revoked:
+            issuer, serial = (certificate := read(source)[0]).issuer, certificate.serial_number
+            if issuer == ca.subject:
+                entries[serial] = x509.RevokedCertificateBuilder(serial, now - BACKDATED).build()
+            elif issuer in kept and kept[issuer].get_revoked_certificate_by_serial_number(serial) is None:
+                left_out.append(source)
+        builder = (
+            x509.CertificateRevocationListBuilder(revoked_certificates=list(entries.values()))
+            .issuer_name(ca.subject)
+            .last_update(now - BACKDATED)
+            .next_update(ca.not_valid_after_utc)
+            .add_extension(x509.CRLNumber(int(1000 * now.timestamp())), critical=False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False
+            )
+        )
+        lists = (builder.sign(key, hashes.SHA256()), *kept.values())
+        replace_file(file, b"".join(each.public_bytes(_PEM) for each in lists), 0o644)
+        return ca.not_valid_after_utc, left_out
+
     def _issue(
         self, stem: str, name: str, others: list[x509.GeneralName], valid_for: timedelta,
         now: datetime | None, *, is_node: bool, renewals: Sequence[str] = (),
@@ -157,6 +195,15 @@ def read(file: Path) -> list[x509.Certificate]:
             return x509.load_pem_x509_certificates(source.read(FILE_BYTES_MAX))
     except ValueError:
         raise CommandError(f"{file} has no certificate in PEM form (-----BEGIN CERTIFICATE-----)") from None
+
+
+def _lists_in(file: Path) -> list[x509.CertificateRevocationList]:
+    """The revocation lists in a file that is about to be replaced. It must not be a key, for example."""
+    data = file.read_bytes() if file.exists() else b""
+    with contextlib.suppress(ValueError):
+        if not _CRL.sub(b"", data).strip():
+            return [x509.load_pem_x509_crl(block) for block in _CRL.findall(data)]
+    raise CommandError(f"{file} exists, and is no revocation list: give another name")
 
 
 def encoded(file: Path) -> bytes:

@@ -14,7 +14,7 @@ from holdfast._shared.device_names import USER_NAME, USER_PATTERN, name_problem
 from holdfast_cli.access.calls import change
 from holdfast_cli.access.devices import device_options, key_of, names_of, revoke_device
 from holdfast_cli.calls import ask
-from holdfast_cli.certs import authority, records, revocations, subjects
+from holdfast_cli.certs import authority, brokers, records, revocations, subjects
 from holdfast_cli.commands import CommandError, Options, cluster_options, note, noun, output_option, verb
 from holdfast_cli.lazy import access_pb2 as pb
 from holdfast_cli.output import (
@@ -82,6 +82,9 @@ $ holdfast certs show
 
 # Show one file
 $ holdfast certs show /etc/holdfast/node.crt
+
+# Tell Prometheus when the first certificate of a device of the cluster blue expires
+$ holdfast certs show --metrics blue --dir broker-certs > devices.prom
 """
 
 _REVOKE = """
@@ -96,6 +99,11 @@ $ holdfast certs revoke --earlier certs/billing.crt
 
 # Shut out a device, whatever certificates and tokens it has
 $ holdfast certs revoke --device lamp-17
+"""
+
+_CRL = """
+# Write the list for Mosquitto's crlfile
+$ holdfast certs crl crl.pem --dir broker-certs
 """
 
 _folder_option = click.option(
@@ -118,6 +126,7 @@ def register(root: click.Group) -> None:
     verb(group, "revoke", _REVOKE)(revoke)
     verb(group, "revoked", "# List the revoked keys\n$ holdfast certs revoked")(revoked)
     verb(group, "unrevoke", "# Let it in again\n$ holdfast certs unrevoke certs/billing.crt")(unrevoke)
+    verb(group, "crl", _CRL)(crl)
 
 
 @click.option("--rotate", is_flag=True, help="Sign with a new CA from now on, and keep trusting the old one.")
@@ -248,15 +257,28 @@ def renew(options: Options, names: tuple[str, ...], days: int, folder: Path) -> 
 
 
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path, exists=True, dir_okay=False))
+@click.option(
+    "--metrics", "cluster", metavar="CLUSTER",
+    help="Print the first expiry among the folder's devices for Prometheus, with this label `cluster`.",
+)  # fmt: skip
 @_folder_option
 @output_option
-def show(options: Options, files: tuple[Path, ...], folder: Path) -> None:
+def show(options: Options, files: tuple[Path, ...], cluster: str | None, folder: Path) -> None:
     """Shows names, issuer and dates of certificates. By default all of the folder."""
-    _print(options, files or _files_in(folder))
+    if cluster is None:
+        _print(options, files or _files_in(folder))
+    elif files or not (cluster and cluster.isprintable()):
+        raise click.UsageError("--metrics needs the name of the cluster, and reads --dir in place of FILES")
+    else:
+        click.echo(brokers.metrics(folder, cluster))
 
 
 @click.argument("certificate", metavar="[FILE|KEY]", required=False)
-@click.option("--device", metavar="NAME", help="All certificates and tokens of this device. Needs rights on.")
+@click.option(
+    "--device",
+    metavar="NAME",
+    help="All certificates and tokens of this device. Nodes need rights on for it.",
+)
 @click.option(
     "--earlier", is_flag=True, help="Not FILE, but all earlier certificates with its names, even lost ones."
 )
@@ -304,6 +326,19 @@ def unrevoke(options: Options, certificate: str | None, device: str | None, fold
         options, lambda admin: admin.unrevoke_certificate(request), f"{what} is no longer revoked"
     )
     revocations.forget(options, undone, revocations.folder_of(certificate or "", folder))
+
+
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@_folder_option
+@cluster_options
+def crl(options: Options, file: Path, folder: Path) -> None:
+    """Writes the revocation list for an MQTT broker to FILE.
+
+    It has the certificates of the folder that are revoked, also by the name of their device. The folder is
+    that of the broker's CA, which need not be the cluster's. The list lasts as long as this CA.
+    """
+    with _opened(folder) as signer:
+        brokers.write_crl(options, signer, file)
 
 
 def _named(text: str | None, device: str | None) -> tuple[pb.RevokeCertificateRequest, Fields | None]:

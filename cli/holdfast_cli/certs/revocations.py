@@ -64,6 +64,8 @@ def revoke(
     found |= {"also_revoked": earlier, "still_valid": left}
     print_result(options, found, _summary(found, is_known=bool(own), folder=folder))
     warn_of_nodes_behind(options, found)
+    if any(fields and fields["device"] for fields in (named, *(fields for _, fields in own))):
+        remark(options, "an MQTT broker accepts it until it has the new list of `holdfast certs crl`")
     if named and named["kind"] != "ca" and (present or not own):
         remark(
             options,

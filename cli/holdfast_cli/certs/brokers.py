@@ -1,0 +1,92 @@
+"""What only the folder of a CA can tell about devices at an MQTT broker: who is shut out, and who expires.
+
+A cluster revokes keys and names, but a broker needs serial numbers. So both cover only the folder's
+certificates, present and replaced.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import unquote
+
+from holdfast._shared.device_names import revocation_key
+from holdfast._shared.network.revoked import Revoked, keys_of
+from holdfast._shared.network.x509 import fields_in, fields_of
+
+from holdfast_cli.calls import ask
+from holdfast_cli.certs import authority, records
+from holdfast_cli.certs.subjects import BRIDGE
+from holdfast_cli.commands import CommandError, Options, note
+from holdfast_cli.lazy import access_pb2 as pb
+from holdfast_cli.output import Fields, count_text, print_result
+
+METRIC = "holdfast_mqtt_expiry_timestamp_seconds"
+"""Workers export it for the bridge and the broker."""
+
+
+def write_crl(options: Options, signer: authority.Authority, file: Path) -> None:
+    """Lists the certificates that the cluster or the folder has revoked, by key or by the device's name."""
+    rows = ask(options, lambda admin: admin.list_revocations(pb.ListRevocationsRequest())).revocations
+    revoked, cas = Revoked(rows), [ca for _, ca in fields_in(signer.bundle.read_bytes())]
+    listed, devices = [], set()
+    for _, fields in _certificates(signer.folder):
+        own = fields_of(authority.encoded(Path(fields["file"])))
+        keys = keys_of([own, *(ca for ca in cas if ca.subject == own.issuer)])
+        by_name = {revocation_key(name) for name in _devices_of(fields)} & revoked.keys
+        devices |= by_name
+        if by_name or revoked.find(keys) or records.is_revoked(signer.folder, own.key):
+            listed += [Path(fields["file"])] * (fields["state"] != "expired")
+    until, left_out = signer.write_crl(file, listed)
+    unknown = [row.name for row in rows if row.name.startswith("device ") and row.key not in devices]
+    found = {
+        "file": str(file), "revoked": [str(each) for each in listed if each not in left_out],
+        "valid_until": until.isoformat(),
+    }  # fmt: skip
+    done = f"{file} shuts out {count_text(len(listed) - len(left_out), 'certificate')}"
+    print_result(options, found, done, "Next: install it as the broker's crlfile, and restart the broker")
+    if unknown:
+        note(f"warning: {signer.folder} has no certificate of {_some(unknown)}, so the list has none")
+    if left_out:
+        raise CommandError(
+            f"the broker still accepts {_some([str(each) for each in left_out])}: an earlier CA has issued"
+            " them, and its key is gone. Finish its replacement with `holdfast certs ca --retire`"
+        )
+
+
+def metrics(folder: Path, cluster: str) -> str:
+    """The first expiry among the devices' certificates that are not revoked, in the format of Prometheus.
+
+    A device may still use a replaced certificate, so those count until they expire.
+    """
+    ends = defaultdict(list)
+    for is_replaced, fields in _certificates(folder):
+        is_over = is_replaced and fields["state"] == "expired"
+        if _devices_of(fields) and not is_over and not records.is_revoked(folder, fields["key"]):
+            until = fields_of(authority.encoded(Path(fields["file"]))).valid_until
+            ends["replaced" if is_replaced else "devices"].append(until)
+    if "devices" not in ends:
+        raise CommandError(f"{folder} has no certificate of a device: give the folder of their CA with --dir")
+    label = json.dumps(cluster, ensure_ascii=False)
+    lines = [f'{METRIC}{{cluster={label},of="{whose}"}} {min(ends[whose]):.0f}' for whose in ends]
+    return "\n".join([f"# TYPE {METRIC} gauge", *lines])
+
+
+def _certificates(folder: Path) -> Iterator[tuple[bool, Fields]]:
+    """Each but the CAs, and whether it is replaced. A damaged file is an error: it may be one that counts."""
+    for file in (*sorted(folder.glob("*.crt")), *sorted((folder / records.REPLACED).glob("*.crt"))):
+        if (fields := authority.describe(file)[0])["kind"] != "ca":
+            yield file.parent != folder, fields
+
+
+def _devices_of(fields: Fields) -> set[str]:
+    """The one that nodes take it for, and the one that a broker does."""
+    if fields["kind"] == "node" or fields["name"] == BRIDGE:
+        return set()
+    return {fields["device"], unquote(fields["name"])} - {None}
+
+
+def _some(names: list[str]) -> str:
+    return ", ".join(names[:3]) + f" and {len(names) - 3} more" * (len(names) > 3)
