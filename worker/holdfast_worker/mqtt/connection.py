@@ -1,4 +1,4 @@
-"""One connection to a broker, by MQTT 5. Paho speaks the protocol, on the worker's event loop.
+"""One connection to a broker, by MQTT 5. All packets of one pass of the event loop go out in one write.
 
 Invariants:
 - The broker keeps the session, so a message that was not acknowledged goes to the next connection.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
+import os
 import ssl
 import time
 from collections import deque
@@ -18,13 +18,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from paho.mqtt import client as paho
-from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
-from paho.mqtt.subscribeoptions import SubscribeOptions
+from paho.mqtt.reasoncodes import ReasonCode
 
 from holdfast_worker.destinations import Broker
+from holdfast_worker.mqtt import packets
 from holdfast_worker.mqtt.expiries import note_broker
 from holdfast_worker.run import RetryError
 
@@ -41,12 +40,13 @@ BACKLOG_MAX, BACKLOG_BYTES_MAX = 1000, 8 << 20
 IDLE_MAX: Final = 10
 """With fewer unacknowledged messages, those of `publish_if_idle` are sent."""
 TURN_S: Final = 0.002
-"""After a longer read, other work gets this time. Paho reads as many packets at once as are unacknowledged,
-and an event of the cluster needs many passes of the event loop.
-"""
+"""After a longer read, other work gets this time. An event of the cluster needs many passes of the loop."""
 PACKET_BYTES_MAX: Final = 16 << 20
 """The broker drops larger messages instead of sending them here."""
 HEADER_BYTES: Final = 16
+NUMBER_MAX: Final = 0xFFFF
+_OLD_VERSION: Final = (1, 0x84)
+"""The refusal of MQTT 5, by MQTT 3 and by itself."""
 _CLOSED_AT_ONCE: Final = (
     "has closed the connection at once: check mqtt:// or mqtts://, tls_cert, and that it speaks MQTT 5"
 )
@@ -72,7 +72,7 @@ class _Sent(NamedTuple):
     taken: asyncio.Future[bool] | None
 
 
-class Connection:
+class Connection(asyncio.Protocol):
     """See the module docstring.
 
     Attributes:
@@ -82,10 +82,10 @@ class Connection:
     def __init__(self, broker: Broker, client_id: str) -> None:
         self.has_session = False
         self._broker, self._loop = broker, asyncio.get_running_loop()
-        self._paho = paho.Client(
-            CallbackAPIVersion.VERSION2, client_id, protocol=paho.MQTTv5, reconnect_on_failure=False,
-            manual_ack=True,
-        )  # fmt: skip
+        self._client_id, self._keepalive_s, self._heard_at = client_id, ANSWER_S, 0.0
+        self._link: asyncio.Transport | None = None
+        self._unread, self._number = bytearray(), 0
+        self._unwritten: list[bytes] = []
         self._receive: Callable[[Message], None]
         self._failure: asyncio.Future[str] = self._loop.create_future()
         self._answer: asyncio.Future[Any] = self._loop.create_future()
@@ -103,56 +103,42 @@ class Connection:
         hints: a further topic, which the broker may refuse and keeps nothing of.
         """
         self._receive = receive
-        client: Any = self._paho  # its types forbid callbacks that return something
-        connecting = self._loop.run_in_executor(None, self._connect)
+        link = await self._connect()
+        note_broker(self._broker, link.get_extra_info("ssl_object"))
+        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # in Paho
+        wishes.SessionExpiryInterval, wishes.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
+        wishes.MaximumPacketSize = PACKET_BYTES_MAX
+        user, password = self._broker.user or "", self._broker.password or ""
+        self._write(packets.connect(self._client_id, user, password, ANSWER_S, wishes.pack()))
+        await self.expect(self._answer, "does not answer: check its port, and that it speaks MQTT 5")
+        self._answer = self._loop.create_future()
+        self._write(packets.subscribe(self._next_number(), dict.fromkeys(filters, 1) | {hints: 0}))
+        await self.expect(self._answer, "does not answer a subscription")
+        for each, code in zip(filters, self._answer.result(), strict=False):
+            if code != 1:
+                raise self._error(
+                    f"refuses the subscription to {each} with QoS 1: {_name(packets.SUBACK, code)}"
+                )
+
+    async def _connect(self) -> asyncio.Transport:
+        broker = self._broker
         try:
-            link = await asyncio.shield(connecting)
+            context = await asyncio.to_thread(_context_of, broker)
+            async with asyncio.timeout(ANSWER_S):
+                link, _ = await self._loop.create_connection(
+                    lambda: self, broker.host, broker.port, ssl=context
+                )
         except (ConnectionResetError, ssl.SSLEOFError):
             raise self._error(_CLOSED_AT_ONCE) from None
         except (OSError, ValueError) as problem:
             advice = ". Check tls_ca, tls_cert and tls_key" * isinstance(problem, ssl.SSLError)
-            raise self._error(f"cannot be reached: {problem}{advice}") from None
-        finally:
-            await asyncio.wait([connecting])  # a late one would take the session from the next worker
-        client.on_connect, client.on_disconnect = self._on_connect, self._on_disconnect
-        client.on_message, client.on_publish = self._on_message, self._on_publish
-        client.on_subscribe = lambda _client, _data, _number, codes, _more: self._answer.set_result(codes)
-        client.on_socket_register_write = lambda *_: self._loop.add_writer(link, client.loop_write)
-        client.on_socket_unregister_write = lambda *_: self._loop.remove_writer(link)
-        client.on_socket_close = lambda *_: self._loop.remove_reader(link)
-        self._loop.add_reader(link, self._read)
-        await self.expect(self._answer, "does not answer: check its port, and that it speaks MQTT 5")
-        self._answer = self._loop.create_future()
-        # A retained request would take effect again at each start.
-        options = SubscribeOptions(qos=1, retainHandling=SubscribeOptions.RETAIN_DO_NOT_SEND)
-        client.subscribe([(each, options) for each in filters] + [(hints, SubscribeOptions(qos=0))])
-        await self.expect(self._answer, "does not answer a subscription")
-        for each, code in zip(filters, self._answer.result()[:-1], strict=True):
-            if code.value != 1:
-                raise self._error(f"refuses the subscription to {each} with QoS 1: {code}")
-
-    def _connect(self) -> socket.socket:
-        """Blocks."""
-        broker, client = self._broker, self._paho
-        if broker.tls is not None:
-            context = ssl.create_default_context(cafile=broker.tls.ca)
-            context.verify_flags &= (
-                ~ssl.VERIFY_X509_STRICT
-            )  # from Python 3.13; it refuses the CA of mosquitto-tls(7)
-            if broker.tls.cert:
-                context.load_cert_chain(broker.tls.cert, broker.tls.key, password="")  # never a prompt
-            client.tls_set_context(context)
-        if broker.user:
-            client.username_pw_set(broker.user, broker.password or None)
-        client.max_inflight_messages = 0  # the broker's limit is known only later
-        wishes: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # in Paho
-        wishes.SessionExpiryInterval, wishes.ReceiveMaximum = SESSION_S, UNACKNOWLEDGED_MAX
-        wishes.MaximumPacketSize = PACKET_BYTES_MAX
-        client.connect(broker.host, broker.port, ANSWER_S, clean_start=False, properties=wishes)
-        if not isinstance(link := client.socket(), socket.socket):  # Paho's first write has failed
-            raise ConnectionResetError
-        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        note_broker(broker, link)
+            cause = (
+                os.strerror(problem.errno)
+                if isinstance(problem, ConnectionError) and problem.errno
+                else problem
+            )
+            raise self._error(f"cannot be reached: {str(cause) or 'timed out'}{advice}") from None
+        self._link = link
         return link
 
     async def expect(self, answer: asyncio.Future[Any], otherwise: str) -> None:
@@ -163,8 +149,13 @@ class Connection:
 
     async def keep(self) -> None:
         """Sends pings until the connection fails."""
+        ping_at = 0.0
         while not self._failure.done():
-            self._paho.loop_misc()
+            if (now := self._loop.time()) >= self._heard_at + 2 * self._keepalive_s:
+                self._fail("has ended the connection: Keep alive timeout")
+            elif now >= ping_at:
+                ping_at = now + self._keepalive_s / 2
+                self._write(packets.PING)
             if self._sent and self._loop.time() >= next(iter(self._sent.values())).at + TAKEN_S:
                 self._fail(f"has not acknowledged a message for {TAKEN_S} s: it is overloaded")
             await asyncio.wait([self._failure], timeout=1)
@@ -172,13 +163,11 @@ class Connection:
 
     def close(self) -> None:
         """Sends the acknowledgements that are due, if the socket takes them."""
-        self._paho.disconnect()
-        self._paho.loop_write()
-        if isinstance(link := self._paho.socket(), socket.socket):
-            self._loop.remove_reader(link)
-            self._loop.remove_writer(link)
-            self._paho.on_socket_close = self._paho.on_socket_unregister_write = None
-            link.close()
+        self._fail("was left")
+        if self._link is not None:
+            self._unwritten.append(packets.GOODBYE)
+            self._flush()
+            self._link.abort()
 
     def _error(self, what: str) -> RetryError:
         return RetryError(f"the broker {self._broker.address} {what}")
@@ -187,61 +176,80 @@ class Connection:
         if not self._failure.done():
             self._failure.set_result(what)
 
-    def _on_connect(self, _client: object, _data: object, flags: Any, code: Any, limits: Any) -> None:
-        if code.is_failure:
-            is_old = code == "Unsupported protocol version"
-            advice = "The bridge needs MQTT 5" if is_old else "Check the destination's user and its secret"
-            self._fail(f"refuses the connection: {code}. {advice}")
-            return
-        self.has_session = flags.session_present
-        self._sent_max = min(UNACKNOWLEDGED_MAX, getattr(limits, "ReceiveMaximum", UNACKNOWLEDGED_MAX))
-        self._bytes_max = getattr(limits, "MaximumPacketSize", PACKET_BYTES_MAX)
-        self._answer.set_result(None)
-
-    def _on_disconnect(self, _client: object, _data: object, flags: Any, code: Any, _more: object) -> None:
-        if flags.is_disconnect_packet_from_server or code == "Keep alive timeout":
-            self._fail(f"has ended the connection: {code}")
-        elif self._sent_max:
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - it tells no more than this
+        if self._sent_max:
             self._fail("has closed the connection: it has stopped, or another bridge has the same user")
         else:
             self._fail(_CLOSED_AT_ONCE)
 
     # ---- receiving ----
 
-    def _read(self) -> None:
-        began = time.monotonic()
+    def data_received(self, data: bytes) -> None:
+        began, self._heard_at = time.monotonic(), self._loop.time()
+        unread, at = self._unread, 0
+        unread += data
         try:
-            self._paho.loop_read()
-        except Exception as problem:  # noqa: BLE001 - Paho raises many kinds for a packet that is not MQTT
-            self._fail(f"has sent what the bridge cannot read: {problem!r}")
-            return
-        if not isinstance(link := self._paho.socket(), socket.socket):
-            return
-        is_long = time.monotonic() > began + TURN_S
-        # What TLS has decrypted no longer makes the socket readable.
-        if is_long or (isinstance(link, ssl.SSLSocket) and link.pending()):
-            self._loop.remove_reader(link)
-            self._loop.call_later(TURN_S * is_long, self._read_on, link)
+            while not self._failure.done():
+                try:
+                    start, end = packets.sized(unread, at + 1)
+                except IndexError:
+                    break
+                if end - start > PACKET_BYTES_MAX:
+                    self._fail(f"has sent a packet of {end - start} bytes, which is more than agreed")
+                if end > len(unread):
+                    break
+                self._take(unread[at], bytes(unread[start:end]))
+                at = end
+        except Exception as problem:  # noqa: BLE001 - Paho raises many kinds for properties that are not MQTT's
+            self._fail(
+                f"has sent what the bridge cannot read: {problem!r}" if self._sent_max else _CLOSED_AT_ONCE
+            )
+        del unread[: len(unread) if self._failure.done() else at]
+        if self._link is not None and time.monotonic() > began + TURN_S:
+            self._link.pause_reading()
+            self._loop.call_later(TURN_S, self._read_on, self._link)
 
-    def _read_on(self, link: socket.socket) -> None:
-        if link.fileno() >= 0:  # it is still open
-            self._loop.add_reader(link, self._read)
-            self._read()
+    def _read_on(self, link: asyncio.Transport) -> None:
+        if not self._failure.done():
+            link.resume_reading()
 
-    def _on_message(self, _client: object, _data: object, given: paho.MQTTMessage) -> None:
-        message = Message(given.topic, bytes(given.payload), given.mid if given.qos else 0, bool(given.dup))
-        if message.number:
-            self._arrived.append(message)
-        if given.retain:
-            self.acknowledge(message)
+    def _take(self, first: int, body: bytes) -> None:
+        if (kind := first >> 4) == packets.PUBACK:
+            self._on_taken(int.from_bytes(body[:2]), body[2] if body[2:] else 0)
+        elif kind == packets.PUBLISH:
+            message = Message(*packets.published(first, body), bool(first & packets.DUP))
+            if message.number:
+                self._arrived.append(message)
+            (self.acknowledge if first & packets.RETAIN else self._receive)(message)
+        elif kind == packets.CONNACK:
+            self._on_connected(body)
+        elif kind == packets.SUBACK:
+            self._answer.set_result(body[packets.sized(body, 2)[1] :])
+        elif kind == packets.DISCONNECT:
+            self._fail(f"has ended the connection: {_name(kind, body[0] if body else 0)}")
+        elif kind != packets.PINGRESP:
+            raise ValueError(f"a packet of kind {kind}")
+
+    def _on_connected(self, body: bytes) -> None:
+        if (code := body[1]) in _OLD_VERSION:
+            self._fail("refuses the connection: Unsupported protocol version. The bridge needs MQTT 5")
+        elif code:
+            advice = "Check the destination's user and its secret"
+            self._fail(f"refuses the connection: {_name(packets.CONNACK, code)}. {advice}")
         else:
-            self._receive(message)
+            limits: Any = Properties(PacketTypes.CONNACK)  # type: ignore[no-untyped-call]  # in Paho
+            limits.unpack(body[2:])
+            self.has_session = bool(body[0] & 1)
+            self._sent_max = min(UNACKNOWLEDGED_MAX, getattr(limits, "ReceiveMaximum", UNACKNOWLEDGED_MAX))
+            self._bytes_max = getattr(limits, "MaximumPacketSize", PACKET_BYTES_MAX)
+            self._keepalive_s = min(ANSWER_S, getattr(limits, "ServerKeepAlive", 0) or ANSWER_S)
+            self._answer.set_result(None)
 
     def acknowledge(self, message: Message) -> None:
         """The broker may forget the message."""
         message.is_done, message.payload = True, b""
         while self._arrived and self._arrived[0].is_done:
-            self._paho.ack(self._arrived.popleft().number, 1)
+            self._write(packets.puback(self._arrived.popleft().number))
 
     # ---- sending ----
 
@@ -279,15 +287,51 @@ class Connection:
             self._send_one(*self._optional.popleft(), None)
 
     def _send_one(self, topic: str, payload: bytes, taken: asyncio.Future[bool] | None) -> None:
-        number = self._paho.publish(topic, payload, qos=1).mid
+        self._write(packets.publish(number := self._next_number(), topic, payload))
         self._sent[number] = _Sent(topic, len(payload) if taken else 0, self._loop.time(), taken)
 
-    def _on_publish(self, _client: object, _data: object, number: int, code: Any, _more: object) -> None:
+    def _on_taken(self, number: int, code: int) -> None:
         topic, size, _, taken = self._sent.pop(number)
         self._backlog_bytes -= size
-        if code.is_failure:
-            self._fail(f"refuses a message to {topic[:200]}: {code}. Check the rights of the bridge's user")
+        if code >= packets.FAILURE:
+            cause = _name(packets.PUBACK, code)
+            self._fail(f"refuses a message to {topic[:200]}: {cause}. Check the rights of the bridge's user")
             return
         if taken is not None and not taken.cancelled():
-            taken.set_result(code != "No matching subscribers")
+            taken.set_result(code != packets.NO_SUBSCRIBERS)
         self._send()
+
+    def _next_number(self) -> int:
+        self._number = self._number % NUMBER_MAX + 1
+        while self._number in self._sent:
+            self._number = self._number % NUMBER_MAX + 1
+        return self._number
+
+    def _write(self, packet: bytes) -> None:
+        if not self._unwritten:
+            self._loop.call_soon(self._flush)
+        self._unwritten.append(packet)
+
+    def _flush(self) -> None:
+        data, self._unwritten = b"".join(self._unwritten), []
+        if data and self._link is not None and not self._link.is_closing():
+            self._link.write(data)
+
+
+def _context_of(broker: Broker) -> ssl.SSLContext | None:
+    """Blocks."""
+    if broker.tls is None:
+        return None
+    context = ssl.create_default_context(cafile=broker.tls.ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # from Python 3.13; it refuses the CA of mosquitto-tls(7)
+    if broker.tls.cert:
+        context.load_cert_chain(broker.tls.cert, broker.tls.key, password="")  # never a prompt
+    return context
+
+
+def _name(kind: int, code: int) -> str:
+    """Of a reason code in this kind of packet."""
+    try:
+        return str(ReasonCode(kind, identifier=code))
+    except (KeyError, ValueError):
+        return f"code {code}"

@@ -6,7 +6,6 @@ Invariant: what is not known is left out. A certificate ends no later than the C
 from __future__ import annotations
 
 import contextlib
-import socket
 import ssl
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,11 +18,11 @@ _shown: dict[str, Fields] = {}
 """By the broker's address. It outlasts the connection, since none can be made with an expired certificate."""
 
 
-def note_broker(broker: Broker, link: socket.socket) -> None:
+def note_broker(broker: Broker, link: ssl.SSLObject | None) -> None:
     """Keeps the certificate that the broker has shown on a new connection."""
     _shown.pop(broker.address, None)
     with contextlib.suppress(ValueError):
-        if isinstance(link, ssl.SSLSocket) and (der := link.getpeercert(binary_form=True)):
+        if link is not None and (der := link.getpeercert(binary_form=True)):
             _shown[broker.address] = fields_of(der)
 
 

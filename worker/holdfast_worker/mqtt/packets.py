@@ -1,0 +1,74 @@
+"""The packets of MQTT 5 that a bridge sends, and the parts of those that it gets.
+
+Paho's client needs more time for the packets of a report than all the rest of the bridge, so it is not used.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+CONNACK, PUBLISH, PUBACK, SUBACK, PINGRESP, DISCONNECT = 2, 3, 4, 9, 13, 14
+"""Kinds: the upper half of a packet's first byte."""
+DUP, QOS, RETAIN = 8, 6, 1
+"""Masks for the first byte of PUBLISH."""
+NO_SUBSCRIBERS, FAILURE = 0x10, 0x80
+"""Reason codes. Those of failures begin with the second."""
+PING, GOODBYE = b"\xc0\x00", b"\xe0\x00"
+_WITHOUT_RETAINED: Final = 0x20
+
+
+def _packet(first: int, body: bytes) -> bytes:
+    head, size = bytearray((first,)), len(body)
+    while size > 0x7F:
+        head.append(size & 0x7F | 0x80)
+        size >>= 7
+    return b"%b%c%b" % (head, size, body)
+
+
+def _text(text: str) -> bytes:
+    data = text.encode()
+    return len(data).to_bytes(2) + data
+
+
+def connect(client_id: str, user: str, password: str, keepalive_s: int, properties: bytes) -> bytes:
+    """It asks to keep the session. properties: with their length."""
+    login = [user, password] if user and password else [user] if user else []
+    head = _text("MQTT") + struct.pack(">BBH", 5, (0, 0x80, 0xC0)[len(login)], keepalive_s) + properties
+    return _packet(0x10, head + b"".join(map(_text, (client_id, *login))))
+
+
+def subscribe(number: int, qos_by_filter: dict[str, int]) -> bytes:
+    """Without retained messages: a request would take effect again at each start."""
+    wishes = (_text(each) + bytes((qos | _WITHOUT_RETAINED,)) for each, qos in qos_by_filter.items())
+    return _packet(0x82, number.to_bytes(2) + b"\0" + b"".join(wishes))
+
+
+def publish(number: int, topic: str, payload: bytes) -> bytes:
+    """With QoS 1."""
+    return _packet(0x32, b"%b%b\0%b" % (_text(topic), number.to_bytes(2), payload))
+
+
+def puback(number: int) -> bytes:
+    return b"\x40\x02" + number.to_bytes(2)
+
+
+def sized(data: bytes | bytearray, at: int) -> tuple[int, int]:
+    """Start and end of what follows a length at this place. Raises IndexError if the length is incomplete."""
+    if (size := data[at]) <= 0x7F:
+        return at + 1, at + 1 + size
+    size &= 0x7F
+    for count in (1, 2, 3):
+        size |= (data[at + count] & 0x7F) << 7 * count
+        if data[at + count] <= 0x7F:
+            return at + count + 1, at + count + 1 + size
+    raise ValueError("a length has more than 4 bytes")
+
+
+def published(first: int, body: bytes) -> tuple[str, bytes, int]:
+    """Topic, payload and number of a PUBLISH. The number is 0 with QoS 0."""
+    at = 2 + int.from_bytes(body[:2])
+    topic, number = body[2:at].decode(), 0
+    if first & QOS:
+        number, at = int.from_bytes(body[at : at + 2]), at + 2
+    return topic, body[sized(body, at)[1] :], number
