@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import ssl
 from collections.abc import Sequence
+from os import PathLike
 from pathlib import Path
 
 from holdfast._shared.network.x509 import Fields, fields_in, fields_of
@@ -41,7 +42,7 @@ def _end_of(chain: Sequence[Fields], cas: Sequence[Fields]) -> float:
     return min(issuer, *(each.valid_until for each in chain))
 
 
-def _read(file: str | Path | None) -> list[Fields]:
+def _read(file: str | PathLike[str] | None) -> list[Fields]:
     try:
         return [fields for _, fields in fields_in(Path(file).read_bytes())] if file else []
     except OSError:
