@@ -118,6 +118,7 @@ def restored(tmp_path_factory):
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize(("step", "who"), INTERRUPTED)
 def test_a_comparison_that_is_interrupted_and_repeated_ends_as_one_that_is_not(restored, step, who, side):
+    """At each of its steps, whoever repeats it."""
     name = f"{step}_{who}_{side}"
     assert "interrupted" in restored(f"write-behind resolve {name} --take-over", fails=True)
     if (step, who, side) == ("end", "operator", "ahead"):  # the notes that have dated these rows are gone
@@ -187,6 +188,7 @@ def refuse(region, name, key):
 
 
 def test_a_try_that_is_under_way_does_not_store_a_discarded_write(restored):
+    """The discard waits until the job has stopped."""
     refuse(restored, "race", "raced")
     eventually((restored.home / "trying").exists, "the job has taken the write again")
     restored.sql("INSERT INTO race_parents VALUES ('later')")
@@ -206,6 +208,7 @@ def discard(region, name):
 
 @pytest.mark.parametrize(("call", "is_sent"), list(product(("pause", "resume"), (False, True))))
 def test_ctrl_c_during_a_discard_leaves_the_job_running(restored, monkeypatch, call, is_sent):
+    """Whether or not the interrupted call has reached the cluster."""
     name, change, find, commands = f"ctrl_{call}_{is_sent:d}", Jobs.change, Tracker.find, []
     refuse(restored, name, "a")
 
