@@ -229,5 +229,7 @@ class Animal:
                 self._report({FIELD: value})
             if self.device.harm != "loops":
                 self._dead_at = time.monotonic()
-        elif has_changed or (differs and "changes" not in self._kinds and "update" not in self._open):
+        elif has_changed or (
+            differs and self._kinds.isdisjoint(("changes", "early")) and "update" not in self._open
+        ):
             self._report({FIELD: value})

@@ -137,8 +137,8 @@ def _of_a_device(
         yield "unjudged", f"it has got the value, but is {outcome}"
     # Plans allow no failure, so a device that is harmed or not yet judged holds its rollout back.
     if has_advanced and got_at is not None and (device.harm or outcome in UNSENT):
-        is_long_ago = got_at < look.unchanged_at - COUNT_S_MAX
-        if is_long_ago and seen.is_calm(got_at - COUNT_S_MAX, look.began_at):
+        counted_at = look.unchanged_at - COUNT_S_MAX
+        if got_at < counted_at and seen.is_calm(counted_at, look.began_at):
             yield "growth", f"it has long had the value and is {outcome}, but the rollout has gone on"
     if look.state in {"aborted", "undone"} and got_at is None and device.name in _reached(seen.looks[-1]):
         is_known_off = device.is_away and seen.shows_log and seen.is_calm(0, look.began_at)

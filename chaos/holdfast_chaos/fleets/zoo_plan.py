@@ -21,7 +21,7 @@ KINDS: Final = {
     "clock": "sends timestamps from a clock that is set back again and again",
     "tokens": "restarts its tokens when it returns to its first value",
     "named": "uses a named shadow",
-    "early": "has connected before the bridge, and is silent until it gets a delta",
+    "early": "has connected before the bridge, and is silent until it gets another value",
 }
 HARMS: Final = {
     "hangs": "never does anything again",

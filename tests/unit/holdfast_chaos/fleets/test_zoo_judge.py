@@ -31,7 +31,7 @@ ABORTED_UNSEEN, KEPT = look("aborted", "failed", UNTOUCHED), look("undone", "kep
         ([DONE], {"canary": 0}, "stage"),
         ([FIRST], {"canary": 0, "purpose": "bad"}, "stage"),
         ([look("running", "pending", HAS_IT)], {}, "unjudged"),
-        ([FIRST, GROWN], {"harm": "hangs"}, "growth"),
+        ([FIRST, GROWN], {"harm": "hangs", "faults": [(20, 30)]}, "growth"),
         ([look("done", "failed", HAS_IT)], {"harm": "hangs"}, "growth"),
         ([look("done", "trying", HAS_IT, trying=1)], {}, "growth"),
         ([look("done", "succeeded", UNTOUCHED)], {}, "succeeded"),
@@ -62,7 +62,7 @@ def test_each_rule_can_fail(looks, facts, rule):
         ([look("aborted", "failed", HAS_IT), look("undone", "kept", IS_BACK, kept=1)], {}),
         ([look("running", "pending", Truth(NEW, 52))], {}),
         ([FIRST, look("running", "trying", Truth(NEW, 49), stage=2)], {"harm": "hangs"}),
-        ([FIRST, GROWN], {"harm": "hangs", "faults": [(20, 30)]}),
+        ([FIRST, GROWN], {"harm": "hangs", "faults": [(40, 46)]}),
         ([ABORTED_UNSEEN, KEPT], {"is_away": True, "shows_log": False}),
     ],
 )
