@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import hashlib
 import json
 import queue
 from contextlib import ExitStack
@@ -11,7 +13,10 @@ import pytest
 from awscrt.mqtt import QoS
 from awsiot import iotshadow, mqtt_connection_builder
 from holdfast_chaos.cluster.worker_process import WorkerProcess
-from holdfast_cli.tools.dev.mosquitto import HOST, PROGRAM
+from holdfast_cli.tools.dev.mosquitto import HOST, PROGRAM, Mosquitto
+from holdfast_worker.destinations import Broker
+from holdfast_worker.mqtt.connection import Connection
+from holdfast_worker.run import RetryError
 
 from tests.certificates import variables
 from tests.integration.mqtt_devices import WITHIN_S, Device, shipped_broker
@@ -435,3 +440,21 @@ def test_a_bridge_serves_no_other_namespace_of_its_name(cluster, broker, devices
 
     eventually(lambda: "earlier namespace" in (shown()["problem"] or ""), "it refuses to serve")
     assert cluster.run(f"{CREATE} --replace")["phase"] == "running"
+
+
+def test_the_bridge_logs_in_with_a_password(tmp_path):
+    """A wrong one is named as the cause."""
+    digest = base64.b64encode(hashlib.sha512("geheim ä".encode() + (salt := bytes(12))).digest()).decode()
+    (tmp_path / "users").write_text(f"bridge:$6${base64.b64encode(salt).decode()}${digest}\n")
+
+    async def log_in(password):
+        link = Connection(Broker(HOST, broker.port, user="bridge", password=password), "bridge")
+        try:
+            await link.open(["requests"], "hints", print)
+        finally:
+            link.close()
+
+    with Mosquitto(tmp_path, "listener {port} {host}\npassword_file {folder}/users\n") as broker:
+        asyncio.run(log_in("geheim ä"))
+        with pytest.raises(RetryError, match="Check the destination's user and its secret"):
+            asyncio.run(log_in("wrong"))

@@ -10,12 +10,11 @@ import asyncio
 import logging
 import math
 import secrets
-from collections.abc import Callable
-from functools import partial
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 
 from holdfast._shared import retry
-from holdfast._shared.documents import marks, methods, patches
+from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document, receipt_id
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.jobs.records import now_ms
@@ -24,7 +23,7 @@ from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_worker.mqtt import records, shadows
 from holdfast_worker.mqtt.contacts import Contacts, may_be_will
-from holdfast_worker.mqtt.notices import Notices
+from holdfast_worker.mqtt.notices import Change, Notices
 from holdfast_worker.mqtt.records import Records
 from holdfast_worker.mqtt.shadows import Rejected, Request, View
 from holdfast_worker.mqtt.topics import Address, Settings
@@ -39,12 +38,15 @@ REMINDER_S: Final = 1.0
 """Updates that change nothing get the delta at most so often. Firmware that answers each delta with the same
 report would otherwise never rest.
 """
+KEPT_BYTES_MAX: Final = 2048
+"""Of a stored document whose notices are kept ready for the watch."""
 _OF_THE_WORKER: Final = (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED, Reason.UNKNOWN_NAMESPACE)
 
 log = logging.getLogger(__name__)
 
 
-class _Stored(NamedTuple):
+@dataclass(slots=True)
+class _Stored:
     """The document after an update.
 
     Attributes:
@@ -53,11 +55,10 @@ class _Stored(NamedTuple):
     """
 
     state: Json
-    version: int
+    view: View
     differing: Json
     is_unfetched: bool
-    view: Callable[[], View]
-    told: asyncio.Future[None] | None
+    told: asyncio.Future[None] | None = None
 
 
 class Actions:
@@ -116,11 +117,11 @@ class Actions:
         # Some of AWS's SDKs drop a delta that comes after an answer with its version.
         if stored.told is not None and stored.differing and not stored.is_unfetched:
             if not stored.told.done() and not (await asyncio.wait([stored.told], timeout=NOTICE_S))[0]:
-                self._notices.send_delta(stored.view(), stored.differing, request.token)
-        elif stored.is_unfetched or (stored.differing and self._may_remind(device, stored.version)):
+                self._notices.send_delta(stored.view, stored.differing, request.token)
+        elif stored.is_unfetched or (stored.differing and self._may_remind(device, stored.view.version)):
             async with self._turns:
                 await self._notices.resend(device, request.token, was_asked=True)
-        return shadows.accepted(stored.state, stored.version)
+        return shadows.accepted(stored.state, stored.view.version)
 
     async def _delete(self, address: Address, _request: Request) -> str:
         self._require("delete")
@@ -156,7 +157,7 @@ class Actions:
             state, shown = self._permitted(request, document)
             if receipt_id(request.identity) in [each.id for each in document.record.receipts[:]]:
                 if request.may_be_stored:
-                    return _result(shown, document, None)
+                    return _result(shown, document)
                 request.identity = secrets.token_urlsafe(9)  # the broker has used that number again
             version = shadows.visible(document.version, document.record.hidden_versions)
             if request.version not in (None, version):
@@ -177,23 +178,30 @@ class Actions:
                     self._contacts.doubt(address.thing, document)
                 if request.is_replay and stored.told is not None:
                     self._replayed.add(device)
-                return stored._replace(state=shown)
+                stored.state = shown
+                return stored
 
     async def _write_report(
         self, document: Document, request: Request, state: Json, is_doubted: bool
     ) -> _Stored | None:
         """Does what a node does for a report. None: another write came first."""
-        text = patches.dumps(state["reported"])
+        text, previous = patches.dumps(state["reported"]), shadows.view_of(document)
+        was_unfetched = records.is_unfetched(document)
         has_changed = document.patch("reported", patches.patch_of(text, "reported"), replace=False)
-        is_due, told = not is_doubted and records.hear(document, text), None
+        is_due = not is_doubted and records.hear(document, text)
+        stored = _result(state, document)
         if has_changed:
             document.record.receipts.append(document.receipt(request.identity, text))
-            told = self._notices.expect(document.device, request.identity, request.token)
-        if has_changed or is_due:
-            self._run.check_held()
-            if not await self._records.write(document, is_optional=not has_changed):
-                return None
-        return _result(state, document, told)
+        elif not is_due:
+            return stored
+        value = document.encoded()
+        if has_changed and len(value) <= KEPT_BYTES_MAX and not was_unfetched:
+            change = Change(previous, stored.view, stored.differing)
+            stored.told = self._notices.expect_value(value, request.token, change)
+        elif has_changed:
+            stored.told = self._notices.expect(document.device, request.identity, request.token)
+        self._run.check_held()
+        return stored if await self._records.write(document, value, is_optional=not has_changed) else None
 
     async def _write_update(
         self, document: Document, request: Request, state: Json, is_doubted: bool
@@ -213,16 +221,10 @@ class Actions:
         told = self._notices.expect(document.device, request.identity, request.token)
         if not (answer := await self._write(update, document.version)):
             return None
-        view, after = shadows.view_of_message(answer.current), answer.current
-        has_changed = answer.version != document.version
-        return _Stored(
-            state,
-            view.version,
-            patches.loads(after.delta),
-            after.unfetched,
-            lambda: view,
-            told if has_changed else None,
-        )
+        after = answer.current
+        stored = _Stored(state, shadows.view_of_message(after), patches.loads(after.delta), after.unfetched)
+        stored.told = told if answer.version != document.version else None
+        return stored
 
     def _permitted(self, request: Request, document: Document) -> tuple[Json, Json]:
         """The patches to store, and those that `accepted` names.
@@ -272,13 +274,8 @@ class Actions:
         return is_first
 
 
-def _result(state: Json, document: Document, told: asyncio.Future[None] | None) -> _Stored:
-    record = document.record
-    version, is_unfetched = (
-        shadows.visible(document.version, record.hidden_versions),
-        bool(record.marks and marks.unfetched(record)),
-    )
-    return _Stored(state, version, document.delta(), is_unfetched, partial(shadows.view_of, document), told)
+def _result(state: Json, document: Document) -> _Stored:
+    return _Stored(state, shadows.view_of(document), document.delta(), records.is_unfetched(document))
 
 
 def _advice(settings: Settings, address: Address) -> str:

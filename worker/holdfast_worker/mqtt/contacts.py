@@ -68,5 +68,5 @@ class Contacts:
                 age_ms = document.now_ms - document.record.created_ms
                 if age_ms < max((document.record.heard_ms, *(it.fetched_ms for it in document.record.marks))):
                     return  # it answers no later fetch
-                if not records.hear(document, "") or await self._records.write(document):
+                if not records.hear(document, "") or await self._records.write(document, document.encoded()):
                     return

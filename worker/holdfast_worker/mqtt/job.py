@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 from typing import Final
 
 from holdfast._admin.jobs import Jobs
@@ -31,12 +32,15 @@ them ask what they have missed.
 """
 REPORT_S: Final = 0.5
 WRITE_AGAIN_S: Final = 10.0
+GC_OBJECTS: Final = 20_000
+"""With Python's default, the objects of requests under way are searched for cycles again and again."""
 
 
 async def work(run: Run) -> None:
     """See run.py."""
     await run.client.devices.get_schema()  # fails unless the namespace can have devices
     await _check_home(run)
+    gc.set_threshold(max(GC_OBJECTS, gc.get_threshold()[0]))
     try:
         await _Bridge(run).serve()
     except* RetryError:

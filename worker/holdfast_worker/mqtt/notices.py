@@ -22,16 +22,17 @@ from typing import Final, NamedTuple
 
 from holdfast import Client, Event, EventKind, Watch
 from holdfast._shared import retry
-from holdfast._shared.documents import marks, patches
+from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import Document, receipt_id
 from holdfast._shared.documents.patches import Json
-from holdfast._shared.revised import ending_with
+from holdfast._shared.revised import REVISION_BYTES, ending_with
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_worker.mqtt import shadows
 from holdfast_worker.mqtt.connection import Connection
 from holdfast_worker.mqtt.fetches import Fetches
+from holdfast_worker.mqtt.records import is_unfetched
 from holdfast_worker.mqtt.revocations import Revocations
 from holdfast_worker.mqtt.shadows import View
 from holdfast_worker.mqtt.topics import Settings
@@ -45,11 +46,20 @@ POLL_S: Final = 0.02
 log = logging.getLogger(__name__)
 
 
+class Change(NamedTuple):
+    """What devices are told of one. differing: the delta."""
+
+    previous: View | None
+    current: View
+    differing: Json
+
+
 class _Request(NamedTuple):
     """One of a device. told: as from `Notices.expect`."""
 
     token: str | None
     told: asyncio.Future[None]
+    change: Change | None
 
 
 class Notices:
@@ -71,7 +81,7 @@ class Notices:
         self._revocations = revocations
         self._watch = self._open()
         self._has_gap = asyncio.Event()
-        self._requests: OrderedDict[tuple[str, int], _Request] = OrderedDict()
+        self._requests: OrderedDict[tuple[str, int | bytes], _Request] = OrderedDict()
         self._being_read: dict[str, object] = {}  # the latest read of each device, until an event follows it
         self._untold: dict[
             str, tuple[View | None, int]
@@ -103,8 +113,14 @@ class Notices:
         """As `expect`. version: of the document."""
         self._remember((device, -version), None)
 
-    def _remember(self, key: tuple[str, int], token: str | None) -> asyncio.Future[None]:
-        self._requests[key] = request = _Request(token, asyncio.get_running_loop().create_future())
+    def expect_value(self, value: bytes, token: str | None, change: Change) -> asyncio.Future[None]:
+        """As `expect`, for a write of this value, which then need not be decoded."""
+        return self._remember((change.current.device, value[:-REVISION_BYTES]), token, change)
+
+    def _remember(
+        self, key: tuple[str, int | bytes], token: str | None, change: Change | None = None
+    ) -> asyncio.Future[None]:
+        self._requests[key] = request = _Request(token, asyncio.get_running_loop().create_future(), change)
         self._requests.move_to_end(key)
         if len(self._requests) > REQUESTS_KEPT:
             self._requests.popitem(last=False)
@@ -134,9 +150,18 @@ class Notices:
     async def _tell(self, event: Event) -> asyncio.Future[bool] | None:
         """Returns the last message that it has published."""
         try:
-            device, before = event.key.decode(), None
+            device = event.key.decode()
         except UnicodeDecodeError:
             return None
+        request = self._requests.pop((device, (event.value or b"")[:-REVISION_BYTES]), None)
+        if request is None or request.change is None:
+            return await self._tell_other(device, event)
+        self._being_read.pop(device, None)
+        request.told.set_result(None)
+        return self._send(*request.change, request.token)
+
+    async def _tell_other(self, device: str, event: Event) -> asyncio.Future[bool] | None:
+        before = None
         if event.previous is not None:
             # The event does not have that revision. Any that is earlier than its own will do.
             before = Document(device, event.previous, event.revision - 1, 0)
@@ -165,9 +190,9 @@ class Notices:
         receipt = record.receipts[-1] if record.receipts else None
         is_fresh = receipt is not None and receipt.answer == after.key_revision + 1
         request = self._requests.pop((device, receipt.id), None) if receipt and is_fresh else None
-        current, is_told = shadows.view_of(after), before is not None and not _is_unfetched(before)
+        current, is_told = shadows.view_of(after), before is not None and not is_unfetched(before)
         previous = shadows.view_of(before) if before and is_told else None
-        if _is_unfetched(after):
+        if is_unfetched(after):
             if request is None:  # else the request sees to it
                 if len(self._untold) < REQUESTS_KEPT:
                     self._untold[device] = previous, current.version
@@ -177,8 +202,7 @@ class Notices:
         last = self._send(previous, current, after.delta(), request.token if request else None)
         if request is None:
             return self._send_change(shadows.view_of(before) if before else None, current)
-        if not request.told.done():
-            request.told.set_result(None)
+        request.told.set_result(None)
         return last
 
     def send_delta(self, view: View, differing: Json, token: str | None) -> None:
@@ -302,7 +326,3 @@ class Notices:
                 await asyncio.sleep(PAUSE_S)
             else:
                 return
-
-
-def _is_unfetched(document: Document) -> bool:
-    return bool(document.record.marks and marks.unfetched(document.record))

@@ -23,7 +23,7 @@ def _packet(first: int, body: bytes) -> bytes:
     while size > 0x7F:
         head.append(size & 0x7F | 0x80)
         size >>= 7
-    return b"%b%c%b" % (head, size, body)
+    return b"%b%c%b" % (bytes(head), size, body)
 
 
 def _text(text: str) -> bytes:

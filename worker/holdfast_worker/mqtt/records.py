@@ -44,11 +44,12 @@ class Records:
             now_ms = int(session._group_clocks.stamp_at(shard.group if shard else 0, elapsed_ms()))
         return Document(device, found.value or b"", found.revision, at_ms or now_ms, home)
 
-    async def write(self, document: Document, *, is_optional: bool = False) -> bool:
-        """False: another write came first. is_optional: a mirror or a full cluster may leave it out."""
-        swap = CompareAndSet(
-            revision=document.key_revision, value=document.encoded(), ends_with_revision=True
-        )
+    async def write(self, document: Document, value: bytes, *, is_optional: bool = False) -> bool:
+        """False: another write came first.
+
+        value: from `document.encoded`. is_optional: a mirror or a full cluster may leave it out.
+        """
+        swap = CompareAndSet(revision=document.key_revision, value=value, ends_with_revision=True)
         try:
             await self._client._write(
                 document.device, wire._kind(wire.TAG_CAS, swap.SerializeToString()), None
@@ -64,6 +65,10 @@ class Records:
 def is_sealed(document: Document) -> bool:
     """Whether it exists, and is no copy."""
     return document.key_revision > 0 and not document.has_leapt
+
+
+def is_unfetched(document: Document) -> bool:
+    return bool(document.record.marks and marks.unfetched(document.record))
 
 
 def hear(document: Document, report: str) -> bool:

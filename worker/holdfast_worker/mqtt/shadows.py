@@ -23,6 +23,7 @@ SECTIONS: Final = ("desired", "reported")
 TOO_LARGE: Final = "The payload exceeds the maximum size allowed"
 TOO_DEEP: Final = f"JSON contains too many levels of nesting; maximum is {patches.LEVELS_MAX - 2}"
 """A section is two levels down in its payload."""
+FORM_CHARS_MAX: Final = 4096
 _EMPTY: Final = ("", "{}")
 _TOKEN: Final = re.compile(rb'"clientToken"\s{0,8}:\s{0,8}"([ !#-\[\]-~]{1,64})"')
 
@@ -201,7 +202,17 @@ def _one_time(value: Any, seconds: int) -> str:
 
 @lru_cache(maxsize=4)  # most changes leave one section as it was
 def _metadata(text: str, times: tuple[int, ...]) -> str:
-    return _times(patches.loads(text), iter(times))
+    values = patches.loads(text)
+    if text.rfind("{") == 0 and "[" not in text and len(values) <= len(times) and len(text) <= FORM_CHARS_MAX:
+        return _form(tuple(values)) % times[: len(values)]
+    return _times(values, iter(times))
+
+
+@lru_cache(maxsize=256)  # the devices of a fleet have the same fields
+def _form(names: tuple[str, ...]) -> str:
+    """Of the metadata of a section without objects and arrays."""
+    parts = [encode_basestring(name).replace("%", "%%") + ':{"timestamp":%d}' for name in names]
+    return f"{{{','.join(parts)}}}"
 
 
 def snapshot(view: View, differing: Json | None = None) -> str:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from contextlib import asynccontextmanager, suppress
+from unittest.mock import Mock
 
 import pytest
 from holdfast_worker.destinations import Broker
-from holdfast_worker.mqtt import connection
+from holdfast_worker.mqtt import connection, packets
 from holdfast_worker.run import RetryError
 
 ACCEPTED = bytes.fromhex("20 06 00 00 03 21 0014")
@@ -90,3 +92,42 @@ def test_an_old_broker_is_told_from_a_wrong_password():
                 pass
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("step", [1, 1000, 100_000])
+def test_packets_may_arrive_in_any_pieces(step):
+    """One has a length of three bytes, and one is a duplicate with properties."""
+
+    async def scenario():
+        link, arrived = connection.Connection(Broker("127.0.0.1", 1), "bridge"), []
+        link._receive = arrived.append
+        data = packets.publish(1, "ä", bytes(20_000)) + bytes.fromhex("3a 09 0001 74 0102 02 0101 78")
+        for at in range(0, len(data), step):
+            link.data_received(data[at : at + step])
+        assert arrived == [
+            connection.Message("ä", bytes(20_000), 1),
+            connection.Message("t", b"x", 258, True),
+        ]
+
+    asyncio.run(scenario())
+
+
+def test_a_broker_that_is_silent_ends_the_connection():
+    """It does not answer pings."""
+
+    async def scenario():
+        async with opened() as (link, _):
+            link._keepalive_s = 0
+            with pytest.raises(RetryError, match="Keep alive timeout"):
+                await link.keep()
+
+    asyncio.run(scenario())
+
+
+def test_a_ca_without_key_usage_is_not_refused(monkeypatch):
+    """Mosquitto's manual makes such a one, and Python is strict from 3.13 on."""
+    strict = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    strict.verify_flags |= ssl.VERIFY_X509_STRICT
+    monkeypatch.setattr(ssl, "create_default_context", lambda **_: strict)
+    context = connection._context_of(Mock(tls=Mock(cert=None)))
+    assert (context.verify_flags & ssl.VERIFY_X509_STRICT, context.verify_mode) == (0, ssl.CERT_REQUIRED)

@@ -134,9 +134,9 @@ def test_a_frozen_worker_does_not_write_a_report_over_that_of_its_successor(monk
             await client.devices.update("d", reported={"a": 0})
             answers = iter((True, False))
 
-            async def late(records, document, write=Records.write, **options):
+            async def late(records, *given, write=Records.write, **options):
                 await client.devices.update("d", reported={"a": 2})
-                return await write(records, document, **options)
+                return await write(records, *given, **options)
 
             monkeypatch.setattr(Records, "write", late)
             with pytest.raises(ExceptionGroup) as raised:

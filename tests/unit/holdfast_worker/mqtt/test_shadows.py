@@ -70,3 +70,10 @@ def test_each_field_has_its_own_time():
         metadata = {"a": {"b": [{"timestamp": 1}], 'c"': {}}, "z": {"timestamp": 2}}
         assert json.loads(shadows.encoded(shadows.snapshot(view)))["metadata"] == {"desired": metadata}
         assert json.loads(shadows.encoded(shadows.delta(view, {"z": 1})))["metadata"] == {"z": metadata["z"]}
+
+
+def test_any_name_may_be_in_the_metadata():
+    """That of a section without objects is filled into a form."""
+    view = shadows.View("d", 1, {"reported": ('{"%d":1,"\\"":2}', (5, 6, 7))})
+    metadata = json.loads(shadows.encoded(shadows.snapshot(view)))["metadata"]
+    assert metadata == {"reported": {"%d": {"timestamp": 5}, '"': {"timestamp": 6}}}
