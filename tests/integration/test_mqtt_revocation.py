@@ -66,6 +66,12 @@ def said(cluster, line, status=0):
     return done.output
 
 
+def arrived(device, token):
+    """Sends a get. The broker acknowledges it after all that it had for the device, which is returned."""
+    device.send("get", {"clientToken": token})
+    return [device._arrived.get().payload for _ in range(device._arrived.qsize())]
+
+
 def test_a_revoked_device_is_neither_served_nor_heard_until_it_is_let_in_again(cluster, broker):
     """The broker delivers in order, so the answer to another device shows that the bridge has seen it all."""
     with Device(broker, "stolen") as stolen, Device(broker, "witness") as witness:
@@ -77,13 +83,13 @@ def test_a_revoked_device_is_neither_served_nor_heard_until_it_is_let_in_again(c
         cluster.run("device set witness psk=new -n fleet")
         witness.next("update/delta")
         witness.report("4", {"at": "home"})
+        assert not [payload for payload in arrived(stolen, "2") if b"psk" in payload]
 
         cluster.run("certs unrevoke --device stolen")
-        witness.report("5", {"at": "home"})
-        state = stolen.ask("get", {"clientToken": "6"})["state"]
+        eventually(lambda: any(b"again" in each for each in arrived(stolen, "again")), "it is served")
+        state = stolen.ask("get", {"clientToken": "5"})["state"]
 
         assert (state["desired"], state["reported"]) == ({"psk": "new"}, {"at": "home"})
-        assert "psk" not in str(stolen.unread)
 
 
 def test_a_name_without_a_document_is_revoked_with_a_warning(cluster):
