@@ -52,6 +52,19 @@ def test_no_mqtt_device_misses_a_change_when_broker_bridge_and_nodes_restart(tmp
     assert figures["devices"] == 50
 
 
+@pytest.mark.skipif(mosquitto.PROGRAM is None, reason=mosquitto.MISSING)
+@pytest.mark.timeout(900)
+def test_the_verdicts_of_rollouts_agree_with_what_firmware_of_many_kinds_runs(tmp_path):
+    """A seed of each purpose with the broker's log, and one without. The same command then skips them."""
+    words = [sys.executable, "-m", "holdfast_chaos", "zoo", "--first-seed", "35", "--seeds", "12"]
+    for _ in range(2):
+        ended = subprocess.run([*words, "--out", tmp_path], check=False, capture_output=True, text=True)
+
+        assert ended.returncode == 0, ended.stdout + ended.stderr
+        assert "12 of 12 seeds are valid" in ended.stdout
+    assert not ended.stderr
+
+
 def test_the_runbook_loses_nothing_before_the_time_that_it_names(tmp_path):
     """Both regions end equal, and no device misses a change."""
     if why := obstacle(with_tunnels=True):
