@@ -543,6 +543,8 @@ def test_a_rollout_keeps_its_undo_through_a_restore_and_a_change_of_home(node):
         key = b"v1/jobs/shop/wifi"
         node.put_job_keys({key: json.dumps(json.loads(node.job_keys()[key]) | {"home": 2})})
 
+        node.stub("Rollouts/Change", namespace="shop", name="wifi", action="ACTION_UNDO")
+        eventually(lambda: "password" not in settings_of_new_lamp(node), "the device has got the undo")
         assert node.run("rollout undo wifi -n shop")["state"] == "undone"
 
     assert "password" not in settings_of_new_lamp(node)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from holdfast._admin.methods import Admin, Method, Request, Response
 from holdfast._bulk.many import put_all
+from holdfast._process.elapsed import elapsed_ms
 from holdfast._session import unary
 from holdfast._session.session import Session
+from holdfast._shared.documents.home import Home, home_of
 from holdfast.client import Client
 from holdfast.shardmap import ShardMap
 from holdfast.types import Level
@@ -61,6 +63,15 @@ def map_of(client: Client) -> ShardMap:
 def clock_ms(client: Client) -> float:
     """The clock by which the client's leases end."""
     return client._backend.clock_ms()
+
+
+def home_and_time(client: Client, drawn: int, key: bytes) -> tuple[Home, int]:
+    """With which a node would read the key's document now. drawn: `Namespace.home`."""
+    if not isinstance(session := client._backend, Session):
+        return Home(0), cast("Any", session).now_ms
+    shard = session.map.locate(client.namespace, key)
+    now_ms = int(session._group_clocks.stamp_at(shard.group if shard else 0, elapsed_ms()))
+    return home_of(client.namespace, drawn, session.token.incarnation, True), now_ms
 
 
 def client_of(

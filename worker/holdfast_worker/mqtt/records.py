@@ -8,15 +8,12 @@ Invariant: it writes only documents that have the seal of their home. All others
 
 from __future__ import annotations
 
-from typing import Any, Final, cast
+from typing import Final
 
 from holdfast import Client, Level
-from holdfast._admin.clients import is_fake
-from holdfast._process.elapsed import elapsed_ms
-from holdfast._session.session import Session
+from holdfast._admin.clients import home_and_time
 from holdfast._shared.documents import marks
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.home import Home, home_of
 from holdfast._shared.documents.store import FULL
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason
@@ -31,17 +28,11 @@ class Records:
     def __init__(self, client: Client, home: int) -> None:
         """home: as `Job.home`."""
         self._client, self._drawn = client, home
-        self._session = None if is_fake(client) else cast("Session", client._backend)
 
     async def read(self, device: str, *, at_ms: int = 0) -> Document:
         """at_ms: the time of its changes, in place of the cluster's present time."""
         found = await self._client.get(key := device.encode(), level=Level.LINEARIZABLE)
-        if (session := self._session) is None:
-            home, now_ms = Home(0), cast("Any", self._client._backend).now_ms
-        else:
-            home = home_of(self._client.namespace, self._drawn, session.token.incarnation, True)
-            shard = session.map.locate(self._client.namespace, key)
-            now_ms = int(session._group_clocks.stamp_at(shard.group if shard else 0, elapsed_ms()))
+        home, now_ms = home_and_time(self._client, self._drawn, key)
         return Document(device, found.value or b"", found.revision, at_ms or now_ms, home)
 
     async def write(self, document: Document, value: bytes, *, is_optional: bool = False) -> bool:
