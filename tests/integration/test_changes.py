@@ -376,3 +376,17 @@ def test_a_reader_begins_while_the_first_shard_is_down(cluster):
                 client.changes.follow("c", lambda page: 1 / 0)
         finally:
             cluster.start()
+
+
+def test_a_wait_during_a_copy_does_not_vouch_for_a_key_with_a_deadline(cluster, consume):
+    """A job keeps the row of such a key. The shard has changed since the queue began."""
+    command(cluster, "namespace create early --shards 1")
+    command(cluster, "put k v --ttl 1h -n early")
+    consumer = consume("early", stores=True, copies=True)
+    consumer.put("other")
+    waiting = consumer.wait("k")
+    assert refusal(consumer.wait("k", timeout=1).result)[0] is Reason.DEADLINE
+
+    consumer.confirm(consumer.take())
+
+    assert refusal(waiting.result)[0] is Reason.UNKNOWN_CONSUMER

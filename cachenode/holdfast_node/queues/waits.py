@@ -57,6 +57,14 @@ class _Waiters:
                     look()
 
 
+def _revision_to_copy(shard: Shard, place: bytes) -> int:
+    """That of the key if a consumer waits only for its copy, and so may be newer than the key. Else 0."""
+    record, queues = shard.state.get(place), shard.state.queues.values()
+    waiting = [name for name, it in shard.state.verdicts(place, shard.state.revision).items() if it is None]
+    changes = [queue.change_of(place) for queue in queues if queue.consumer.name in waiting]
+    return record.revision if record and any(each is None or each.copied for each in changes) else 0
+
+
 class QueueWaits:
     """See the module docstring."""
 
@@ -168,7 +176,8 @@ class QueueWaits:
             return None not in verdicts or any(verdicts) or bool(shard.state.sealed)
 
         if not is_decided(shard):
-            request.revision = revision  # later attempts wait for the same write
+            # Later attempts wait for the same write.
+            request.revision = request.revision or _revision_to_copy(shard, place) or revision
             await self._until([shard], is_decided, until - self._context.now(), after_confirm=True)
         verdicts = shard.state.verdicts(place, revision)
         for name in before:

@@ -214,8 +214,11 @@ class ChangeQueue:
         is_copied = self.consumer.copies and present and not deadline_ms  # or the job may keep the row
         if lost.has(key, present if is_copied else 0):
             return True
+        may_be_loaded = not present or deadline_ms  # so it tells nothing of the last write
+        if not revision and may_be_loaded and (self.forgotten_revision or lost.is_incomplete):
+            return True
         if not (revision := revision or present):
-            return self.forgotten_revision > 0 or lost.is_incomplete
+            return False
         return revision <= self.forgotten_revision or (
             revision <= self.first_revision_at(key) and not is_copied
         )

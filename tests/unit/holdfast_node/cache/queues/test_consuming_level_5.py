@@ -232,4 +232,6 @@ def test_after_too_many_lost_writes_an_absent_key_needs_a_revision(state, monkey
     removed_at = apply(state, operation("delete", b"c", removes=True))[0].revision
 
     assert state.has_missed(JOB.name, b"b", 0)
+    apply(state, operation("put", b"b", value=b"loaded", cached=True, ttl_ms=9000))
+    assert state.has_missed(JOB.name, b"b", 0)
     assert not state.has_missed(JOB.name, b"c", removed_at)
