@@ -796,3 +796,18 @@ async def test_labels_do_not_change_the_version_that_a_device_sees(world):
         seen.append((found.version, found.version - found.hidden_versions))
 
     assert seen == [(1, 1), (2, 1), (3, 2), (4, 2)]
+
+
+@in_world
+async def test_the_undo_of_a_repair_that_never_arrived_names_the_device_that_still_hangs(world):
+    """The bad rollout was undone first, while the repair covered it."""
+    await world.update("d", reported={"level": "own"})
+    await world.start("bad", {"level": "bad"})
+    await world.work("bad", 1)
+    await send(world, reported=await fetch(world))
+    await world.work("bad")
+    await world.start("repair", {"level": "good"})
+    await world.work("repair", 1)
+    await ended(world, "bad", "undo")
+
+    assert dict((await ended(world, "repair", "undo")).counts) == {"kept": 1}

@@ -147,7 +147,12 @@ class Change:
         desired, later = self.restored(document, mark)
         reported, kept = document.values("reported"), []
         has_it = not mark.withdrawn and (mark.unchanged or mark.HasField("fetched_ms"))
-        restored = self._to_confirm(mark, held, desired) if has_it else []
+        # Or it may still run a value that was taken back while this one covered it.
+        has_other = not mark.withdrawn and any(
+            each.restored_ms and self.shared_path(marks.paths_of(each, Holder.LATER_ROLLOUT))
+            for each in document.record.marks[:]
+        )
+        restored = self._to_confirm(mark, held, desired) if has_it or has_other else []
         for field in marks.fields_of(mark):
             if field.holder != Holder.ROLLOUT:
                 kept.append(field)
@@ -162,8 +167,8 @@ class Change:
             ):
                 unconfirmed = Field(path, len(path), None, Holder.UNCONFIRMED)
                 kept += [] if unconfirmed in kept else [unconfirmed]
-        if restored:
-            mark.restored = patches.dumps(restored)
+        if has_it or restored:
+            mark.restored = patches.dumps(restored) if restored else ""
             mark.restored_ms = document.now_ms - document.record.created_ms
         document.patch("desired", desired, replace=True)
         for each, fields in [*later, (mark, kept)]:
