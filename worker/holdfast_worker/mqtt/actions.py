@@ -157,6 +157,7 @@ class Actions:
             state, shown = self._permitted(request, document)
             if receipt_id(request.identity) in [each.id for each in document.record.receipts[:]]:
                 if request.may_be_stored:
+                    self._replayed.add(device)  # it may have been stored again, after its successors
                     return _result(shown, document)
                 request.identity = secrets.token_urlsafe(9)  # the broker has used that number again
             version = shadows.visible(document.version, document.record.hidden_versions)
