@@ -428,3 +428,22 @@ def test_connections_are_shown_selected_and_forgotten_with_their_bridge(page, no
     check_accessibility(page)
     node.put(BRIDGE_KEY, RUN.pack(8), "fleet")
     expect(page.locator(".facts")).to_contain_text("unknown")
+
+
+def test_devices_that_keep_an_undone_value_are_named(page, node):
+    """The device hangs, so `undone` must not look like a success: on its page, and in the list."""
+    node.update("hung", reported={"gain": 1})
+    node.run("rollout start hangs gain=99 --device hung --deadline 2s -n fleet")
+    page.goto(node.url("rollouts?namespace=fleet&name=hangs"))
+    expect(page.get_by_role("img", name="pending 1")).to_be_visible()
+    node.call("Devices/Sync", namespace="fleet", device="hung")
+    expect(page.locator(".page-title .badge")).to_have_text("aborted")
+    node.call("Rollouts/Change", namespace="fleet", name="hangs", action="ACTION_UNDO")
+    expect(page.locator(".page-title .badge")).to_have_text(["undone", "1 kept"])
+    expect(page.get_by_text("1 device may still run a value that was taken back")).to_be_visible()
+    expect(row(page, "Devices", "hung")).to_contain_text("since the undo")
+    expect(page.locator(".legend .tone-bad")).to_have_text("Kept 1")
+    expect(page.get_by_text(re.compile("^Failed"))).to_have_count(0)
+    check_accessibility(page)
+    page.goto(node.url("rollouts"))
+    expect(row(page, "Rollouts", "hangs").locator(".badge")).to_have_text(["undone", "1 kept"])

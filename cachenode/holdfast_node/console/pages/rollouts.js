@@ -38,7 +38,7 @@ const COLUMNS = [
     sort: (row) => row.name,
   },
   { title: "Namespace", cell: (row) => html`<${Text} value=${row.namespace} />`, sort: (row) => row.namespace },
-  { title: "State", cell: (row) => html`<${State} state=${row.state} />`, sort: (row) => row.state },
+  { title: "State", cell: (row) => html`<${State} rollout=${row} />`, sort: (row) => row.state },
   { title: "Stage", numeric: true, cell: (row) => format.count(row.stage) },
   { title: "Devices", numeric: true, cell: (row) => format.count(figuresOf(row).devices) },
   { title: "Started", cell: (row) => html`<${Time} ms=${row.createdMs} />`, sort: (row) => Number(row.createdMs) },

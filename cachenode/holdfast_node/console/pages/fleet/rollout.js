@@ -46,6 +46,7 @@ const SERIES = [
   { label: "Failed", field: "failed", tone: "bad" },
 ];
 const ACTIVE_STATES = ["running", "paused", "standing", "aborting", "undoing"];
+const UNDO_STATES = ["undoing", "undone"];
 const STATE_TONES = {
   running: "info",
   standing: "ok",
@@ -61,12 +62,12 @@ const OUTCOME_TONES = {
   unchanged: "2",
   failed: "bad",
   refused: "7",
-  kept: "6",
   trying: "info",
-  reverting: "3",
+  reverting: "4",
   pending: "warn",
-  overridden: "4",
+  overridden: "6",
   undone: "5",
+  kept: "bad",
   left: "8",
   waiting: "neutral",
 };
@@ -87,7 +88,14 @@ const ACTIONS = [
   },
 ];
 
-export const State = ({ state }) => html`<${Badge} tone=${STATE_TONES[state]}><${Text} value=${state} /><//>`;
+const keptOf = (rollout) => format.number(rollout.counts?.kept);
+
+/** "Done" or "undone" alone would hide the devices that still run a value. */
+export function State({ rollout }) {
+  const kept = keptOf(rollout);
+  return html`<${Badge} tone=${STATE_TONES[rollout.state]}><${Text} value=${rollout.state} /><//>
+    ${kept > 0 && html` <${Badge} tone="bad">${format.count(kept)} kept<//>`}`;
+}
 
 export function Outcomes({ rollout, legend }) {
   const parts = Object.entries(OUTCOME_TONES)
@@ -136,6 +144,23 @@ export function figuresOf({ counts = {}, limit, total, plan, state }) {
   };
 }
 
+/** In place of the figures of the stages, which an undo sets to 0. */
+function UndoStats({ rollout }) {
+  const count = (outcome) => format.count(format.number(rollout.counts?.[outcome]));
+  return html`<${Stats}>
+    <${Stat} label="Undone" value=${count("undone")} hint="have their earlier values" />
+    <${Stat} label="Reverting" value=${count("reverting")} hint="have not reported them yet" />
+    <${Stat} label="Kept" value=${count("kept")} tone=${keptOf(rollout) > 0 && "bad"} hint="may still run the change" />
+  <//>`;
+}
+
+function Kept({ rollout }) {
+  const kept = keptOf(rollout);
+  const title = `${format.plural(kept, "device")} may still run a value that was taken back`;
+  const when = ACTIVE_STATES.includes(rollout.state) ? "" : "They were counted when the rollout ended. ";
+  return html`<${Notice} tone="bad" title=${title}>${when}The outcome "kept" below names those that are left.<//>`;
+}
+
 /** The steps of the line "Allowed" are the stages. */
 function Spread({ query }) {
   const { rollout } = query.data;
@@ -147,8 +172,8 @@ function Spread({ query }) {
   wasActive.current ||= isActive;
   const waiting = rollout.waitsFor && html`It waits for <${Message} value=${rollout.waitsFor} />.`;
   const stage = `${rollout.stage === 1 ? "canary, " : ""}up to ${format.plural(allowed, "device")}`;
-  return html`
-    ${rollout.problem && html`<${Notice} tone="warn" title="It makes no progress"><${Sentence} value=${rollout.problem} /><//>`}
+  const isUndo = UNDO_STATES.includes(rollout.state);
+  const stats = html`
     <${Stats}>
       ${
         rollout.state === "standing"
@@ -161,9 +186,13 @@ function Spread({ query }) {
       <${Stat} label="Failed" value=${format.count(failed)} tone=${failed > 0 && "bad"}
         hint="aborts above ${rollout.plan.maxFailuresPercent}%" />
     <//>
+  `;
+  return html`
+    ${rollout.problem && html`<${Notice} tone="warn" title="It makes no progress"><${Sentence} value=${rollout.problem} /><//>`}
+    ${isUndo ? html`<${UndoStats} rollout=${rollout} />` : stats}
     <${Card} title="Progress" description=${isActive ? waiting : "The outcomes when it ended."}>
       <${Outcomes} rollout=${rollout} />
-      ${wasActive.current && html`<${Chart} label="Devices over time" points=${points} series=${SERIES} />`}
+      ${wasActive.current && !isUndo && html`<${Chart} label="Devices over time" points=${points} series=${SERIES} />`}
     <//>
   `;
 }
@@ -213,7 +242,7 @@ function Surveyed({ rollout: { namespace, name, state }, outcomes, patienceMs })
   <//>`;
 }
 
-/** A survey examines the whole fleet. So it runs on request, and by itself only once the rollout has aborted. */
+/** A survey examines the whole fleet. So it runs on request, and by itself only if devices need attention. */
 function Devices({ rollout }) {
   const [chosen, setChosen] = useState("");
   const others = Object.keys(OUTCOME_TONES).filter((each) => each !== "failed" && each !== "refused");
@@ -221,7 +250,8 @@ function Devices({ rollout }) {
     { value: "", label: "Choose an outcome" },
     ...[FAILURES, ...others].map((value) => ({ value, label: value.replace(" ", " or ") })),
   ];
-  const shown = chosen || (rollout.reason ? FAILURES : "");
+  const hasFailures = rollout.reason && !UNDO_STATES.includes(rollout.state);
+  const shown = chosen || (hasFailures && FAILURES) || (keptOf(rollout) > 0 ? "kept" : "");
   const select = html`<${Select} label="Outcome" hideLabel value=${shown} options=${options} onChange=${setChosen} />`;
   return html`<${Card} title="Devices" description=${shown && "By their present outcome."} actions=${select} flush>
     ${
@@ -237,8 +267,9 @@ export function Rollout({ namespace, name }) {
   const query = useCall("Rollouts/Get", { namespace, name }, { everyMs: ROLLOUT_MS });
   const rollout = query.data?.rollout;
   const undo = html`<${Command} words=${commandFor("rollout undo", name, namespace)} />`;
-  const canUndo = !["undoing", "undone"].includes(rollout?.state);
+  const canUndo = !UNDO_STATES.includes(rollout?.state);
   const content = () => html`
+    ${keptOf(rollout) > 0 && html`<${Kept} rollout=${rollout} />`}
     ${
       rollout.reason &&
       html`<${Notice} tone="bad" title="It has aborted by itself"><div class="stack tight">
@@ -259,7 +290,7 @@ export function Rollout({ namespace, name }) {
     }
   `;
   return html`<${Page} title=${html`<${Text} value=${name} />`} parent=${{ label: "Rollouts", href: href("rollouts") }}
-    badge=${rollout && html`<${State} state=${rollout.state} />`}
+    badge=${rollout && html`<${State} rollout=${rollout} />`}
     description=${rollout && html`Rollout in <${Text} value=${namespace} />, started <${Time} ms=${rollout.createdMs} />`}
     actions=${rollout && html`<${Steering} rollout=${rollout} onChanged=${query.refresh} />`}>
     <${Loaded} query=${query}>${content}<//>

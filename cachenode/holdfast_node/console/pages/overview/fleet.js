@@ -105,11 +105,11 @@ function Fleet({ fleet: { namespace, total, differing, silent, versions } }) {
 }
 
 function Rollout({ rollout }) {
-  const { namespace, name, state, stage, problem, createdMs } = rollout;
+  const { namespace, name, stage, problem, createdMs } = rollout;
   return html`<li class="stack tight">
     <div class="row">
       <a href=${href("rollouts", { namespace, name })}><${Text} value=${name} /></a>
-      <${State} state=${state} />
+      <${State} rollout=${rollout} />
       <span class="aside muted">${stage && `Stage ${stage} · `}started <${Time} ms=${createdMs} /></span>
     </div>
     <${Outcomes} rollout=${rollout} />
