@@ -78,7 +78,7 @@ class Import:
         self._remarks: Counter[str] = Counter()
         self._first_places: dict[str, str] = {}
         self._counts: Counter[str] = Counter()
-        self._kept: list[str] = []
+        self._names: dict[str, list[str]] = {"kept": [], "created": []}
         self._is_online = True
         self._rules = ""
         self._deletions = effects.Deletions()
@@ -128,22 +128,19 @@ class Import:
                 for count, entry in enumerate(sources, 1):
                     try:
                         if isinstance(entry, Mistake):
-                            mistakes.append(f"{sources.place}: {entry.text}")
+                            mistakes.append((sources.place, entry.text))
                         else:
                             staging.add(entry, sources.place)
                     except RowError as problem:
-                        mistakes.append(f"{sources.place}: {problem}")
+                        mistakes.append((sources.place, str(problem)))
                     if len(mistakes) == MISTAKES_MAX:
                         break
                     progress.show(count)
         except KeyboardInterrupt:
             raise InterruptedCommandError("interrupted: nothing was imported") from None
         if mistakes:
-            lines = mistakes[:SHOWN]
-            if (more := len(mistakes) - SHOWN) > 0:
-                lines.append(f"and {'at least ' * (len(mistakes) == MISTAKES_MAX)}{more} more")
-            text = "\n".join([*lines, "Nothing was imported"])
-            raise CommandError(text, EXIT_REFUSED, invalid("file", mistakes[0]))
+            text = "\n".join([*_mistake_lines(mistakes), "Nothing was imported"])
+            raise CommandError(text, EXIT_REFUSED, invalid("file", ": ".join(mistakes[0])))
         if staging.forms["Azure twin"] == _AZURE_LIST_DEFAULT:
             self._remark(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you say --top -1")
 
@@ -227,8 +224,8 @@ class Import:
     async def _store(self, client: Client, request: pb.DevicesImportRequest) -> None:
         outcome = await (self._merge_one if self._merge else self._import_one)(client, request)
         self._counts[outcome] += 1
-        if outcome == "kept" and len(self._kept) < SHOWN:
-            self._kept.append(request.device)
+        if outcome in self._names and len(self._names[outcome]) <= SHOWN:
+            self._names[outcome].append(request.device)
 
     async def _import_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
         request.overwrite, request.dry_run = self._overwrite, self._dry_run
@@ -333,14 +330,33 @@ class Import:
             note(f"read {read_text}. An import would give: {done}. Nothing was written")
         else:
             note(f"read {read_text}: {done}, in {seconds:.1f} s")
-        if self._kept:
-            names = ", ".join(map(shown, self._kept[:3])) + ", ..." * (len(self._kept) > 3)
+        if self._names["created"] and (self._merge or self._overwrite):  # its name may be mistyped
+            note(f"  created, because no device has the name: {_some(self._names['created'], SHOWN)}")
+        if self._names["kept"]:
+            names = _some(self._names["kept"], 3)
             note(
                 f"  kept, because they exist with other values: {names}. --merge sets the fields of the file;"
                 " --overwrite also deletes the others"
             )
         for text, count in self._remarks.items():
             note(f"  {text} ({f'{count} times, first ' * (count > 1)}in {self._first_places[text]})")
+
+
+def _some(names: list[str], count: int) -> str:
+    return ", ".join(map(shown, names[:count])) + ", ..." * (len(names) > count)
+
+
+def _mistake_lines(mistakes: list[tuple[str, str]]) -> list[str]:
+    """mistakes: place and text. Each text is told once, so that a wrong column hides no other mistake."""
+    places: dict[str, list[str]] = {}
+    for place, text in mistakes:
+        places.setdefault(text, []).append(place)
+    least, lines, more = "at least " * (len(mistakes) == MISTAKES_MAX), [], len(mistakes)
+    for text, (first, *others) in islice(places.items(), SHOWN):
+        again = f" (and in {least}{count_text(len(others), 'more place')})" if others else ""
+        lines.append(f"{first}: {text}{again}")
+        more -= 1 + len(others)
+    return lines + [f"and {least}{more} more"] * (more > 0)
 
 
 def _preview(request: pb.DevicesImportRequest) -> list[object]:

@@ -124,3 +124,24 @@ def test_an_overwrite_without_the_right_to_read_says_that_it_cannot_count(consol
 def test_merge_and_overwrite_exclude_each_other(console):
     """Neither wins in silence."""
     assert load(console, "device,desired/a\np-1,1\n", "--merge", "--overwrite").exit_code == 2
+
+
+@pytest.mark.parametrize("option", ["--merge", "--overwrite"])
+def test_a_change_of_devices_names_those_that_it_creates(console, option):
+    """A mistyped name makes a new device, and the real one never gets its value."""
+    text = "device,desired/a\np-1,1\nP-2,1\n"
+
+    for options in (["--dry-run"], []):
+        done = console.run("device", "import", "-", option, *options, stdin=text)
+        assert 'created, because no device has the name: "P-2"\n' in done.stderr
+
+
+def test_a_mistake_of_many_rows_is_told_once(console):
+    """So that it does not hide the other mistakes."""
+    rows = "".join(f"p-{number},1.10,1\n" for number in range(20))
+
+    done = console.run("device", "import", "-", stdin=f"device,desired/a,desired/b\n{rows}q,1,#VALUE!\n")
+
+    assert (done.exit_code, done.stderr.count("1.10 would become 1.1")) == (3, 1)
+    assert "(and in 19 more places)" in done.stderr
+    assert "line 22" in done.stderr
