@@ -104,7 +104,8 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
     if left := sum(each.outcome in ("kept", "reverting") for each in kept):
         raise CommandError(
             f"{count_text(left, 'device')} may still run the values of rollout {name}. One that is offline is"
-            f" restored when it returns: see `holdfast rollout status {name} --devices kept -n {namespace}`"
+            f" restored when it returns: see `holdfast rollout status {name} --devices kept -n {namespace}`."
+            " MQTT tells devices of no deletion: where a field had no earlier value, set one"
         )
 
 
