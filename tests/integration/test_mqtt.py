@@ -412,12 +412,47 @@ def test_a_frozen_bridge_does_not_overwrite_its_successor(cluster, broker, devic
         gate.report("1", {"step": 1})
         cluster.worker.pause()
         gate.send("update", {"state": {"reported": {"step": 2}}})
-        cluster.start_worker(2)
+        successor = cluster.start_worker(2)
         assert gate.report("3", {"step": 3})["version"] == 3
         cluster.worker.resume()
         eventually(lambda: "its lease has ended" in cluster.worker.log_tail(), "the first worker gives up")
         cluster.worker.stop()
+        cluster.worker = successor
         assert ((found := gate.ask("get"))["state"]["reported"], found["version"]) == ({"step": 3}, 3)
+
+
+def test_two_takeovers_in_a_row_miss_no_change(cluster, broker, devices):
+    """Each holder is killed amid reports, so its successor gets stored ones again, and new ones."""
+    with Device(broker, "pump") as pump:
+        for step in range(1, 401):
+            report = {"state": {"reported": {"step": step, f"at{step}": 1}}, "clientToken": str(step)}
+            pump.paho.publish(pump.topic + "update", json.dumps(report), 1)
+        for number, step in ((3, 5), (4, 100)):
+            pump.next("update/accepted", where=lambda body, step=step: int(body.get("clientToken", 0)) > step)
+            cluster.worker.kill()
+            devices.update("pump", {f"after{number}": 1})
+            cluster.worker = cluster.start_worker(number)
+
+        pump.next("update/accepted", where=lambda body: body.get("clientToken") == "400")
+        assert pump.next("update/delta", where=lambda body: body["state"] == {"after3": 1, "after4": 1})
+        assert devices.get("pump").reported == {"step": 400} | {f"at{step}": 1 for step in range(1, 401)}
+
+
+def test_an_answer_that_the_broker_refuses_ends_nothing(tmp_path):
+    """Mosquitto does not announce this limit. A new connection would get the same request, without end."""
+
+    async def publish():
+        link = Connection(Broker(HOST, broker.port), "bridge")
+        await link.open(["answers"], "hints", link.acknowledge)
+        try:
+            async with asyncio.timeout(WITHIN_S):
+                return [await link.publish("answers", bytes(size)) for size in (2000, 10)]
+        finally:
+            link.close()
+
+    config = "listener {port} {host}\nallow_anonymous true\nmessage_size_limit 1000\n"
+    with Mosquitto(tmp_path, config) as broker:
+        assert asyncio.run(publish()) == [False, True]
 
 
 def test_a_bridge_serves_no_other_namespace_of_its_name(cluster, broker, devices):

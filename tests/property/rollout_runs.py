@@ -25,7 +25,7 @@ from holdfast._shared.documents.home import Home
 from holdfast._shared.job_keys import LEASES, STATES
 from holdfast._shared.jobs.records import Job
 from holdfast._shared.protocol import wire
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
 from holdfast_node.rollouts.methods import Methods
 from holdfast_node.rollouts.records import Records
@@ -43,6 +43,7 @@ class Keys:
 
     has_queues, searches_at_shards = True, False
     elapsed_ms = age_ms = 0
+    is_full = False
     home = Home(0)
 
     def __init__(self, written=None, store=None, delay=None):
@@ -59,6 +60,8 @@ class Keys:
     async def ask(self, operation):
         is_swap = operation.HasField("compare_and_set")
         await asyncio.sleep(self.delay() if self.delay and is_swap else 0)
+        if is_swap and self.is_full:
+            raise error(Reason.OUT_OF_SPACE, "no room")
         result = self.store.apply(operation, self.now_ms)
         if result.HasField("error"):
             raise wire.failure(result.error, result.revision)

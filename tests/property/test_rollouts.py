@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import json
 import random
 import subprocess
@@ -15,14 +14,13 @@ import pytest
 from holdfast import ConditionFailedError, InvalidError
 from holdfast._shared.documents import marks, methods, patches
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.store import SCHEMA_KEY
 from holdfast.v1 import cache_pb2, devices_pb2, rollouts_pb2
 from holdfast_node.rollouts.change import Change
 
-from tests import counted_time
 from tests.planted.rollout_bugs import ROLLOUT_BUGS
 from tests.property import rollout_runs
 from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
+from tests.property.rollout_steps import ALL, OSLO, answer, ended, fleet, forget, in_world, set_schema, spread
 
 FINDINGS = {
     "rollout-canary-starts-again": "more devices than the canary had a bad value",
@@ -35,57 +33,11 @@ FINDINGS = {
     "rollout-abort-leaves-offline": "an offline device would get the value after the abort",
     "rollout-pending-answers": "more devices than the canary had a bad value",
 }
-ALL = {"canary_percent": 100}
-OSLO = {"standing": True, "selection": {"labels": {"site": "oslo"}}, **ALL}
-
-
-def in_world(test):
-    """Runs a test with a new World as its first argument."""
-
-    @functools.wraps(test)
-    def run(*, world, **parameters):
-        counted_time.run(test(world=world, **parameters))
-
-    return run
 
 
 @pytest.fixture
 def world():
     return World()
-
-
-async def fleet(world, count, online=None, react=lambda settings: settings):
-    """Devices d00, d01 ... online: their numbers. Default: all."""
-    for number in range(count):
-        await world.update(f"d{number:02}", desired={"level": number})
-    numbers = range(count) if online is None else online
-    world.devices = [asyncio.create_task(world.live(f"d{number:02}", react)) for number in numbers]
-    await asyncio.sleep(1)
-
-
-async def set_schema(world, schema):
-    await world.keys.ask(cache_pb2.Operation(key=SCHEMA_KEY, put={"value": json.dumps(schema).encode()}))
-
-
-async def ended(world, name, action):
-    await world.change(name, action)
-    return await world.work(name)
-
-
-async def forget(world, field):
-    """Devices delete the field from their reports, when they have got the undo."""
-    await asyncio.sleep(5)
-    for name in list(world.history):
-        await world.sync(name, {field: None})
-
-
-async def spread(world, name, desired, **plan):
-    """Gives all devices the change, and aborts it after they have fetched it."""
-    await world.start(name, desired, **ALL, **plan)
-    await world.work(name, 1)
-    for device in list(world.history):
-        await world.sync(device)
-    await ended(world, name, "abort")
 
 
 @in_world
@@ -135,12 +87,6 @@ async def test_stages_grow_after_the_soak_time_and_keep_the_rate(world):
     found = await world.work("it")
 
     assert (found.state, found.stage, dict(found.counts)) == ("done", 4, {"succeeded": 30})
-
-
-async def answer(world, names, **report):
-    for name in names:
-        await world.sync(name)
-        await world.sync(name, report)
 
 
 @in_world
@@ -281,7 +227,7 @@ async def test_a_report_of_the_value_counts_as_a_fetch(world):
 @pytest.mark.parametrize("action", ["abort", "undo"])
 @in_world
 async def test_a_device_that_never_reported_the_value_has_a_delta_once_it_is_taken_back(world, action):
-    """Its old report equals desired again. The delta stays until it syncs or reports that field."""
+    """Its old report equals desired again. The delta stays until a sync or a report confirms that field."""
 
     async def deltas():
         found = await methods.UNARY["List"](world.keys, devices_pb2.DevicesListRequest(differs=True))
@@ -296,7 +242,8 @@ async def test_a_device_that_never_reported_the_value_has_a_delta_once_it_is_tak
     assert await deltas() == dict.fromkeys(("reports", "syncs"), '{"net":{"mtu":1}}')
 
     await world.update("reports", reported={"net": {"mtu": 1}})
-    await world.sync("syncs")
+    point = (await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="syncs"))).point
+    await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="syncs", since=point))
 
     assert await deltas() == {}
 
@@ -630,184 +577,3 @@ async def test_a_document_remembers_a_limited_number_of_rollouts(world):
 
     assert len(Document("d00", *await world.keys.read(b"d00"), 0).record.marks) == marks.MARKS_MAX
     assert world.desired() == {"d00": {"level": number - 1}}
-
-
-# ---- devices that get only deltas, as over MQTT ----
-
-
-async def fetch(world, name="d"):
-    """Returns its delta."""
-    request = devices_pb2.DevicesGetRequest(device=name, fetch=True)
-    return json.loads((await methods.get(world.keys, request)).document.delta)
-
-
-async def send(world, name="d", **fields):
-    fields = {key: json.dumps(it) if type(it) is dict else it for key, it in fields.items()}
-    return await methods.update(world.keys, devices_pb2.DevicesUpdateRequest(device=name, **fields))
-
-
-async def obey(world, name="d"):
-    while True:
-        await send(world, name, reported=await fetch(world, name))
-        await asyncio.sleep(1)
-
-
-@in_world
-async def test_an_undo_restores_what_devices_reported_and_names_those_that_keep_the_value(world):
-    """One hangs, one has never reported the field, and one is offline throughout."""
-    for name in ("obeys", "hangs", "off"):
-        await world.update(name, reported={"interval": 600})
-    await world.update("unknown", reported={"other": 1})
-    world.devices = [asyncio.create_task(obey(world, name)) for name in ("obeys", "unknown")]
-    await world.start("it", {"interval": 1}, **ALL)
-    await world.work("it", 3)
-    await fetch(world, "hangs")
-    await world.change("it", "undo")
-
-    early = await world.work("it", DEADLINE_S / 2)
-    late = await world.work("it")
-
-    assert (early.state, dict(early.counts)) == ("undoing", {"undone": 2, "reverting": 2})
-    assert (late.state, list(await world.outcomes("it", "kept"))) == ("undone", ["hangs", "unknown"])
-    restored = {"interval": 600}
-    assert world.desired() == {"obeys": restored, "hangs": restored, "off": {}, "unknown": {}}
-    await send(world, "hangs", reported=await fetch(world, "hangs"))
-    assert list(await world.outcomes("it", "kept")) == ["unknown"]
-
-
-@pytest.mark.parametrize("order", [("one", "two"), ("two", "one")])
-@pytest.mark.parametrize("clears", [False, True])
-@in_world
-async def test_undos_in_any_order_end_at_the_first_report(world, order, clears):
-    """Also if the device clears `desired` after each change."""
-    await world.update("d", reported={"level": "own"})
-    for name in ("one", "two"):
-        await world.start(name, {"level": name})
-        await world.work(name, 1)
-        await send(
-            world, reported=await fetch(world), desired={"level": None} if clears else "", from_device=True
-        )
-        assert dict((await world.work(name)).counts) == {"succeeded": 1}
-    world.devices = [asyncio.create_task(obey(world))]
-
-    for name in order:
-        assert dict((await ended(world, name, "undo")).counts).keys() <= {"undone", "overridden"}
-
-    assert world.desired() == {"d": {"level": "own"}}
-
-
-@in_world
-async def test_an_undo_brings_back_no_value_that_another_undo_has_failed_to_remove(world):
-    """The device still reports it."""
-    await world.update("d", reported={"other": 1})
-    world.devices = [asyncio.create_task(obey(world))]
-    for name in ("one", "two"):
-        await world.start(name, {"level": name})
-        await world.work(name)
-        assert dict((await ended(world, name, "undo")).counts) == {"kept": 1}
-
-    assert world.desired() == {"d": {}}
-
-
-@in_world
-async def test_a_device_that_clears_a_value_before_it_has_fetched_it_has_acknowledged_nothing(world):
-    """Some firmware clears `desired` at each start."""
-    await world.update("d", reported={"level": 1})
-    await world.start("it", {"level": 9})
-    await world.work("it", 1)
-
-    await send(world, desired={}, replace_paths=["desired"], from_device=True)
-
-    assert list(await world.outcomes("it", "overridden")) == ["d"]
-
-
-@in_world
-async def test_a_deleted_value_that_a_device_still_reports_is_no_success(world):
-    """It is no failure either, as the device is alive."""
-    await world.update("d", desired={"level": 1}, reported={"level": 1})
-    world.devices = [asyncio.create_task(obey(world))]
-    await world.start("it", {"level": None})
-
-    found = await world.work("it")
-
-    assert (found.state, dict(found.counts)) == ("done", {"kept": 1})
-
-
-@in_world
-async def test_a_device_that_leaves_a_group_gets_its_own_value_until_it_joins_another(world):
-    """That value is no exception. One that does not report it is named."""
-    await world.start("oslo", {"tz": "oslo"}, **OSLO)
-    await world.start("rome", {"tz": "rome"}, **OSLO | {"selection": {"labels": {"site": "rome"}}})
-    await world.update("d", reported={"tz": "own"})
-    device = asyncio.create_task(obey(world))
-    world.devices = [asyncio.create_task(world.work(name)) for name in ("oslo", "rome")]
-    for site in ("oslo", "none", "oslo", "rome", "oslo", "none", "rome"):
-        await world.update("d", labels={"site": site})
-        await asyncio.sleep(10)
-        assert world.desired() == {"d": {"tz": site.replace("none", "own")}}
-
-    device.cancel()
-    await world.update("d", labels={"site": "none"})
-    await asyncio.sleep(2 * DEADLINE_S)
-    assert list(await world.outcomes("rome", "kept")) == ["d"]
-
-
-@pytest.mark.parametrize(("unheard", "state"), [(False, "done"), (True, "aborted")])
-@in_world
-async def test_a_last_will_is_no_sign_of_life(world, unheard, state):
-    """It is stored all the same."""
-    await world.update("d", reported={"ssid": "old"})
-    await world.start("it", {"ssid": "typo"}, heard_again=True)
-    await world.work("it", 1)
-    await send(world, reported=await fetch(world))
-    await asyncio.sleep(2 * SOAK_S)
-
-    assert (await send(world, reported={"connected": False}, unheard=unheard)).changes.reported
-
-    assert (await world.work("it")).state == state
-
-
-@in_world
-async def test_no_stage_grows_while_a_device_that_has_fetched_the_change_is_not_judged(world):
-    """Devices keep arriving, so some device is trying for a long time."""
-    await fleet(world, 40, online=())
-    await world.start("it", {"level": "new"}, canary_devices=20)
-    await world.work("it", 1)
-    canary = sorted(world.ever(level="new"))
-    await answer(world, canary[:10], level="new")
-    world.devices = [asyncio.create_task(world.work("it"))]
-
-    for name in canary[10:]:
-        await answer(world, [name], level="new")
-        await asyncio.sleep(SOAK_S - 1)
-
-    assert len(world.ever(level="new")) == 20
-    await asyncio.sleep(2 * SOAK_S)
-    assert len(world.ever(level="new")) == 40
-
-
-@in_world
-async def test_labels_do_not_change_the_version_that_a_device_sees(world):
-    """Unless the same write changes a section that it sees."""
-    seen = []
-    for sections in ("reported",), ("labels",), ("labels", "desired"), ("labels",):
-        patches_ = {name: {"n": str(len(seen))} for name in sections}
-        found = (await send(world, with_documents=True, **patches_)).current
-        seen.append((found.version, found.version - found.hidden_versions))
-
-    assert seen == [(1, 1), (2, 1), (3, 2), (4, 2)]
-
-
-@in_world
-async def test_the_undo_of_a_repair_that_never_arrived_names_the_device_that_still_hangs(world):
-    """The bad rollout was undone first, while the repair covered it."""
-    await world.update("d", reported={"level": "own"})
-    await world.start("bad", {"level": "bad"})
-    await world.work("bad", 1)
-    await send(world, reported=await fetch(world))
-    await world.work("bad")
-    await world.start("repair", {"level": "good"})
-    await world.work("repair", 1)
-    await ended(world, "bad", "undo")
-
-    assert dict((await ended(world, "repair", "undo")).counts) == {"kept": 1}

@@ -34,7 +34,7 @@ def laid_over(values: Json, given: dict[Path, Any]) -> Json:
     """A copy with these values. None deletes a field."""
     result = patches.merged({}, values)
     for path, value in given.items():
-        _assign(result, path, value)
+        marks.assign(result, path, value)
     return result
 
 
@@ -54,10 +54,10 @@ def without(document: Document, mark: Mark, fallbacks: dict[Path, Any]) -> Remai
         lifted.append((layer, {path: patches.at(desired, path) for path in marks.paths_of(layer)}))
         for field in marks.fields_of(layer):
             if field.holder == Holder.ROLLOUT:
-                _restore(desired, field)
+                marks.restore(desired, field)
     for field in marks.fields_of(mark):
         if field.holder == Holder.ROLLOUT and field.predecessor is None and field.path in fallbacks:
-            _assign(desired, field.path, fallbacks[field.path])
+            marks.assign(desired, field.path, fallbacks[field.path])
     later = []
     for layer, given in reversed(lifted[:-1]):
         fields = marks.fields_of(layer)
@@ -79,28 +79,3 @@ def takes_default(document: Document, field: Field) -> bool:
 def _later(document: Document, mark: Mark) -> list[Mark]:
     every = document.record.marks[:]
     return every[every.index(mark) + 1 :]
-
-
-def _assign(values: Json, path: Path, value: Any) -> None:
-    """Sets a field, and makes the objects above it. None deletes it, and makes none."""
-    for name in path[:-1]:
-        if type(values.get(name)) is not dict:
-            if value is None:
-                return
-            values[name] = {}
-        values = values[name]
-    if value is None:
-        values.pop(path[-1], None)
-    else:
-        values[path[-1]] = value
-
-
-def _restore(values: Json, field: Field) -> None:
-    """Also removes the objects that were made for the field, unless they have others now."""
-    path = field.path
-    while len(path) > field.depth:
-        _assign(values, path, None)
-        path = path[:-1]
-        if patches.at(values, path) != {}:
-            return
-    _assign(values, path, field.predecessor)

@@ -47,6 +47,9 @@ HEADER_BYTES: Final = 16
 NUMBER_MAX: Final = 0xFFFF
 _OLD_VERSION: Final = (1, 0x84)
 """The refusal of MQTT 5, by MQTT 3 and by itself."""
+_NOT_AUTHORIZED: Final = 0x87
+_OF_THE_MESSAGE: Final = (0x80, 0x83, 0x90, 0x95, 0x99)
+"""Refusals that a new connection would get again, so one device could stop all. 0x95: too large."""
 _CLOSED_AT_ONCE: Final = (
     "has closed the connection at once: check mqtt:// or mqtts://, tls_cert, and that it speaks MQTT 5"
 )
@@ -261,7 +264,7 @@ class Connection(asyncio.Protocol):
     def publish(self, topic: str, payload: bytes) -> asyncio.Future[bool]:
         """Sends with QoS 1, in the order of the calls.
 
-        The result is done when the broker has the message. False: nobody has subscribed to it.
+        The result is done when the broker has the message. False: nobody gets it.
         """
         taken: asyncio.Future[bool] = self._loop.create_future()
         if (size := len(topic.encode()) + len(payload) + HEADER_BYTES) > self._bytes_max:
@@ -293,12 +296,15 @@ class Connection(asyncio.Protocol):
     def _on_taken(self, number: int, code: int) -> None:
         topic, size, _, taken = self._sent.pop(number)
         self._backlog_bytes -= size
-        if code >= packets.FAILURE:
-            cause = _name(packets.PUBACK, code)
-            self._fail(f"refuses a message to {topic[:200]}: {cause}. Check the rights of the bridge's user")
+        cause = _name(packets.PUBACK, code) if code >= packets.FAILURE else ""
+        if cause and code not in _OF_THE_MESSAGE:
+            advice = ". Check the rights of the bridge's user" * (code == _NOT_AUTHORIZED)
+            self._fail(f"refuses a message to {topic[:200]}: {cause}{advice}")
             return
+        if cause:
+            log.warning("mqtt.refused topic=%r bytes=%d cause=%r", topic[:200], size, cause)
         if taken is not None and not taken.cancelled():
-            taken.set_result(code != packets.NO_SUBSCRIBERS)
+            taken.set_result(not cause and code != packets.NO_SUBSCRIBERS)
         self._send()
 
     def _next_number(self) -> int:

@@ -281,7 +281,9 @@ class Notices:
             else:
                 is_subscribed = True
             if is_subscribed and not fetches.must_wait(document) and not self._is_revoked(device):
-                return await self._read(device, fetch=True)
+                fetched = await self._read(device, fetch=True)
+                if fetched is None or not fetched.unfetched:  # else it is a mirror, or full
+                    return fetched
             fetches.hold(device)
             return None
         finally:

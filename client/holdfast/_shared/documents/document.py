@@ -80,7 +80,7 @@ class Document:
         has_leapt: its version follows from its age, so each read gives a higher one until it is written.
     """
 
-    must_be_stored = has_leapt = _is_copy = _has_changed = _is_hidden = False
+    must_be_stored = has_leapt = _is_copy = _has_changed = _is_hidden = _is_withheld = False
 
     def __init__(
         self, device: str, value: bytes, key_revision: int, now_ms: int, home: Home | None = None
@@ -222,6 +222,16 @@ class Document:
         """The highest revision of these sections, as they were read."""
         return self._revisions[names[0]] if len(names) == 1 else max(map(self._revisions.__getitem__, names))
 
+    def withhold_unfetched(self) -> None:
+        """Makes it what the device may be sent: a rollout's value goes out only once its deadline is stored.
+
+        It must not be written afterwards. Its points fit no other state, so the device later gets everything.
+        """
+        if self.record.marks and marks.unfetched(self.record):
+            self.section("desired").patch(marks.fetched_values(self.record), self.now_ms, replace=True)
+            self._completed(self._stored["desired"])
+            self._is_withheld = True
+
     def delta(self) -> patches.Json:
         try:
             return marks.delta(self.record)
@@ -259,6 +269,8 @@ class Document:
     def _tag(self, name: str, revision: int) -> str:
         """Makes the points of other sections, devices and homes fail, and those of deleted documents."""
         origin = f"{self.key_revision and self._created_ms} {name} {self.device}"
+        if self._is_withheld and name == "desired":
+            origin += " withheld"
         until = self.record.unsealed_until
         if self.version and self._home and self.key_revision and (not until or revision > until):
             origin = f"{self._home.number}/{origin}"
@@ -271,7 +283,7 @@ class Document:
 
     def _revision_at(self, name: str, since: str, point: str) -> int:
         """The revision of a point; -1 if it is not one of this section. point: the present one."""
-        if not (found := _POINT.fullmatch(since)):
+        if self._is_withheld or not (found := _POINT.fullmatch(since)):
             return -1
         revision = int(found[1], 16)
         tag = self._tag(name, revision) if self.record.unsealed_until else point.partition(".")[2]

@@ -158,6 +158,31 @@ def _lose(marks: list[Mark], paths: Collection[Path]) -> bool:
     return has_changed
 
 
+def assign(values: Json, path: Path, value: Any) -> None:
+    """Sets a field, and makes the objects above it. None deletes it, and makes none."""
+    for name in path[:-1]:
+        if type(values.get(name)) is not dict:
+            if value is None:
+                return
+            values[name] = {}
+        values = values[name]
+    if value is None:
+        values.pop(path[-1], None)
+    else:
+        values[path[-1]] = value
+
+
+def restore(values: Json, field: Field) -> None:
+    """Also removes the objects that were made for the field, unless they have others now."""
+    path = field.path
+    while len(path) > field.depth:
+        assign(values, path, None)
+        path = path[:-1]
+        if patches.at(values, path) != {}:
+            return
+    assign(values, path, field.predecessor)
+
+
 # ---- the device's contacts ----
 
 
@@ -184,6 +209,16 @@ def unfetched(record: DeviceRecord) -> list[Mark]:
     return [each for each in marks if not (each.withdrawn or each.unchanged or each.HasField("fetched_ms"))]
 
 
+def fetched_values(record: DeviceRecord) -> Json:
+    """`desired` without the rollouts that wait for the device to fetch its settings."""
+    desired = _values(record.desired)
+    for mark in reversed(unfetched(record)):
+        for field in fields_of(mark):
+            if field.holder == Holder.ROLLOUT:
+                restore(desired, field)
+    return desired
+
+
 def note_fetch(document: Marked) -> bool:
     """Records that the device gets its settings. Returns whether that requires a write."""
     waiting = unfetched(document.record)
@@ -192,10 +227,10 @@ def note_fetch(document: Marked) -> bool:
     return bool(waiting)
 
 
-def note_contact(document: Marked, *, is_sync: bool, reported: str = "") -> bool:
+def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_current: bool = False) -> bool:
     """Records a sync, or a report that has been applied. Returns whether that requires a write.
 
-    reported: the patch of that report.
+    reported: the patch of that report. is_current: the device says that it has applied all of `desired`.
     """
     record, must_write = document.record, False
     age_ms = document.now_ms - record.created_ms
@@ -206,7 +241,7 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "") -> bool
         if mark.HasField("fetched_ms") and (not mark.answered or age_ms < mark.fetched_ms + mark.listen_ms):
             mark.answered = must_write = True
         elif mark.withdrawn and mark.fields:
-            must_write |= _confirm(mark, None if is_sync else json.loads(reported or "{}"))
+            must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"))
     return (is_sync and note_fetch(document)) or must_write
 
 

@@ -66,7 +66,7 @@ async def _look(store: Store, device: str, *, is_fetch: bool) -> Document:
     while True:
         document = await read_document(store, device)
         if store.age_ms:
-            return document
+            break
         has_fetched = is_fetch and document.record.marks and marks.note_fetch(document)
         if not has_fetched and not document.has_leapt:
             return document
@@ -76,7 +76,11 @@ async def _look(store: Store, device: str, *, is_fetch: bool) -> Document:
         except HoldfastError as problem:
             if problem.reason not in FULL:
                 raise
-            return document
+            document = await read_document(store, device)
+            break
+    if is_fetch:
+        document.withhold_unfetched()
+    return document
 
 
 def _check_revision(document: Document, names: list[str], expected: int | None) -> None:
@@ -168,7 +172,8 @@ async def _write(
         except HoldfastError as problem:
             if must_write or problem.reason not in FULL:
                 raise
-            return document, before, b"", None  # a full cluster still sends devices their settings
+            # A full cluster still sends devices their settings.
+            return await read_or_begin(store, request.device), before, b"", None
 
 
 def _hear(document: Document, request: Any) -> bool:
@@ -177,7 +182,10 @@ def _hear(document: Document, request: Any) -> bool:
     if not is_sync and request.unheard:
         return False
     if document.record.marks:
-        return document.hear() | marks.note_contact(document, is_sync=is_sync, reported=request.reported)
+        is_current = is_sync and request.since == document.point("desired")
+        return document.hear() | marks.note_contact(
+            document, is_sync=is_sync, reported=request.reported, is_current=is_current
+        )
     return document.hear()
 
 
@@ -254,6 +262,7 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
             # as there is no room. Without a time, it syncs without the report.
             problem.retry_after_ms = 0
         raise
+    document.withhold_unfetched()
     return pb.DevicesSyncResponse(request_id=request.request_id, **document.changes("desired", since))
 
 

@@ -1,0 +1,248 @@
+"""Verdicts follow what a device runs, also if it gets only deltas, as over MQTT, or loses answers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from holdfast._shared.documents import methods
+from holdfast.v1 import devices_pb2
+
+from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
+from tests.property.rollout_steps import ALL, OSLO, answer, ended, fleet, in_world
+
+
+@pytest.fixture
+def world():
+    return World()
+
+
+async def fetch(world, name="d"):
+    """Returns its delta."""
+    request = devices_pb2.DevicesGetRequest(device=name, fetch=True)
+    return json.loads((await methods.get(world.keys, request)).document.delta)
+
+
+async def send(world, name="d", **fields):
+    fields = {key: json.dumps(it) if type(it) is dict else it for key, it in fields.items()}
+    return await methods.update(world.keys, devices_pb2.DevicesUpdateRequest(device=name, **fields))
+
+
+async def obey(world, name="d"):
+    while True:
+        await send(world, name, reported=await fetch(world, name))
+        await asyncio.sleep(1)
+
+
+@in_world
+async def test_an_undo_restores_what_devices_reported_and_names_those_that_keep_the_value(world):
+    """One hangs, one has never reported the field, and one is offline throughout."""
+    for name in ("obeys", "hangs", "off"):
+        await world.update(name, reported={"interval": 600})
+    await world.update("unknown", reported={"other": 1})
+    world.devices = [asyncio.create_task(obey(world, name)) for name in ("obeys", "unknown")]
+    await world.start("it", {"interval": 1}, **ALL)
+    await world.work("it", 3)
+    await fetch(world, "hangs")
+    await world.change("it", "undo")
+
+    early = await world.work("it", DEADLINE_S / 2)
+    late = await world.work("it")
+
+    assert (early.state, dict(early.counts)) == ("undoing", {"undone": 2, "reverting": 2})
+    assert (late.state, list(await world.outcomes("it", "kept"))) == ("undone", ["hangs", "unknown"])
+    restored = {"interval": 600}
+    assert world.desired() == {"obeys": restored, "hangs": restored, "off": {}, "unknown": {}}
+    await send(world, "hangs", reported=await fetch(world, "hangs"))
+    assert list(await world.outcomes("it", "kept")) == ["unknown"]
+
+
+@pytest.mark.parametrize("order", [("one", "two"), ("two", "one")])
+@pytest.mark.parametrize("clears", [False, True])
+@in_world
+async def test_undos_in_any_order_end_at_the_first_report(world, order, clears):
+    """Also if the device clears `desired` after each change."""
+    await world.update("d", reported={"level": "own"})
+    for name in ("one", "two"):
+        await world.start(name, {"level": name})
+        await world.work(name, 1)
+        await send(
+            world, reported=await fetch(world), desired={"level": None} if clears else "", from_device=True
+        )
+        assert dict((await world.work(name)).counts) == {"succeeded": 1}
+    world.devices = [asyncio.create_task(obey(world))]
+
+    for name in order:
+        assert dict((await ended(world, name, "undo")).counts).keys() <= {"undone", "overridden"}
+
+    assert world.desired() == {"d": {"level": "own"}}
+
+
+@in_world
+async def test_an_undo_brings_back_no_value_that_another_undo_has_failed_to_remove(world):
+    """The device still reports it."""
+    await world.update("d", reported={"other": 1})
+    world.devices = [asyncio.create_task(obey(world))]
+    for name in ("one", "two"):
+        await world.start(name, {"level": name})
+        await world.work(name)
+        assert dict((await ended(world, name, "undo")).counts) == {"kept": 1}
+
+    assert world.desired() == {"d": {}}
+
+
+@in_world
+async def test_a_device_that_clears_a_value_before_it_has_fetched_it_has_acknowledged_nothing(world):
+    """Some firmware clears `desired` at each start."""
+    await world.update("d", reported={"level": 1})
+    await world.start("it", {"level": 9})
+    await world.work("it", 1)
+
+    await send(world, desired={}, replace_paths=["desired"], from_device=True)
+
+    assert list(await world.outcomes("it", "overridden")) == ["d"]
+
+
+@in_world
+async def test_a_deleted_value_that_a_device_still_reports_is_no_success(world):
+    """It is no failure either, as the device is alive."""
+    await world.update("d", desired={"level": 1}, reported={"level": 1})
+    world.devices = [asyncio.create_task(obey(world))]
+    await world.start("it", {"level": None})
+
+    found = await world.work("it")
+
+    assert (found.state, dict(found.counts)) == ("done", {"kept": 1})
+
+
+@in_world
+async def test_a_device_that_leaves_a_group_gets_its_own_value_until_it_joins_another(world):
+    """That value is no exception. One that does not report it is named."""
+    await world.start("oslo", {"tz": "oslo"}, **OSLO)
+    await world.start("rome", {"tz": "rome"}, **OSLO | {"selection": {"labels": {"site": "rome"}}})
+    await world.update("d", reported={"tz": "own"})
+    device = asyncio.create_task(obey(world))
+    world.devices = [asyncio.create_task(world.work(name)) for name in ("oslo", "rome")]
+    for site in ("oslo", "none", "oslo", "rome", "oslo", "none", "rome"):
+        await world.update("d", labels={"site": site})
+        await asyncio.sleep(10)
+        assert world.desired() == {"d": {"tz": site.replace("none", "own")}}
+
+    device.cancel()
+    await world.update("d", labels={"site": "none"})
+    await asyncio.sleep(2 * DEADLINE_S)
+    assert list(await world.outcomes("rome", "kept")) == ["d"]
+
+
+@pytest.mark.parametrize(("unheard", "state"), [(False, "done"), (True, "aborted")])
+@in_world
+async def test_a_last_will_is_no_sign_of_life(world, unheard, state):
+    """It is stored all the same."""
+    await world.update("d", reported={"ssid": "old"})
+    await world.start("it", {"ssid": "typo"}, heard_again=True)
+    await world.work("it", 1)
+    await send(world, reported=await fetch(world))
+    await asyncio.sleep(2 * SOAK_S)
+
+    assert (await send(world, reported={"connected": False}, unheard=unheard)).changes.reported
+
+    assert (await world.work("it")).state == state
+
+
+@in_world
+async def test_no_stage_grows_while_a_device_that_has_fetched_the_change_is_not_judged(world):
+    """Devices keep arriving, so some device is trying for a long time."""
+    await fleet(world, 40, online=())
+    await world.start("it", {"level": "new"}, canary_devices=20)
+    await world.work("it", 1)
+    canary = sorted(world.ever(level="new"))
+    await answer(world, canary[:10], level="new")
+    world.devices = [asyncio.create_task(world.work("it"))]
+
+    for name in canary[10:]:
+        await answer(world, [name], level="new")
+        await asyncio.sleep(SOAK_S - 1)
+
+    assert len(world.ever(level="new")) == 20
+    await asyncio.sleep(2 * SOAK_S)
+    assert len(world.ever(level="new")) == 40
+
+
+@in_world
+async def test_labels_do_not_change_the_version_that_a_device_sees(world):
+    """Unless the same write changes a section that it sees."""
+    seen = []
+    for sections in ("reported",), ("labels",), ("labels", "desired"), ("labels",):
+        patches_ = {name: {"n": str(len(seen))} for name in sections}
+        found = (await send(world, with_documents=True, **patches_)).current
+        seen.append((found.version, found.version - found.hidden_versions))
+
+    assert seen == [(1, 1), (2, 1), (3, 2), (4, 2)]
+
+
+@in_world
+async def test_the_undo_of_a_repair_that_never_arrived_names_the_device_that_still_hangs(world):
+    """The bad rollout was undone first, while the repair covered it."""
+    await world.update("d", reported={"level": "own"})
+    await world.start("bad", {"level": "bad"})
+    await world.work("bad", 1)
+    await send(world, reported=await fetch(world))
+    await world.work("bad")
+    await world.start("repair", {"level": "good"})
+    await world.work("repair", 1)
+    await ended(world, "bad", "undo")
+
+    assert dict((await ended(world, "repair", "undo")).counts) == {"kept": 1}
+
+
+async def sync(world, **fields):
+    return await methods.sync(world.keys, devices_pb2.DevicesSyncRequest(device="d", **fields))
+
+
+@in_world
+async def test_a_sync_confirms_an_undo_only_with_a_point_from_after_it(world):
+    """The answer that carries the undo may be lost."""
+    await world.update("d", desired={"level": 1}, reported={"level": 1})
+    await world.start("it", {"level": 2}, **ALL)
+    await world.work("it", 1)
+    before = (await sync(world)).point
+    await world.change("it", "undo")
+    await world.work("it", 2)
+
+    after = (await sync(world, since=before)).point
+    assert [*await world.outcomes("it", "reverting")] == ["d"]
+
+    await sync(world, since=after)
+    assert [*await world.outcomes("it", "undone")] == ["d"]
+
+
+@pytest.mark.parametrize("cause", ["mirror", "full"])
+@pytest.mark.parametrize("way", ["sync", "watch", "get"])
+@in_world
+async def test_a_device_gets_its_earlier_values_while_its_fetch_cannot_be_stored(world, cause, way):
+    """It would run a value without a deadline, and count as offline."""
+
+    async def ask(since=""):
+        if way == "get":
+            found = await methods.get(world.keys, devices_pb2.DevicesGetRequest(device="d", fetch=True))
+            return json.loads(found.document.desired.json), ""
+        watch = devices_pb2.DevicesWatchRequest(device="d", since=since)
+        answer = await (sync(world, since=since) if way == "sync" else methods.missed(world.keys, watch))
+        return json.loads(answer.patch or "null"), answer.point
+
+    await world.update("d", desired={"level": 1, "other": 0})
+    _, point = await ask()
+    await world.start("it", {"level": 2, "wifi": {"ssid": "new"}}, **ALL)
+    await world.work("it", 1)
+    await world.update("d", desired={"other": 5})
+    world.keys.age_ms, world.keys.is_full = int(cause == "mirror"), cause == "full"
+
+    values, point = await ask(point)
+    assert values == {"level": 1, "other": 5}
+    assert way == "get" or await ask(point) == (None, point)
+    assert [*await world.outcomes("it", "pending")] == ["d"]
+
+    world.keys.age_ms, world.keys.is_full = 0, False
+    assert (await ask(point))[0] == {"level": 2, "wifi": {"ssid": "new"}, "other": 5}
+    assert [*await world.outcomes("it", "trying")] == ["d"]
