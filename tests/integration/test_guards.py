@@ -545,6 +545,8 @@ def test_a_rollout_keeps_its_undo_through_a_restore_and_a_change_of_home(node):
 
         node.stub("Rollouts/Change", namespace="shop", name="wifi", action="ACTION_UNDO")
         eventually(lambda: "password" not in settings_of_new_lamp(node), "the device has got the undo")
+        with node.client("shop") as client:
+            client.devices.sync("lamp", since=client.devices.sync("lamp").point)
         assert node.run("rollout undo wifi -n shop")["state"] == "undone"
 
     assert "password" not in settings_of_new_lamp(node)

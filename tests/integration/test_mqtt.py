@@ -217,6 +217,17 @@ def test_a_report_that_changes_nothing_still_gets_the_delta(broker, devices):
     assert devices.get("quiet").heard_ms
 
 
+def test_a_device_that_only_subscribes_gets_the_delta_that_it_has_missed(broker, devices):
+    """It may be an undo. The witness shows that the change was published before the device came."""
+    with Device(broker, "early") as witness:
+        devices.update("late", {"a": 1})
+        for value in (1, 2):
+            devices.update("early", {"a": value})
+            witness.next("update/delta")
+    with Device(broker, "late") as late:
+        assert late.next("update/delta")["state"] == {"a": 1}
+
+
 def test_a_rollout_starts_the_deadline_only_of_devices_that_got_its_change(cluster, broker, devices):
     """By a delta, or by a `get` after it was off."""
     devices.update("wave-off", reported={"a": 0})

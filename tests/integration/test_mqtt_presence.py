@@ -28,6 +28,10 @@ def test_a_device_shows_as_connected_only_while_the_bridge_knows_it(broker, clus
         assert lamp.ask("get")["version"] == version
         until("connection/rejected=false")
         assert lamp.unread == []
+        devices.delete("lamp")
+        lamp.next("delete/accepted")
+        lamp.report("again", {"on": 1})
+        until("connection/state=connected")
     until("connection/state=disconnected")
     with Device(broker, "lamp"):
         until("connection/state=connected")

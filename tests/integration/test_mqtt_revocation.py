@@ -86,6 +86,7 @@ def test_a_revoked_device_is_neither_served_nor_heard_until_it_is_let_in_again(c
         assert not [payload for payload in arrived(stolen, "2") if b"psk" in payload]
 
         cluster.run("certs unrevoke --device stolen")
+        assert stolen.next("update/delta")["state"] == {"psk": "new"}
         eventually(lambda: any(b"again" in each for each in arrived(stolen, "again")), "it is served")
         state = stolen.ask("get", {"clientToken": "5"})["state"]
 

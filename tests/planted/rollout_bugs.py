@@ -49,7 +49,7 @@ _IN_ANY_RUN = (
         "An undo deletes the field instead of restoring its predecessor.",
         _DESIGN,
         "A rollout over a field that devices have is undone.",
-        (Edit(_LAYERS, "_assign(values, path, field.predecessor)", "_assign(values, field.path, None)"),),
+        (Edit(_MARKS, "assign(values, path, field.predecessor)", "assign(values, field.path, None)"),),
     ),
     Bug(
         "rollout-hand-takes-nothing",

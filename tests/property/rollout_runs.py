@@ -117,8 +117,14 @@ class World:
 
     async def live(self, device, react=lambda settings: settings, every_s=2.0):
         """A device that is online. react: gives its report; None: it falls silent."""
-        while (report := react(await self.sync(device))) is not None:
-            await self.sync(device, report)
+        while True:
+            answer = await methods.sync(self.keys, devices_pb2.DevicesSyncRequest(device=device))
+            if (report := react(json.loads(answer.patch))) is None:
+                return
+            request = devices_pb2.DevicesSyncRequest(
+                device=device, reported=json.dumps(report), since=answer.point
+            )
+            await methods.sync(self.keys, request)
             await asyncio.sleep(every_s)
 
     async def call(self, method, name, **fields):

@@ -246,3 +246,90 @@ async def test_a_device_gets_its_earlier_values_while_its_fetch_cannot_be_stored
     world.keys.age_ms, world.keys.is_full = 0, False
     assert (await ask(point))[0] == {"level": 2, "wifi": {"ssid": "new"}, "other": 5}
     assert [*await world.outcomes("it", "trying")] == ["d"]
+
+
+async def hung(world):
+    """A device has fetched rate=0, and its report from before stands."""
+    await world.update("d", desired={"rate": 10}, reported={"rate": 10})
+    await world.start("bad", {"rate": 0}, **ALL)
+    await world.work("bad", 1)
+    await fetch(world)
+    assert (await world.work("bad")).state == "aborted"
+
+
+@pytest.mark.parametrize(("reports", "state"), [(True, "done"), (False, "aborted")])
+@in_world
+async def test_a_rollout_back_to_the_reported_value_is_sent_and_judged(world, reports, state):
+    """The device may run the bad value. A report of another field says nothing about that."""
+    await hung(world)
+    await world.start("fix", {"rate": 10}, **ALL)
+    await world.work("fix", 1)
+    await send(world, reported={"battery": 1})
+    assert [*await world.outcomes("fix", "pending")] == ["d"]
+
+    assert await fetch(world) == {"rate": 10}
+    await send(world, reported={"rate": 10} if reports else {"battery": 2})
+
+    assert (await world.work("fix")).state == state
+
+
+@in_world
+async def test_a_value_by_hand_that_equals_an_old_report_is_sent_and_awaited(world):
+    """An undo does not pass over the device either."""
+    await hung(world)
+    await world.update("d", desired={"rate": 10})
+    assert await fetch(world) == {"rate": 10}
+    assert dict((await ended(world, "bad", "undo")).counts) == {"kept": 1}
+
+    await send(world, reported={"rate": 10})
+
+    assert (await fetch(world), [*await world.outcomes("bad", "overridden")]) == ({}, ["d"])
+
+
+@pytest.mark.parametrize(("has_run_it", "counts"), [(False, {"failed": 1}), (True, {"overridden": 1})])
+@in_world
+async def test_a_device_that_answers_with_a_value_of_its_own_has_failed(world, has_run_it, counts):
+    """One that has run the value may change it later, as when somebody turns its knob."""
+    await world.update("d", desired={"rate": 10}, reported={"rate": 10})
+    await world.start("it", {"rate": 0}, **ALL)
+    await world.work("it", 1)
+    delta = await fetch(world)
+    if has_run_it:
+        await send(world, reported=delta)
+    await send(world, desired={"rate": 10}, reported={"rate": 10}, from_device=True)
+
+    assert dict((await world.work("it")).counts) == counts
+
+
+@pytest.mark.parametrize("reported", [{"gpu": 256}, {"other": 1}])
+@in_world
+async def test_a_heartbeat_does_not_confirm_a_deletion(world, reported):
+    """The device has limited the value, or never reports it."""
+    await world.update("d", desired={"gpu": 448}, reported=reported)
+    await asyncio.sleep(1)
+    await world.start("it", {"gpu": None}, **ALL)
+    await world.work("it", 1)
+    await fetch(world)
+    await send(world, reported={"other": 2})
+    assert dict((await world.work("it")).counts) == {"kept": 1}
+
+    await world.start("again", {"gpu": None}, **ALL)
+    assert dict((await world.work("again")).counts) == {"kept": 1}
+
+    await send(world, reported={"gpu": None})
+    assert [*await world.outcomes("again", "unchanged")] == ["d"]
+
+
+@in_world
+async def test_devices_whose_documents_are_deleted_stay_in_the_count(world):
+    """They may still run the value, so their rollout is not done for lack of devices."""
+    await world.update("d", desired={"rate": 10})
+    await world.start("it", {"rate": 0}, **ALL)
+    await world.work("it", 1)
+    await fetch(world)
+    await methods.delete(world.keys, devices_pb2.DevicesDeleteRequest(device="d"))
+
+    found = await world.work("it", 10 * DEADLINE_S)
+
+    assert (found.state, dict(found.counts)) == ("running", {"deleted": 1})
+    assert dict((await ended(world, "it", "undo")).counts) == {"deleted": 1}

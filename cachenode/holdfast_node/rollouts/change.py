@@ -37,12 +37,14 @@ class Draft(NamedTuple):
         fields: empty if it gets none.
         again: those that have their values already, which the device does not report.
         is_unchanged: the device has nothing to do, so its answer would prove nothing.
+        doubted: those about which its stored report says nothing.
     """
 
     desired: Json
     fields: list[Field]
     again: list[Path]
     is_unchanged: bool
+    doubted: list[Path]
 
 
 def mark_id(job_id: str) -> int:
@@ -73,7 +75,8 @@ class Change:
         return bool(self._rules or self.plan.standing or document.record.marks or size > SMALL_CHARS)
 
     def draft(self, document: Document) -> Draft:
-        before, reported = document.values("desired"), document.values("reported")
+        before, untried = document.values("desired"), marks.unreported(document.record)
+        stated, reported = document.values("reported"), marks.trusted_report(document.record, untried)
         fields = [layers.field_over(before, path) for path in self.values]
         if self.plan.standing:
             fields = [each for each in fields if layers.takes_default(document, each)]
@@ -86,8 +89,11 @@ class Change:
         if self._rules and len(same) < len(given):
             schema.check(self._rules, desired)
         lacking = [path for path in given if not self._is_reported(reported, path)]
-        deletes = any(value is None and path not in same for path, value in given.items())
-        return Draft(desired, fields, [path for path in lacking if path in same], not (lacking or deletes))
+        deleted = [path for path, value in given.items() if value is None and path not in same]
+        doubted = [path for path in lacking if self._is_reported(stated, path)]
+        doubted += [path for path in deleted if patches.at(stated, path) is None]
+        again = [path for path in lacking if path in same]
+        return Draft(desired, fields, again, not (lacking or deleted), doubted)
 
     def give(self, document: Document, draft: Draft, step: int) -> None:
         plan, earlier = self.plan, marks.find(document, self.id)
@@ -98,7 +104,7 @@ class Change:
         mark.listen_ms = (2 * plan.deadline_ms + plan.soak_ms) * plan.heard_again
         given = {each.path for each in draft.fields}
         exceptions = [each for each in marks.fields_of(earlier) if each.path not in given] if earlier else []
-        marks.store_fields(mark, exceptions + draft.fields)
+        marks.store_fields(mark, [*exceptions, *draft.fields, *map(marks.doubt, draft.doubted)])
         if fallbacks := self._fallbacks(document, draft.fields):
             mark.fallbacks = patches.dumps([*fallbacks.items()])
         document.patch("desired", draft.desired, replace=True, again=draft.again)
@@ -165,7 +171,7 @@ class Change:
             if (value is None and not is_shown) or (
                 value is not None and _is_reported(reported, path, value)
             ):
-                unconfirmed = Field(path, len(path), None, Holder.UNCONFIRMED)
+                unconfirmed = marks.doubt(path)
                 kept += [] if unconfirmed in kept else [unconfirmed]
         if has_it or restored:
             mark.restored = patches.dumps(restored) if restored else ""
@@ -193,28 +199,49 @@ class Change:
     def judge(self, document: Document, mark: Mark) -> Verdict:
         """For a device that was given the change."""
         held = layers.held_paths(document, mark)
+        if not mark.withdrawn and (refused := marks.paths_of(mark, Holder.DEVICE)):
+            return Verdict(Outcome.FAILED, f"it has set {patches.where(refused[0])} to a value of its own")
         if not held:
             return self._reverting(document, mark) or _lost(mark)
         if mark.unchanged:
-            return Verdict(Outcome.UNCHANGED)
+            return self._undeleted(document, held) or Verdict(Outcome.UNCHANGED)
         if not mark.HasField("fetched_ms"):
             return Verdict(Outcome.PENDING)
-        reported, fetched_ms = document.values("reported"), document.record.created_ms + mark.fetched_ms
+        return self._tried(document, mark, held)
+
+    def _tried(self, document: Document, mark: Mark, held: list[Path]) -> Verdict:
+        """For a device that has fetched these fields."""
+        reported = marks.trusted_report(document.record)
+        fetched_ms = document.record.created_ms + mark.fetched_ms
+        is_due = document.now_ms >= fetched_ms + self.plan.deadline_ms
         wrong = [path for path in held if not self._is_reported(reported, path)]
         agreed_ms = 0 if wrong else self._reported_since(document, held)
         if not wrong and (mark.answered or agreed_ms >= fetched_ms):
             verdict = self._soaking(document, max(agreed_ms, fetched_ms))
-            return (verdict.outcome is Outcome.SUCCEEDED and self._undeleted(mark, held, reported)) or verdict
-        if document.now_ms < fetched_ms + self.plan.deadline_ms:
+            if verdict.outcome is not Outcome.SUCCEEDED:
+                return verdict
+            if not is_due and set(held) & set(marks.paths_of(mark, Holder.UNCONFIRMED)):
+                return Verdict(Outcome.TRYING)
+            return self._undeleted(document, held) or verdict
+        if not is_due:
             return Verdict(Outcome.TRYING)
         return _failure(reported, wrong if mark.answered else [])
 
-    def _undeleted(self, mark: Mark, held: list[Path], reported: Json) -> Verdict | None:
-        """If the device still reports a value that the rollout has deleted."""
-        for path, depth, predecessor, _ in marks.fields_of(mark):
-            is_deleted = path in held and self.values[path] is None and depth == len(path)
-            if is_deleted and predecessor is not None and _is_reported(reported, path, predecessor):
-                return Verdict(Outcome.KEPT, _report_text(reported, path))
+    def _undeleted(self, document: Document, held: list[Path]) -> Verdict | None:
+        """If the device's report of a field is older than its deletion, by this rollout or an earlier one."""
+        if not (deleted := [path for path in held if self.values[path] is None]):
+            return None
+        if unsure := [path for path in marks.unconfirmed(document.record) if path in deleted]:
+            return Verdict(Outcome.KEPT, f"it has not confirmed the deletion of {patches.where(unsure[0])}")
+        reported, stamps = document.values("reported"), document.section("reported").stamps()
+        for mark in document.record.marks[:]:
+            for path, depth, predecessor, _ in marks.fields_of(mark) if mark.HasField("fetched_ms") else ():
+                actual = patches.at(reported, path)
+                if path in deleted and depth == len(path) and None not in (predecessor, actual):
+                    times_ms = [it.time_ms for at, it in stamps.items() if at[:depth] == path]
+                    is_old = max(times_ms, default=0) < document.record.created_ms + mark.given_ms
+                    if is_old or patches.agrees(predecessor, actual):
+                        return Verdict(Outcome.KEPT, _report_text(reported, path))
         return None
 
     def _reverting(self, document: Document, mark: Mark) -> Verdict | None:
@@ -238,9 +265,19 @@ class Change:
                 detail = f"{_report_text(reported, path)}, and no earlier value can be restored: set one"
             else:
                 continue
-            is_due = document.now_ms >= document.record.created_ms + mark.restored_ms + self.plan.deadline_ms
-            return Verdict(Outcome.KEPT if is_due else Outcome.REVERTING, detail)
+            return self._unrestored(document, mark, detail)
+        doubted = marks.unconfirmed(document.record) if mark.restored_ms else []
+        for path in (*marks.paths_of(mark, Holder.HAND), *marks.paths_of(mark, Holder.LATER_ROLLOUT)):
+            is_set_again = patches.is_identical(patches.at(desired, path), self.values.get(path))
+            if not is_set_again and any(marks.overlap(path, each) for each in doubted):
+                return self._unrestored(
+                    document, mark, f"it has not reported the value that {patches.where(path)} has now"
+                )
         return None
+
+    def _unrestored(self, document: Document, mark: Mark, detail: str) -> Verdict:
+        is_due = document.now_ms >= document.record.created_ms + mark.restored_ms + self.plan.deadline_ms
+        return Verdict(Outcome.KEPT if is_due else Outcome.REVERTING, detail)
 
     def _soaking(self, document: Document, since_ms: int) -> Verdict:
         soaked_ms = since_ms + self.plan.soak_ms
@@ -294,7 +331,9 @@ def _lost(mark: Mark) -> Verdict:
     fields = [each for each in marks.fields_of(mark) if each.holder != Holder.UNCONFIRMED]
     if not fields:
         return Verdict(Outcome.UNDONE)
-    by = "by hand" if fields[0].holder == Holder.HAND else "by a later rollout"
+    by = {Holder.HAND: "by hand", Holder.DEVICE: "by the device"}.get(
+        Holder(fields[0].holder), "by a later rollout"
+    )
     paths = ", ".join(patches.where(each.path) for each in fields)
     return Verdict(Outcome.OVERRIDDEN, f"set {by}: {paths[:DETAIL_CHARS_MAX]}")
 

@@ -6,12 +6,14 @@ had no value, a device that has fetched the rollout's gets what it reported befo
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents import marks, patches
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.marks import Field, Holder, Mark
 from holdfast._shared.documents.patches import Json, Path
+
+_DECIDED: Final = (Holder.ROLLOUT, Holder.HAND, Holder.DEVICE)
 
 
 class Remainder(NamedTuple):
@@ -71,7 +73,7 @@ def takes_default(document: Document, field: Field) -> bool:
     """Whether nobody but a standing rollout has set or deleted the field."""
     for mark in reversed(document.record.marks):
         for each in marks.fields_of(mark):
-            if each.holder in (Holder.ROLLOUT, Holder.HAND) and marks.overlap(each.path, field.path):
+            if each.holder in _DECIDED and marks.overlap(each.path, field.path):
                 return each.holder == Holder.ROLLOUT and mark.standing
     return field.predecessor is None or marks.has_fallback(document, field.path, field.predecessor)
 

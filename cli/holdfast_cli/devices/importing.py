@@ -158,6 +158,11 @@ class Import:
                 note("warning: the fields that --overwrite deletes are not counted without the right to read")
                 return
             raise CommandError(f"{where}: {cause}\nNothing was imported", EXIT_REFUSED, cause)
+        for path, count in self._deletions.texts.most_common(SHOWN):
+            note(
+                f"warning: {path} changes from text to a number or truth value on"
+                f" {count_text(count, 'device')}. For a table, `--column NAME {path}:text` keeps it text"
+            )
         if (gone := self._deletions).fields:
             paths = [f"{path} ({count})" for path, count in gone.paths.most_common(SHOWN)]
             option = "--merge" if self._merge else "--overwrite"

@@ -104,8 +104,14 @@ async def change(options: Options, namespace: str, name: str, action: str) -> No
     if left := sum(each.outcome in ("kept", "reverting") for each in kept):
         raise CommandError(
             f"{count_text(left, 'device')} may still run the values of rollout {name}. One that is offline is"
-            f" restored when it returns: see `holdfast rollout status {name} --devices kept -n {namespace}`."
+            " sent its earlier values when it returns:"
+            f" see `holdfast rollout status {name} --devices kept -n {namespace}`."
             " MQTT tells devices of no deletion: where a field had no earlier value, set one"
+        )
+    if found.state == "undone" and (gone := found.counts["deleted"]):
+        raise CommandError(
+            f"the documents of {count_text(gone, 'device')} were deleted after rollout {name} had changed"
+            " them, so they could not be restored. If those devices are in use, set their values by hand"
         )
 
 

@@ -8,6 +8,8 @@ from typing import Any, Final
 KIND: Final = "rollout"
 ENDS: Final = frozenset(("done", "aborted", "undone"))
 """The states in which a rollout needs no worker."""
+DELETED: Final = "deleted"
+"""Counts the devices that were given the change, and whose documents no longer know of it."""
 BATCH_MAX: Final = 250
 """The devices of a step. Their names are in the job's state."""
 RANK_MAX: Final = 0xFFFF

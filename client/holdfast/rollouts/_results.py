@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from holdfast._shared.rollouts import ENDS, Outcome
+from holdfast._shared.rollouts import DELETED, ENDS, Outcome
 from holdfast.v1 import rollouts_pb2 as pb
 
 
@@ -63,7 +63,7 @@ def rollout_of(found: pb.Rollout) -> Rollout:
         "prefix": chosen.prefix, "labels": dict(chosen.labels), "where": list(chosen.where),
         "differs": chosen.differs, "silent_ms": chosen.silent_ms,
     }  # fmt: skip
-    counts = {outcome.value: 0 for outcome in Outcome} | dict(found.counts)
+    counts = {outcome.value: 0 for outcome in Outcome} | {DELETED: 0} | dict(found.counts)
     return Rollout(
         found.namespace, found.name, found.state, found.reason or None, found.problem or None, found.total,
         found.stage, found.limit, counts, json.loads(plan.desired or "{}"), settings, found.created_ms,

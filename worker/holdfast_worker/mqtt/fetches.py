@@ -78,6 +78,9 @@ class Fetches:
         if (line := self._log.get(thing)) and not line.is_connected and monotonic() > line.at + LOG_S:
             del self._log[thing]
 
+    def note_deletion(self, device: str) -> None:
+        self._presence.note_deletion(device)
+
     def note_delivery(self, device: str, *, had_subscriber: bool) -> None:
         if had_subscriber:
             self._unsubscribed.pop(device, None)

@@ -121,7 +121,8 @@ class _Bridge:
     async def _start(self) -> None:
         run, connection, prefix = self._run, self._connection, self._settings.prefix
         await self._revocations.load()
-        for work in (self._keep_versions(), self._revocations.follow(), self._presence.keep()):
+        following = self._revocations.follow(self._notices.note_gap)
+        for work in (self._keep_versions(), following, self._presence.keep()):
             self._tasks.create_task(work)
         await connection.open(self._settings.filters(), LOG_TOPIC, self._receive)
         self._tasks.create_task(connection.keep())

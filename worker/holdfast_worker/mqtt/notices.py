@@ -173,6 +173,7 @@ class Notices:
         if event.kind is EventKind.TOUCHED:
             return None
         self._being_read.pop(device, None)
+        self._fetches.note_deletion(device)
         if before and self._requests.pop((device, -before.version), None):
             return None
         body = f'"version":{shadows.view_of(before).version}' if before and before.version else ""
@@ -231,18 +232,23 @@ class Notices:
 
     # ---- gaps and rollouts ----
 
+    def note_gap(self) -> None:
+        """Some devices may have missed a delta."""
+        self._has_gap.set()
+
     async def resend(
         self, device: str, token: str | None = None, *, was_asked: bool = False, is_greeting: bool = False
     ) -> asyncio.Future[bool] | None:
         """Sends delta and document, if the device has a delta or a change to fetch. Raises HoldfastError.
 
-        was_asked: by a request of the device. is_greeting: only a change to fetch counts.
+        was_asked: by a request of the device. is_greeting: it has connected, and most have no delta.
         Returns the last message that it has published.
         """
         if is_greeting:  # this read sends nothing, so it must not displace one that does
             found = await self._client.devices._call(pb.DevicesGetRequest(device=device), None)
             document = found.document if found.document.unfetched else None
-        else:
+            is_greeting = document is not None or found.document.delta in ("", "{}")
+        if not is_greeting:
             document = await self._read(device, fetch=False)
         if is_offer := document is not None and document.unfetched:
             assert document is not None

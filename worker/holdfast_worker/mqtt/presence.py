@@ -99,6 +99,10 @@ class Presence:
             known.is_rejected = False
             self._enqueue(device, known)
 
+    def note_deletion(self, device: str) -> None:
+        if known := self._devices.get(device):
+            known.has_document = False
+
     def _find(self, name: str) -> _Device | None:
         if name not in self._devices and len(self._devices) < DEVICES_MAX:
             self._devices[name] = _Device()

@@ -11,6 +11,7 @@ The bridge sees no certificate. The broker refuses single ones, by the list of `
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 from holdfast._admin.clients import admin_of, cluster_of
@@ -40,10 +41,12 @@ class Revocations:
         """Call it before the first message."""
         await self._update()
 
-    async def follow(self) -> None:
-        """Keeps the list up to date, until it is cancelled."""
+    async def follow(self, on_return: Callable[[], None]) -> None:
+        """Keeps the list up to date, until it is cancelled. on_return: is called when a thing leaves it."""
         while True:
-            is_current = await self._update()
+            before, is_current = self._keys, await self._update()
+            if before is not self._keys and not before <= self._keys:
+                on_return()
             await asyncio.sleep(PAUSE_S if is_current else PAUSE_OLDER_S)
 
     def has(self, thing: str) -> bool:

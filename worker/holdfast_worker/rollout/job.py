@@ -16,7 +16,7 @@ import msgspec
 from google.protobuf import json_format
 from holdfast._admin.clients import admin_of
 from holdfast._admin.methods import Admin
-from holdfast._shared.rollouts import BATCH_MAX, Action, Goal, Outcome
+from holdfast._shared.rollouts import BATCH_MAX, DELETED, Action, Goal, Outcome
 from holdfast.errors import ConditionFailedError
 from holdfast.v1.rollouts_pb2 import (
     RolloutPlan,
@@ -149,6 +149,8 @@ class Rollout:
             place = page.next
             times_ms.append(page.now_ms)
             self._report()
+        if not plan.standing:  # where a device is given the change each time that it joins
+            counts[DELETED] = max(0, state.given - counts.total() + counts[Outcome.WAITING])
         state.counts = {str(outcome): count for outcome, count in counts.items() if count > 0}
         spare_s = min(plan.soak_ms, plan.deadline_ms) / 10_000  # a delay that hardly slows a stage
         rest_s = min(spare_s, max(REST_S_MAX, IDLE_REST_FACTOR * busy_s))

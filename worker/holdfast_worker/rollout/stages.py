@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from typing import Any, Final, NamedTuple
 
-from holdfast._shared.rollouts import RANK_MAX, Goal, Outcome
+from holdfast._shared.rollouts import DELETED, RANK_MAX, Goal, Outcome
 from holdfast.v1.rollouts_pb2 import RolloutPlan
 from msgspec import Struct
 
@@ -151,13 +151,14 @@ def _has_passed(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool)
 def _after_stage(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool) -> None:
     allowed, needed = (
         math.ceil(2 * plan.growth * tally.answered),
-        tally.have_it if is_last else state.limit + 1,
+        tally.have_it + tally.counts[DELETED] if is_last else state.limit + 1,
     )
     if allowed < needed:
         state.problem = (
             f"only {tally.answered} of the {state.given} devices that were given the change have answered."
             f" It goes on when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
-            " offline, abort it and start a new one, which tries the devices that were heard last"
+            " offline or were deleted, abort it and start a new one, which tries the devices that were"
+            " heard last"
         )
     elif is_last:
         state.ended = "done"

@@ -15,24 +15,27 @@ _PATHS_MAX: Final = 10_000
 
 
 class Deletions:
-    """The fields that an import deletes.
+    """The fields that an import deletes, and the texts that it replaces by something else.
 
     Attributes:
         paths: the devices that lose each field. Paths beyond the first 10,000 count only in `fields`.
+        texts: the same for those whose text becomes a number or a truth value.
     """
 
     def __init__(self) -> None:
         self.fields = self.devices = 0
         self.paths: Counter[str] = Counter()
+        self.texts: Counter[str] = Counter()
 
     def add(self, before: Sections, after: Sections) -> None:
         """Counts one device. A section that `after` lacks stays as it is."""
-        gone = [
-            patches.where((name, *path))
-            for name, values in after.items()
-            for path in patches.fields(before.get(name, {}))
-            if patches.at(values, path) is None
-        ]
+        gone = []
+        for name, values in after.items():
+            for path, old in patches.fields(before.get(name, {})).items():
+                if (new := patches.at(values, path)) is None:
+                    gone.append(patches.where((name, *path)))
+                elif type(old) is str and type(new) in (int, float, bool) and len(self.texts) < _PATHS_MAX:
+                    self.texts[patches.where((name, *path))] += 1
         self.fields += len(gone)
         self.devices += bool(gone)
         self.paths.update(path for path in gone if path in self.paths or len(self.paths) < _PATHS_MAX)

@@ -39,7 +39,7 @@ class Edit:
             raise invalid("resend", "needs the desired fields that are to be sent again")
 
     def apply(self, document: Document) -> pb.DeviceChanges:
-        changes = pb.DeviceChanges()
+        changes, untried = pb.DeviceChanges(), marks.unreported(document.record)
         for name in reversed(self._given):  # a report comes first, as it tells whether the device has drifted
             patch, before, again = self._given[name], document.values(name), {}
             for path in self._replaced:
@@ -54,12 +54,12 @@ class Edit:
                 changes.resent = patches.dumps(resent) if resent else ""
             document.patch(name, patch, replace=self._replace, again=again)
             if name == "desired" and document.record.marks:
-                self._take_over(document, before)
+                self._take_over(document, before, untried)
             if changed := patches.difference(before, after):
                 setattr(changes, name, patches.dumps(changed))
         return changes
 
-    def _take_over(self, document: Document, before: Json) -> None:
+    def _take_over(self, document: Document, before: Json, untried: list[Path]) -> None:
         paths = self._set_by_hand(before)
         if self._from_device:  # some firmware acknowledges a value by deleting it
             marks.take_over_unfetched(document, paths)
@@ -67,7 +67,7 @@ class Edit:
             paths = [
                 at for at, it in given if it is not None and not patches.agrees(patches.at(before, at), it)
             ]
-        marks.take_over(document, paths)
+        marks.take_over(document, paths, untried, from_device=self._from_device)
 
     def _set_by_hand(self, before: Json) -> list[Path]:
         """Not those that a device only echoes. Some firmware confirms a setting in both sections."""
@@ -140,6 +140,7 @@ class Imported:
 
     def apply(self, document: Document) -> None:
         """Replaces the given sections. A time in the future counts as now."""
+        untried = marks.unreported(document.record)
         for name, values in self.values.items():
             times_ms = {
                 patches.path_of(field.path): min(field.time_ms, document.now_ms)
@@ -148,5 +149,5 @@ class Imported:
             }
             document.patch(name, values, replace=True, times_ms=times_ms)
         if "desired" in self.values:
-            marks.take_over(document, [marks.EVERYTHING])
+            marks.take_over(document, [marks.EVERYTHING], untried)
         document.count_from(self._given.version)

@@ -36,13 +36,15 @@ class Marked(Protocol):
 class Holder(enum.IntEnum):
     """Who has last decided about a field. The numbers are stored.
 
-    UNCONFIRMED: the rollout has taken its value back, but the device may still have it.
+    UNCONFIRMED: no decision, but a doubt. The device may run another value than it has last reported.
+    DEVICE: it has answered the rollout's value with one of its own.
     """
 
     ROLLOUT = 0
     HAND = 1
     LATER_ROLLOUT = 2
     UNCONFIRMED = 3
+    DEVICE = 4
 
 
 class Field(NamedTuple):
@@ -70,6 +72,10 @@ class Restored(NamedTuple):
     path: Path
     value: Any
     is_fallback: bool
+
+
+def doubt(path: Path) -> Field:
+    return Field(path, len(path), None, Holder.UNCONFIRMED)
 
 
 def overlap(one: Path, other: Path) -> bool:
@@ -126,8 +132,24 @@ def add(document: Marked, new: Mark) -> None:
     marks.append(new)
 
 
-def take_over(document: Marked, by_hand: Collection[Path]) -> None:
-    """Records that these desired fields are set by hand, whether or not their values change."""
+def take_over(
+    document: Marked, by_hand: Collection[Path], untried: Collection[Path] = (), *, from_device: bool = False
+) -> None:
+    """Records that these desired fields are set by hand, whether or not their values change.
+
+    untried: from `unreported`, before the change.
+    """
+    for mark in document.record.marks[:]:
+        fields = fields_of(mark)
+        for at, each in enumerate(fields[:]):
+            is_open = each.holder == Holder.ROLLOUT and each.path in untried and mark.HasField("fetched_ms")
+            if is_open and any(overlap(each.path, path) for path in by_hand):
+                if from_device:
+                    fields[at] = each._replace(predecessor=None, holder=Holder.DEVICE)
+                else:
+                    fields.append(doubt(each.path))
+                store_fields(mark, fields)
+                document.must_be_stored = True
     document.must_be_stored |= _lose(document.record.marks[:], by_hand)
     for mark in document.record.marks[:]:
         before = restored_of(mark)
@@ -191,16 +213,35 @@ def _values(section: DeviceRecord.Section) -> Json:
 
 
 def delta(record: DeviceRecord) -> Json:
-    """As `patches.delta`, but a report from before a rollout proves nothing once that was taken back.
+    """As `patches.delta`, with the report of `trusted_report`."""
+    return patches.delta(_values(record.desired), trusted_report(record))
 
-    The device may have applied the rollout's value without reporting it, and must learn the earlier one.
+
+def unconfirmed(record: DeviceRecord) -> list[Path]:
+    return [path for mark in record.marks[:] for path in paths_of(mark, Holder.UNCONFIRMED)]
+
+
+def trusted_report(record: DeviceRecord, doubted: Collection[Path] = ()) -> Json:
+    """Without the unconfirmed fields, and these.
+
+    The device may have applied a rollout's value without reporting it, and must then learn the next one, even
+    if its old report agrees with that.
     """
     reported = _values(record.reported)
-    for mark in record.marks[:]:
-        for path in paths_of(mark, Holder.UNCONFIRMED) if mark.withdrawn else ():
-            if type(above := patches.at(reported, path[:-1])) is dict:
-                above.pop(path[-1], None)
-    return patches.delta(_values(record.desired), reported)
+    for path in (*unconfirmed(record), *doubted):
+        assign(reported, path, None)
+    return reported
+
+
+def unreported(record: DeviceRecord) -> list[Path]:
+    """The fields of rollouts that the device has fetched, but does not report as desired."""
+    paths = [path for mark in record.marks[:] if mark.HasField("fetched_ms") for path in paths_of(mark)]
+    if not paths:
+        return paths
+    desired, reported = _values(record.desired), _values(record.reported)
+    return [
+        path for path in paths if not patches.agrees(patches.at(desired, path), patches.at(reported, path))
+    ]
 
 
 def unfetched(record: DeviceRecord) -> list[Mark]:
@@ -234,20 +275,21 @@ def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_curr
     """
     record, must_write = document.record, False
     age_ms = document.now_ms - record.created_ms
+    for mark in record.marks[:]:
+        if f",{Holder.UNCONFIRMED:d}]" in mark.fields:  # it spares most contacts the parsing
+            must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"))
     for mark in () if is_sync else unfetched(record):
         if _is_reported(record, mark):  # so it has fetched the values in a way that no node has seen
             mark.fetched_ms = age_ms
     for mark in record.marks[:]:
         if mark.HasField("fetched_ms") and (not mark.answered or age_ms < mark.fetched_ms + mark.listen_ms):
             mark.answered = must_write = True
-        elif mark.withdrawn and mark.fields:
-            must_write |= _confirm(mark, None if is_current else json.loads(reported or "{}"))
     return (is_sync and note_fetch(document)) or must_write
 
 
 def _is_reported(record: DeviceRecord, mark: Mark) -> bool:
     """Whether the device reports all fields of the rollout as desired. Deletions alone prove nothing."""
-    desired, reported = _values(record.desired), _values(record.reported)
+    desired, reported = _values(record.desired), trusted_report(record)
     pairs = [(patches.at(desired, path), patches.at(reported, path)) for path in paths_of(mark)]
     return any(wanted is not None for wanted, _ in pairs) and all(patches.agrees(*pair) for pair in pairs)
 

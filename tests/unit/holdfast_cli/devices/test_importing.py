@@ -82,6 +82,17 @@ def test_deleted_fields_are_counted_and_named_also_in_a_dry_run(console, option,
         assert show(console)["desired"] == expected
 
 
+def test_a_merge_names_a_text_that_becomes_a_number(console):
+    """A table does not say that a network's name of digits is text."""
+    table = "device,desired/wifi/ssid\np-1,1234\n"
+
+    said = load(console, table, "--merge", "--dry-run").stderr
+    load(console, table, "--merge", "--column", "desired/wifi/ssid", "desired/wifi/ssid:text")
+
+    assert "desired/wifi/ssid changes from text" in said
+    assert show(console)["desired"]["wifi"] == {"ssid": "1234"}
+
+
 def test_the_schema_judges_the_merged_documents_before_the_first_write(console):
     """So a table need not repeat the required fields."""
     console.run("device", "schema", "--file", "-", stdin='{"required": ["brightness"]}')
