@@ -277,6 +277,7 @@ type Rollout struct {
 	// How many devices may have the change in this stage.
 	Limit uint64 `protobuf:"varint,9,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Devices by outcome, when the worker last looked. See RolloutDevice.
+	// `deleted` counts those whose documents were deleted after they were given the change.
 	Counts map[string]uint64 `protobuf:"bytes,10,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// In ms since 1970.
 	CreatedMs uint64 `protobuf:"varint,11,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`

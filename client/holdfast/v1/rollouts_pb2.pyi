@@ -173,7 +173,9 @@ class Rollout(_message.Message):
     def plan(self) -> Global___RolloutPlan: ...
     @_builtins.property
     def counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """Devices by outcome, when the worker last looked. See RolloutDevice."""
+        """Devices by outcome, when the worker last looked. See RolloutDevice.
+        `deleted` counts those whose documents were deleted after they were given the change.
+        """
 
     def __init__(
         self,

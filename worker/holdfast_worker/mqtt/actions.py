@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from holdfast._shared import retry
 from holdfast._shared.documents import methods, patches
-from holdfast._shared.documents.document import HEARD_EVERY_MS, Document, receipt_id
+from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.jobs.records import now_ms
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
@@ -155,7 +155,7 @@ class Actions:
                 found = await self._read(device) if document.key_revision else None
                 document.version = found.version if found else 0
             state, shown = self._permitted(request, document)
-            if receipt_id(request.identity) in [each.id for each in document.record.receipts[:]]:
+            if document.has_receipt(request.identity):
                 if request.may_be_stored:
                     self._replayed.add(device)  # it may have been stored again, after its successors
                     return _result(shown, document)
@@ -190,7 +190,7 @@ class Actions:
         was_unfetched = records.is_unfetched(document)
         has_changed = document.patch("reported", patches.patch_of(text, "reported"), replace=False)
         is_due = not is_doubted and records.hear(document, text)
-        stored = _result(state, document)
+        stored = _result(state, document, previous)
         if has_changed:
             document.record.receipts.append(document.receipt(request.identity, text))
         elif not is_due:
@@ -275,8 +275,10 @@ class Actions:
         return is_first
 
 
-def _result(state: Json, document: Document) -> _Stored:
-    return _Stored(state, shadows.view_of(document), document.delta(), records.is_unfetched(document))
+def _result(state: Json, document: Document, before_report: View | None = None) -> _Stored:
+    return _Stored(
+        state, shadows.view_of(document, before_report), document.delta(), records.is_unfetched(document)
+    )
 
 
 def _advice(settings: Settings, address: Address) -> str:

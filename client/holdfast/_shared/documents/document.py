@@ -341,6 +341,9 @@ class Document:
             id=receipt_id(request_id), content=zlib.crc32(content.encode()), time_ms=self._age_ms
         )
 
+    def has_receipt(self, request_id: str) -> bool:
+        return receipt_id(request_id) in map(_ID, self.record.receipts[:])
+
     def earlier(self, receipt: DeviceRecord.Receipt, waited_ms: int) -> DeviceRecord.Receipt | None:
         """The receipt of an earlier attempt. Raises TOO_LATE if it may be gone."""
         receipts = self.record.receipts[:]

@@ -69,6 +69,7 @@ const OUTCOME_TONES = {
   undone: "5",
   kept: "bad",
   left: "8",
+  deleted: "3",
   waiting: "neutral",
 };
 const ACTIONS = [
@@ -132,7 +133,7 @@ function Steering({ rollout, onChanged }) {
 export function figuresOf({ counts = {}, limit, total, plan, state }) {
   const count = (...outcomes) => format.sum(outcomes, (outcome) => counts[outcome]);
   // `total` is that of the start. The group of a standing rollout grows and shrinks.
-  const members = count(...Object.keys(counts)) - count("left", "undone", "reverting", "kept");
+  const members = count(...Object.keys(counts)) - count("left", "undone", "reverting", "kept", "deleted");
   const devices = plan.standing && ["standing", "paused"].includes(state) ? members : format.number(total);
   const isLastStage = format.number(limit) >= format.number(total);
   return {
