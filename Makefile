@@ -120,7 +120,7 @@ example-write-behind: setup #: the same service takes writes while its database 
 	$(PY) -m examples.settings_service.write_behind $(ARGS)
 example-regions: setup #: two regions 50 ms apart, of which one is lost: the runbook, with its figures (root; ARGS=--help)
 	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
-outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 8 min (ARGS=--help)
+outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 11 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
 bench: setup #: measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=a version or commit (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)

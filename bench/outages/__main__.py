@@ -1,7 +1,8 @@
 """Runs a service on Django, FastAPI and Flask while its cache fails: first on Holdfast, then on Redis.
 
 Exits with 1 if, on Holdfast, a read fails, waits more than 0.5 s for the cache, or gets an old row later than
-1 s after the cluster is back. Needs PostgreSQL and redis-server. docs/measurements.md explains the columns.
+1 s after the cluster is back. Django runs with each setting of FOLLOW_TRANSACTIONS; with "false", old rows
+are only counted. Needs PostgreSQL and redis-server. docs/measurements.md explains the columns.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ HEADINGS = (
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    for name, known in {"services": services.SERVERS, "caches": CACHES, "faults": FAULTS}.items():
+    choices = {"services": services.SERVERS, "caches": CACHES, "faults": FAULTS, "follow": services.FOLLOW}
+    for name, known in choices.items():
         parser.add_argument(f"--{name}", nargs="+", choices=known, default=list(known), help="default: all")
     for name, default, text in (
         ("workers", 3, "of each service"),
@@ -74,19 +76,22 @@ async def under_load(
 
 
 def measure(
-    cache_name: str, names: list[str], database_url: str, options: argparse.Namespace
+    cache_name: str, names: list[str], follow: str, database_url: str, options: argparse.Namespace
 ) -> Iterator[tuple[str, list[judge.Figures]]]:
     """Runs these services at once on one cache. Yields the figures of each."""
     services.fill(database_url)
+    label = cache_name if follow == "default" else f"{cache_name}-{follow}"
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         cache = stack.enter_context(CACHES[cache_name](home))
         back(cache, cache.nodes)
         running = []
         for name in names:
-            log = options.out.resolve() / f"{name}-{cache_name}.log"
+            log = options.out.resolve() / f"{name}-{label}.log"
             running.append(
-                stack.enter_context(services.running(name, options.workers, log, database_url, cache.url))
+                stack.enter_context(
+                    services.running(name, options.workers, log, database_url, cache.url, follow)
+                )
             )
         for service in running:
             service.wait_ready()
@@ -99,7 +104,7 @@ def measure(
             "killed": service.killed,
             "requests": [each._asdict() for each in service.requests],
         }
-        (options.out / f"{service.name}-{cache_name}.json").write_text(json.dumps(record))
+        (options.out / f"{service.name}-{label}.json").write_text(json.dumps(record))
         yield service.name, found
 
 
@@ -109,15 +114,26 @@ def table(rows: list[judge.Figures]) -> str:
     return "\n".join("  ".join(map(str.rjust, row, widths)) for row in cells)
 
 
+def runs(options: argparse.Namespace) -> Iterator[tuple[str, list[str], str]]:
+    """The cache, the services and the setting of FOLLOW_TRANSACTIONS for each run."""
+    groups = [options.services] if options.together else [[name] for name in options.services]
+    for cache, names in itertools.product(options.caches, groups):
+        for follow in options.follow if cache == "holdfast" and "django" in names else ["default"]:
+            yield cache, names if follow == "default" else ["django"], follow
+
+
 def main() -> int:
     options, steal, has_failed = parse(), StealMeter(), False
     options.out.mkdir(parents=True, exist_ok=True)
     with postgres.Postgres() as database:
-        groups = [options.services] if options.together else [[name] for name in options.services]
-        for cache, names in itertools.product(options.caches, groups):
-            for name, rows in measure(cache, names, database.url, options):
+        for cache, names, follow in runs(options):
+            for name, rows in measure(cache, names, follow, database.url, options):
                 library = "Holdfast" if cache == "holdfast" else services.PEERS[name]
+                if cache == "holdfast" and name == "django":
+                    library += f", FOLLOW_TRANSACTIONS {follow}"
                 print(f"\n{name} with {library}; times in seconds\n{table(rows)}")
+                if follow == "false":  # it promises what Redis does
+                    rows[:] = [row._replace(old_rows=0) for row in rows]
                 broken = [f"{row.fault}: {text}" for row in rows for text in judge.broken_promises(row)]
                 print("\n".join(f"MISSED {line}" for line in broken) or "All promises are kept.", flush=True)
                 has_failed |= cache == "holdfast" and bool(broken)

@@ -28,6 +28,7 @@ SERVERS = {
     "flask": f"{_GUNICORN} --preload examples.shop.on_flask:app",
 }
 PEERS = {"django": "django-redis", "fastapi": "dogpile.cache", "flask": "dogpile.cache"}
+FOLLOW = ("default", "true", "false")  # FOLLOW_TRANSACTIONS of the backend for Django
 PRODUCTS = 50  # for each service; they share the table
 WRITE_SHARE = 0.05
 ANSWER_WITHIN_S = 30
@@ -120,10 +121,13 @@ class Service:
 
 
 @contextlib.contextmanager
-def running(name: str, workers: int, log: Path, database_url: str, cache_url: str) -> Iterator[Service]:
+def running(
+    name: str, workers: int, log: Path, database_url: str, cache_url: str, follow: str
+) -> Iterator[Service]:
     environment = {
         "DATABASE_URL": database_url,
         "CACHE_URL": cache_url,
+        "FOLLOW_TRANSACTIONS": follow,
         "XDG_RUNTIME_DIR": str(log.parent),  # for gunicorn's control socket
         "UVICORN_TIMEOUT_WORKER_HEALTHCHECK": str(START_WITHIN_S),  # or it kills workers that start slowly
     }

@@ -9,10 +9,13 @@ from django.urls import path
 from django.views.decorators.http import require_GET, require_http_methods
 from psycopg.conninfo import conninfo_to_dict
 
-from examples.shop import CACHE_URL, DATABASE_URL, REDIS_TIMEOUT, TTL, USES_REDIS
+from examples.shop import CACHE_URL, DATABASE_URL, FOLLOW_TRANSACTIONS, REDIS_TIMEOUT, TTL, USES_REDIS
 from examples.shop.stopwatch import cache_time, database_time
 
-HOLDFAST = {"BACKEND": "holdfast.django.HoldfastCache", "OPTIONS": {"NAMESPACE": "shop"}}
+HOLDFAST = {
+    "BACKEND": "holdfast.django.HoldfastCache",
+    "OPTIONS": {"NAMESPACE": "shop", "FOLLOW_TRANSACTIONS": FOLLOW_TRANSACTIONS},
+}
 REDIS = {
     "BACKEND": "django_redis.cache.RedisCache",
     "OPTIONS": {
@@ -30,6 +33,7 @@ settings.configure(
             "NAME": database.pop("dbname"),
             "OPTIONS": database,
             "CONN_MAX_AGE": None,
+            "ATOMIC_REQUESTS": True,
         }
     },
     ALLOWED_HOSTS=["localhost", "127.0.0.1"],

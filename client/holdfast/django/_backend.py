@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import fnmatch
 import inspect
-import math
 import re
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
@@ -17,13 +14,16 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from holdfast._process import fork_guard
 from holdfast.blocking import BlockingClient
+from holdfast.django import _globs as globs
+from holdfast.django._loading import called
+from holdfast.django._lock import Lock
 from holdfast.django._operations import CopyOperations, Operations, SessionOperations
 from holdfast.django._options import Options, misconfigured, options_of
+from holdfast.django._protections import Matches
 from holdfast.django._sessions import COPY, SESSION, SessionCopies, Sessions
 from holdfast.django._store import Store
 from holdfast.django._values import KEY_MAX, MISSING, lifetime_ms, loads, prefix_of, shortened
 from holdfast.errors import InvalidError
-from holdfast.patterns import BlockingLock, Lease
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._caches import switch
 from holdfast.patterns._outages.callers import Caller, ThreadCaller, caller_of, finished
@@ -50,14 +50,15 @@ class Alias:
     def __init__(self, options: Options, key_prefix: str) -> None:
         options.check()
         prefix, of_sessions = prefix_of("django", key_prefix), prefix_of("django-session", key_prefix)
-        follows = options.follow_transactions
+        at_once = options._replace(follow_transactions=False, stale_for=0)
         self.options, self.client = options, options.connect(options.namespace, prefix)
-        self.values = Operations(Store(prefix, options, options.near_cache_ms), follows=follows)
-        self.throttles = Operations(Store(prefix, options), follows=False)
-        self.sessions = SessionOperations(Sessions(of_sessions, options))
-        self.copies = CopyOperations(SessionCopies(of_sessions, options), follows=follows)
+        self.values = Operations(Store(prefix, options, options.near_cache_ms), options)
+        self.throttles = Operations(Store(prefix, options), at_once)
+        self.sessions = SessionOperations(Sessions(of_sessions, options), at_once)
+        self.copies = CopyOperations(SessionCopies(of_sessions, options), options)
         self._callers: dict[tuple[int, bool], Caller] = {}
-        transactions.observe()
+        if options.follow_transactions is not False:
+            transactions.observe()
 
     def operations_for(self, key: object) -> Operations:
         if not (isinstance(key, str) and key.startswith(_SPECIAL)):
@@ -129,7 +130,8 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def _place(self, key: Any, version: Version) -> tuple[Operations, bytes]:
         operations = self._alias.operations_for(key)
-        name = operations.store.prefix + str(self.make_key(key, version)).encode("utf-8", "surrogatepass")
+        self.validate_key(made := str(self.make_key(key, version)))
+        name = operations.store.prefix + _encoded(made)
         return operations, name if len(name) <= KEY_MAX else shortened(name)
 
     def _places(self, keys: Iterable[Any], version: Version) -> dict[Operations, dict[bytes, Any]]:
@@ -178,11 +180,9 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     ) -> Any:
         (operations, name), ttl_ms = self._place(key, version), self._ttl_ms(timeout)
         if callable(default):
-            is_thread = isinstance(caller, ThreadCaller)
-            function = default if is_thread else _in_task(default)
             if switch.is_off():
-                return function() if is_thread else await function()
-            return await operations.get_or_load(caller, name, function, ttl_ms)
+                return default() if isinstance(caller, ThreadCaller) else await called(default)
+            return await operations.get_or_load(caller, name, default, ttl_ms)
         if (value := await operations.get(caller, name)) is not MISSING:
             return value
         if type(default) is not int and operations.transactions.open(caller, only_written=True):
@@ -277,11 +277,12 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     async def _delete(self, caller: Caller, key: Any, version: Version = None) -> bool:
         operations, name = self._place(key, version)
-        return await operations.delete(caller, [name])
+        return bool(await operations.delete(caller, [name]))
 
-    async def _delete_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> None:
-        for operations, names in self._places(keys, version).items():
-            await operations.delete(caller, names)
+    async def _delete_many(self, caller: Caller, keys: Iterable[Any], version: Version = None) -> int:
+        """Returns how many existed, as django-redis does."""
+        places = self._places(keys, version)
+        return sum([await operations.delete(caller, names) for operations, names in places.items()])
 
     async def _clear(self, caller: Caller) -> None:
         values, copies = self._alias.values, self._alias.copies
@@ -300,50 +301,53 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         """The seconds until the key expires. 0: it is missing. None: it never expires."""
         operations, name = self._place(key, version)
         left_ms = await operations.left_ms(caller, name)
-        return None if left_ms is None else math.ceil(left_ms / 1000)
+        return None if left_ms is None else (left_ms + 500) // 1000
 
     async def _persist(self, caller: Caller, key: Any, version: Version = None) -> bool:
         return await self._touch(caller, key, None, version)
 
     async def _keys(self, caller: Caller, search: str, version: Version = None) -> list[str]:
-        """The keys that match a pattern with *, ? and []. During an outage there are none."""
-        matches = await self._matching(caller, search, version) or {}
-        return [key for key in matches.values() if key is not None]
+        """The keys that match a pattern of Redis. During an outage there are none."""
+        found = []
+        for operations, start, matches in self._searches(search, version):
+            names = await operations.scan(caller, start, matches) or {}
+            skipped = len(operations.store.prefix) + len(_encoded(self.make_key("", version)))
+            found += [name[skipped:].decode(errors="replace") for name in names if names[name]]
+        return found
 
     async def _delete_pattern(
         self, caller: Caller, pattern: str, version: Version = None, *, itersize: int | None = None
     ) -> int:
         """Returns how many keys it has deleted. During an outage, all that begin as the pattern does go."""
         del itersize
-        operations, start = self._start_of(pattern, version)
-        matches = await self._matching(caller, pattern, version)
-        if matches is None:
-            await operations.delete_range(caller, start)
-            return 0
-        await operations.delete(caller, matches)
-        return sum(key is not None for key in matches.values())
+        count, searches = 0, self._searches(pattern, version)
+        for operations, start, matches in searches:
+            names = await operations.scan(caller, start, matches)
+            if names is not None:
+                operations.protections.deleted_range(caller, start, matches)
+                await operations.delete(caller, names)
+                count += sum(names.values())
+            elif operations is searches[0][0]:  # but no sessions that the pattern does not name
+                await operations.delete_range(caller, start)
+        return count
 
-    def _start_of(self, pattern: str, version: Version) -> tuple[Operations, bytes]:
-        """How all keys that match begin."""
-        operations, name = self._place(re.split(r"[*?\[]", pattern)[0], version)
+    def _searches(self, pattern: str, version: Version) -> list[tuple[Operations, bytes, Matches]]:
+        """For each store that may have such keys: how their names begin, and the test of a name."""
         if not str(self.make_key(pattern, version)).endswith(pattern):
             raise ValueError("patterns need a KEY_FUNCTION whose result ends with the key")
-        return operations, name.partition(b"\xff")[0] if len(name) == KEY_MAX else name
-
-    async def _matching(
-        self, caller: Caller, pattern: str, version: Version
-    ) -> dict[bytes, str | None] | None:
-        """The caller's key for each name, or None if it has only a mark. None: an outage."""
-        operations, start = self._start_of(pattern, version)
-        if (names := await operations.scan(caller, start)) is None:
-            return None
-        skipped = len(operations.store.prefix) + len(str(self.make_key("", version)).encode())
-        keys = {name: name[skipped:].decode(errors="replace") for name in names}
-        return {
-            name: key if names[name] else None
-            for name, key in keys.items()
-            if fnmatch.fnmatchcase(key, pattern)
-        }
+        head, glob = _encoded(self.make_key("", version)), _encoded(pattern)
+        start = globs.start_of(glob)
+        stores = [self._alias.operations_for(start.decode(errors="replace"))]
+        if stores[0] is self._alias.values and SESSION.encode().startswith(start):
+            stores.append(self._alias.sessions)
+        searches: list[tuple[Operations, bytes, Matches]] = []
+        for operations in stores:
+            before = operations.store.prefix + head
+            expression = re.compile(re.escape(before) + globs.expression_of(glob), re.DOTALL)
+            searches.append(
+                (operations, shortened(before + start).partition(b"\xff")[0], expression.fullmatch)
+            )
+        return searches
 
     ttl, attl = _both(_ttl)
     persist, apersist = _both(_persist)
@@ -356,21 +360,32 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return iter(self.keys(search, version))
 
     def lock(
-        self, key: Any, version: Version = None, timeout: float | None = None, *, blocking_timeout: float = 30
-    ) -> AbstractContextManager[Lease]:
-        """A `BlockingLock` for a `with` statement. It is renewed while it is held, so `timeout` is unused."""
-        del timeout
+        self,
+        key: Any,
+        version: Version = None,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        *,
+        thread_local: bool = True,
+    ) -> Lock:
+        """A lock as that of redis-py. Without `timeout` it is renewed while its process lives.
+
+        `sleep` is unused: waiters try again after 4 ms at first, and after 0.2 s at most.
+        """
+        del sleep
         options = self._alias.options
-        name = prefix_of("django-lock", str(self.key_prefix)) + str(self.make_key(key, version)).encode()
-        lock = BlockingLock(options.connect(options.lock_namespace), shortened(name))
-        return lock.hold(wait=blocking_timeout)
+        name = prefix_of("django-lock", str(self.key_prefix)) + _encoded(self.make_key(key, version))
+        return Lock(
+            options.connect(options.lock_namespace),
+            shortened(name),
+            timeout,
+            blocking=blocking,
+            blocking_timeout=blocking_timeout,
+            thread_local=thread_local,
+        )
 
 
-def _in_task(function: Callable[[], Any]) -> Callable[[], Any]:
-    """Makes a function run in the caller's task, as Django's own backends do. It may also be async."""
-
-    async def call() -> Any:
-        result = function()
-        return await result if inspect.isawaitable(result) else result
-
-    return call
+def _encoded(key: object) -> bytes:
+    return str(key).encode("utf-8", "surrogatepass")

@@ -1,4 +1,4 @@
-"""What a database transaction has changed in a cache. Only its own caller sees that before the commit."""
+"""With FOLLOW_TRANSACTIONS on: what a transaction has changed. Only its caller sees it before the commit."""
 
 from __future__ import annotations
 
@@ -95,6 +95,12 @@ class Changes:
         await together(writes)
 
 
+def open_transactions() -> list[Transaction]:
+    """Those of the caller, the outermost first."""
+    django_db.use_connections()
+    return [each for each in records.used.get() if isinstance(each, Transaction) and each.is_open]
+
+
 class Transactions:
     """Finds the changes of the current caller in one store."""
 
@@ -116,11 +122,10 @@ class Transactions:
         """One for each open transaction of the caller, the outermost first."""
         if not self._follows:
             return []
-        django_db.use_connections()
         return [
             self._changes.get(each) or self._begin(caller.cluster, each)
-            for each in records.used.get()
-            if isinstance(each, Transaction) and each.is_open and (each.has_written or not only_written)
+            for each in open_transactions()
+            if each.has_written or not only_written
         ]
 
     def hold(self, changes: Changes, key: bytes, change: Change) -> None:

@@ -5,76 +5,34 @@ They run in the caller's thread or task; see `callers.py`. A `ttl_ms` of 0 means
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any
 
 from holdfast._process.elapsed import elapsed_ms
-from holdfast._shared.protocol.arguments import TTL_MS_MAX
 from holdfast.django._changes import DELETED, Change, Transactions
-from holdfast.django._sessions import SessionCopies, Sessions, Unread, not_saved
+from holdfast.django._loading import Load, Loading
+from holdfast.django._options import Options
+from holdfast.django._protections import Matches, Protections
+from holdfast.django._sessions import SessionCopies, Unread, not_saved
 from holdfast.django._store import Store, together
-from holdfast.django._values import MISSING, NEVER_MS, data_of, dumps, loads
-from holdfast.patterns._caches.reader import Reader
-from holdfast.patterns._loading.entries import Entry, Fetched, Wanted
-from holdfast.patterns._loading.filler import Filler
-from holdfast.patterns._loading.loader import Loader, Packer, Prepared
-from holdfast.patterns._loading.settings import Settings
+from holdfast.django._values import MISSING, NEVER_MS, data_of, dumped, dumps, loads
+from holdfast.patterns._loading.loader import enclosing_keys
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
-from holdfast.patterns._values.codec import Codec
-from holdfast.types import Reading
-
-
-class _Codec(Codec):
-    def decode(self, data: bytes, key: bytes | None = None) -> Any:  # noqa: ARG002 - it has no rows
-        if (value := loads(data)) is MISSING:
-            raise ValueError("it cannot be read")
-        return value
-
-
-class _Packer(Packer):
-    """Entries have no header, so that `get` and `incr` can use them. `ttl` is in ms."""
-
-    def prepare(
-        self, wanted: Wanted, value: Any, _codec: Codec, ttl: Any, _tags: Mapping[str, str]
-    ) -> Prepared:
-        data = dumps(value, wanted.key)
-        return Prepared(value, None, 0) if data is None else Prepared(value, Entry(data), ttl)
-
-
-class _Reader(Reader):
-    def _is_due(self, _key: bytes, _reading: Reading, _entry: Entry) -> bool:
-        """Values are good until they expire, also those that never do."""
-        return False
-
-
-class Loading:
-    """`get_or_set` with a function: the loads of `Cached`, in the backend's stored form. One for a store."""
-
-    def __init__(self, store: Store) -> None:
-        settings = Settings(store.prefix, None, {"bound_ms": store.bound_ms, "cache_timeout": store.limit_s})
-        settings.breaker_pause_ms = 0  # no breaker: callers expect only the exceptions of their function
-        counts: Counter[str] = Counter()
-        filler = Filler(settings, counts)
-        filler.packer = _Packer(settings)
-        self._reader, self._codec = _Reader(settings, counts, filler), _Codec(None, None)
-
-    async def fetch(
-        self, caller: Caller, key: bytes, function: Callable[[], Any], ttl_ms: int | None
-    ) -> Fetched[Any]:
-        loader = Loader(function, "call", self._codec, ttl=TTL_MS_MAX if ttl_ms is None else ttl_ms)
-        return await self._reader.fetch(caller, Wanted(key), loader)
 
 
 class Operations:
-    """See the module docstring. One for each store; any number of threads may use it."""
+    """See the module docstring. One for each store; any number of threads may use it.
 
-    def __init__(self, store: Store, *, follows: bool) -> None:
-        self.store = store
-        self.transactions = Transactions(store, follows=follows)
-        self._loading = Loading(store)
+    FOLLOW_TRANSACTIONS turns on `transactions` (True), `protections` (None) or neither (False).
+    """
+
+    def __init__(self, store: Store, options: Options) -> None:
+        self.store, self._follows = store, options.follow_transactions
+        self.transactions = Transactions(store, follows=self._follows is True)
+        self.protections = Protections(store, are_on=self._follows is None)
+        self._loading = Loading(store, options)
 
     # ---- reading ----
 
@@ -103,22 +61,22 @@ class Operations:
             return 0
         return reading.ttl_ms if 0 < reading.ttl_ms <= NEVER_MS else None
 
-    async def scan(self, caller: Caller, prefix: bytes) -> dict[bytes, bool] | None:
+    async def scan(self, caller: Caller, prefix: bytes, matches: Matches) -> dict[bytes, bool] | None:
         """See `Store.scan`."""
-        found = await caller.run(self.store.scan(caller.cluster, prefix))
+        found = await caller.run(self.store.scan(caller.cluster, prefix, matches))
         if found is not None:
             for changes in self.transactions.known():
                 own = changes.by_key.items()
-                found |= {key: each.current is not None for key, each in own if key.startswith(prefix)}
+                found |= {key: each.current is not None for key, each in own if matches(key)}
         return found
 
     # ---- values ----
 
     async def set(self, caller: Caller, values: Mapping[bytes, Any], ttl_ms: int | None) -> list[bytes]:
         """Returns the keys that were not stored. They have no old value either."""
-        dumped = {key: dumps(value, key) if ttl_ms != 0 else None for key, value in values.items()}
-        stored = {key: data for key, data in dumped.items() if data is not None}
-        dropped = [key for key in dumped if key not in stored]
+        made = dict.fromkeys(values) if ttl_ms == 0 else await dumped(caller, values)
+        stored = {key: data for key, data in made.items() if data is not None}
+        dropped = [key for key in made if key not in stored]
         await self.delete(caller, dropped, may_raise=ttl_ms == 0)
         failed = await self._store(caller, stored, ttl_ms) if stored else []
         return failed if ttl_ms == 0 else dropped + failed
@@ -134,6 +92,7 @@ class Operations:
             for key in stored.keys() & changes.by_key.keys():
                 changes.forget(key)
                 changes.refilled.add(key)
+        self.protections.stored(caller, stored)
         sets = (partial(store.set, cluster, key, data, ttl_ms) for key, data in stored.items())
         outcomes = await caller.run(together(sets))
         return [key for key, is_stored in zip(stored, outcomes, strict=True) if not is_stored]
@@ -144,11 +103,44 @@ class Operations:
         change = self.transactions.find(key)
         if change and (value := loads(change.current)) is not MISSING:
             return value
-        fetched = await self._loading.fetch(caller, key, function, ttl_ms)
-        is_in_transaction = fetched.source == "loader" and self.transactions.open(caller)
-        if is_in_transaction and await self.get(caller, key) is MISSING:
-            self.keep(caller, key, fetched.value, ttl_ms)
-        return fetched.value
+        load = Load(caller, key, function, ttl_ms, self._loading.settings)
+        if self._follows is not True and self._must_not_wait(key):
+            hit = await self._loading.hit(caller, load)
+            return hit.value if hit else await self._load_and_add(caller, load)
+        fetched = await self._loading.fetch(caller, load)
+        if fetched.source != "loader":
+            return fetched.value
+        value = fetched.value
+        if not self.transactions.open(caller, only_written=True):
+            value = await self._winner(caller, load, value)
+        if self.transactions.open(caller) and await self.get(caller, key) is MISSING:
+            self.keep(caller, key, value, ttl_ms)
+        return value
+
+    def _must_not_wait(self, key: bytes) -> bool:
+        """Another load may be this caller's own, or wait for a row that its transaction has locked."""
+        is_nested = any(key in keys for keys in enclosing_keys(self.store.prefix))
+        return self._follows is False or is_nested or bool(self.protections.written())
+
+    async def _load_and_add(self, caller: Caller, load: Load) -> Any:
+        """As Django's own backends do."""
+        value, data, ttl_ms = await load.run()
+        if data is not None and ttl_ms != 0:
+            revision = await caller.run(self.store.add(caller.cluster, load.key, data, ttl_ms))
+            if revision:
+                self.protections.loaded(caller, load.key, revision)
+            if revision != 0:
+                return value
+        return loads(data_of(await caller.read(load.key, None, self.store.limit_s)), value)
+
+    async def _winner(self, caller: Caller, load: Load, value: Any) -> Any:
+        """What the cache has after a load: another caller may have stored a value meanwhile."""
+        is_down = caller.cluster.shards.is_down(load.key, is_write=True)
+        reading = None if is_down else await caller.read(load.key, None, self.store.limit_s)
+        if load.result and (reading is None or reading.value == load.result.data):
+            self.protections.loaded(caller, load.key, 0 if reading is None else reading.revision)
+            return value
+        return loads(data_of(reading), value)
 
     def keep(self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None) -> None:
         """Lets the transaction read back a value that may be outdated or uncommitted. Nobody else gets it."""
@@ -159,22 +151,28 @@ class Operations:
 
     # ---- deleting ----
 
-    async def delete(self, caller: Caller, keys: Collection[bytes], *, may_raise: bool = True) -> bool:
-        """Deletes keys now, and again when the caller's transactions commit."""
+    async def delete(self, caller: Caller, keys: Collection[bytes], *, may_raise: bool = True) -> int:
+        """Deletes keys now, and again when the caller's transactions commit. Returns how many existed."""
         if not keys:
-            return False
-        held = [change.current is not None for key in keys if (change := self.transactions.find(key))]
+            return 0
+        held = {key: change.current is not None for key in keys if (change := self.transactions.find(key))}
+        self.protections.deleted(caller, keys)
         for changes in self.transactions.open(caller):
             for key in keys:
                 if key in changes.added:
                     changes.forget(key)
                 else:
                     changes.put(key, DELETED)
-        scope = Scope(self.store.prefix, frozenset(keys))
-        existed = await caller.run(self.store.delete(caller.cluster, scope, may_raise=may_raise))
-        return any(held) if held else existed
+        calls = [
+            partial(self.store.delete, caller.cluster, Scope(self.store.prefix, part), may_raise=may_raise)
+            for part in (frozenset(keys).difference(held), frozenset(held))
+            if part
+        ]
+        counts = await caller.run(together(calls))
+        return sum(held.values()) + (counts[0] if len(held) < len(keys) else 0)
 
     async def delete_range(self, caller: Caller, prefix: bytes, *, may_raise: bool = True) -> None:
+        self.protections.deleted_range(caller, prefix)
         for changes in self.transactions.open(caller):
             changes.ranges.add(prefix)
             for key in [key for key in changes.by_key if key.startswith(prefix)]:
@@ -192,9 +190,10 @@ class Operations:
         if ttl_ms == 0:
             reading = await self.store.read(caller, key)
             return reading is not None and data_of(reading) is None
-        data = dumps(value, key)
+        data = (await dumped(caller, {key: value}))[key]
         if data is None or not await caller.run(self.store.add(caller.cluster, key, data, ttl_ms)):
             return False
+        self.protections.stored(caller, [key], is_lock=is_lock)
         for changes in self.transactions.open(caller):
             changes.forget(key)
             if is_lock:
@@ -216,7 +215,7 @@ class Operations:
 
     async def touch(self, caller: Caller, key: bytes, ttl_ms: int | None) -> bool:
         if ttl_ms == 0:
-            return await self.delete(caller, [key])
+            return bool(await self.delete(caller, [key]))
         if change := self.transactions.find(key):
             if change.current is not None:
                 passed_ms = round(elapsed_ms() - change.at_ms)
@@ -233,9 +232,6 @@ class Operations:
 class SessionOperations(Operations):
     """For the engine `cache`."""
 
-    def __init__(self, store: Sessions) -> None:
-        super().__init__(store, follows=False)
-
     async def get(self, caller: Caller, key: bytes, default: Any = MISSING) -> Any:
         reading = await self.store.read(caller, key)
         if reading is not None:
@@ -249,7 +245,7 @@ class SessionOperations(Operations):
             if isinstance(value, Unread) and value.key == key:
                 if value:
                     raise not_saved("it could not be read")
-            elif dumps(value, key) is None:
+            elif (await dumped(caller, {key: value}))[key] is None:
                 raise not_saved("it is too large")
             else:
                 stored[key] = value
@@ -266,6 +262,6 @@ class CopyOperations(Operations):
         if self.transactions.find(key) or self.transactions.open(caller, only_written=True):
             self.keep(caller, key, value, ttl_ms)
             return True
-        if ttl_ms == 0 or (data := dumps(value, key)) is None:
+        if ttl_ms == 0 or (data := (await dumped(caller, {key: value}))[key]) is None:
             return False
         return await caller.run(self.store.fill(caller.cluster, key, data, ttl_ms))

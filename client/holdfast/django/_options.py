@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
-from holdfast._shared.protocol.argument_types import invalid, wrong_type
+from holdfast._shared.protocol.argument_types import invalid, real, wrong_type
 from holdfast._shared.protocol.arguments import BOUND_MS_MAX
 from holdfast.blocking import BlockingClient, connect_blocking
 from holdfast.keys import DEFAULT_NAMESPACE
@@ -39,9 +39,11 @@ class Options(NamedTuple):
     near_cache_ms: int | None = None
     near_cache_bytes: int = NearCache().max_bytes
     confirm_deletes: str = "sessions"
-    follow_transactions: bool = True
+    follow_transactions: bool | None = None
     lock_namespace: str = "locks"
     client: BlockingClient | None = None
+    jitter: float = 0
+    stale_for: float = 0
 
     @property
     def limit_s(self) -> float:
@@ -54,8 +56,13 @@ class Options(NamedTuple):
         if self.confirm_deletes not in {"sessions", "all", "none"}:
             given = self.confirm_deletes
             raise invalid("CONFIRM_DELETES", f'must be "sessions", "all" or "none", not {given!r}')
-        if not isinstance(self.follow_transactions, bool):
-            raise wrong_type("FOLLOW_TRANSACTIONS", "True or False", self.follow_transactions)
+        if not isinstance(self.follow_transactions, bool | None):
+            raise wrong_type("FOLLOW_TRANSACTIONS", "True, False or None", self.follow_transactions)
+        if not 0 <= real(self.jitter, "JITTER") < 1:
+            raise invalid("JITTER", f"is a share of the timeout, from 0 to below 1, not {self.jitter}")
+        if duration_ms(self.stale_for, "STALE_FOR", or_zero=True) and self.follow_transactions is False:
+            why = "a refresh must know whether the connection has chosen a tenant"
+            raise invalid("STALE_FOR", f"does not work with FOLLOW_TRANSACTIONS False, as {why}: remove one")
         if not isinstance(self.client, BlockingClient | None):
             raise wrong_type("CLIENT", "a blocking client, such as FakeBlockingClient()", self.client)
 

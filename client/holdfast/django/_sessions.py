@@ -56,6 +56,7 @@ class SessionCopies(Store):
     def __init__(self, prefix: bytes, options: Options) -> None:
         super().__init__(prefix, options)
         self.confirms = options.confirm_deletes != "none"
+        self.mark_ms = ENDED_MS
 
     async def set(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
         put = partial(put_if, cluster.client, key, data, ttl_ms, _is_alive)
@@ -67,13 +68,13 @@ class SessionCopies(Store):
         put = partial(put_if, cluster.client, key, data, ttl_ms, is_free)
         return bool(await cluster.attempt(key, put, self.limit_s))
 
-    async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> bool:
+    async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> int:
         if scope.keys is None:
             return await super().delete(cluster, scope, may_raise=may_raise)
         calls = [partial(self._end, cluster, key, may_raise) for key in scope.keys]
-        return any(await together(calls))
+        return sum(await together(calls))
 
-    async def _end(self, cluster: Cluster, key: bytes, may_raise: bool) -> bool:
+    async def _end(self, cluster: Cluster, key: bytes, may_raise: bool) -> int:
         put = partial(caching(cluster.client).put, key, ENDED, ttl_ms=ENDED_MS, return_previous=True)
         done = await cluster.write(self.prefix, key, put, self.limit_s, insists=self.confirms and may_raise)
         if done is None:
@@ -102,7 +103,7 @@ class Sessions(SessionCopies):
             raise not_saved()
         return bool(revision)
 
-    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool:
-        if (is_added := await super().add(cluster, key, data, ttl_ms)) is None:
+    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> int:
+        if (revision := await super().add(cluster, key, data, ttl_ms)) is None:
             raise not_saved()  # for False, Django would try 10,000 other keys
-        return is_added
+        return revision

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -15,10 +16,10 @@ from holdfast._shared.cached_values import LOADING
 from holdfast._shared.protocol.arguments import TTL_MS_MIN, Compare, Step
 from holdfast.client import Client
 from holdfast.django._options import Options
-from holdfast.django._values import INT64, MISSING, data_of, dumps, loads
+from holdfast.django._values import INT64, MISSING, NEVER_MS, data_of, dumps, loads
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.patterns._caching import caching
-from holdfast.patterns._loading.markers import PLACEHOLDER_MS
+from holdfast.patterns._loading.markers import CLAIM_MS, PLACEHOLDER_MS
 from holdfast.patterns._outages.callers import Caller
 from holdfast.patterns._outages.cluster import Cluster
 from holdfast.patterns._outages.invalidations import AT_ONCE, Scope
@@ -39,6 +40,8 @@ class Store:
     def __init__(self, prefix: bytes, options: Options, bound_ms: int | None = None) -> None:
         self.prefix, self.bound_ms, self.limit_s = prefix, bound_ms, options.limit_s
         self.confirms = options.confirm_deletes == "all"
+        # The longest time to live of a mark, which a key may have instead of a value.
+        self.mark_ms = PLACEHOLDER_MS if options.follow_transactions else CLAIM_MS
 
     async def read(self, caller: Caller, key: bytes) -> Reading | None:
         """None: the key is not available."""
@@ -48,20 +51,26 @@ class Store:
         put = partial(caching(cluster.client).put, key, data, ttl_ms=ttl_ms)
         return await cluster.write(self.prefix, key, put, self.limit_s) is not None
 
-    async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> bool:
-        """Whether a key is known to have existed. Raises InvalidationError."""
+    async def delete(self, cluster: Cluster, scope: Scope, *, may_raise: bool = True) -> int:
+        """How many keys are known to have existed. Raises InvalidationError."""
         must_confirm = self.confirms and may_raise
         return await cluster.invalidations.invalidate(scope, self.limit_s, must_confirm=must_confirm)
 
-    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> bool | None:
-        """None: the cluster has not answered."""
+    async def remove(self, cluster: Cluster, key: bytes, revision: int) -> None:
+        """Deletes a value unless it has been replaced. A revision of 0, or an outage, deletes any."""
+        delete = partial(cluster.client.delete, key, if_revision=revision or None)
+        with contextlib.suppress(ConditionFailedError):
+            await cluster.write(self.prefix, key, delete, self.limit_s)
+
+    async def add(self, cluster: Cluster, key: bytes, data: bytes, ttl_ms: int | None) -> int | None:
+        """The revision. 0: the key has a value. None: the cluster has not answered."""
         client, is_abandoned = cluster.client, False
 
-        async def add() -> bool:
+        async def add() -> int:
             revision = await put_if(client, key, data, ttl_ms, lambda seen: data_of(seen) is None)
             if revision and is_abandoned:  # a lock that nobody would release
                 await client.delete(key, if_revision=revision)
-            return bool(revision)
+            return revision
 
         try:
             return await cluster.attempt(
@@ -77,6 +86,8 @@ class Store:
     async def touch(self, cluster: Cluster, key: bytes, ttl_ms: int | None) -> bool:
         async def touch() -> bool:
             while data_of(seen := await latest(cluster.client, key)) is not None:
+                if ttl_ms is None and not 0 < seen.ttl_ms <= NEVER_MS:
+                    break  # as in Redis: there is no timeout to remove
                 is_same = Compare.revision(key, seen.revision)
                 if await cluster.client.txn([is_same], [Step.touch(key, ttl_ms=ttl_ms)]):
                     return True
@@ -105,23 +116,35 @@ class Store:
 
     # ---- ranges ----
 
-    async def scan(self, cluster: Cluster, prefix: bytes) -> dict[bytes, bool] | None:
-        """The keys, and whether each has a value. None: the cluster has not answered."""
+    async def scan(
+        self, cluster: Cluster, prefix: bytes, matches: Callable[[bytes], object] | None
+    ) -> dict[bytes, bool] | None:
+        """The keys, and whether each has a value. None: the cluster has not answered.
+
+        It reads only the values of matching keys that expire soon enough to be marks.
+        """
         client, shards, cursor = cluster.client, cluster.shards, b""
         found: dict[bytes, bool] = {}
+
         while True:
-            page = shards.start(client.scan_page(prefix=prefix, from_=cursor, limit=PAGE_KEYS))
+            page = shards.start(
+                client.scan_page(prefix=prefix, from_=cursor, limit=PAGE_KEYS, keys_only=True)
+            )
             if not await shards.wait(prefix, page, self.limit_s, is_range=True):
                 return None
             try:
-                items, cursor, served = page.result()
+                items, cursor, _ = page.result()
             except HoldfastError as problem:
                 if not is_outage(problem):
                     raise
                 return None
-            for key, value, revision, ttl_ms in items:
-                has_value = data_of(Reading(value, revision, ttl_ms, served)) is not None
-                found[key] = has_value and not cluster.invalidations.covers(key)
+            items = [each for each in items if matches is None or matches(each.key)]
+            found |= {each.key: not cluster.invalidations.covers(each.key) for each in items}
+            doubted = [each.key for each in items if 0 < each.ttl_ms <= self.mark_ms]
+            for key, reading in zip(
+                doubted, await cluster.read_many(doubted, None, self.limit_s), strict=True
+            ):
+                found[key] = data_of(reading) is not None
             if not cursor:
                 return found
 

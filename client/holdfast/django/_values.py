@@ -2,6 +2,7 @@
 
 A 64-bit int is decimal text, which the cluster can increment. Everything else is a pickle, compressed if it
 would be too large otherwise. Values that begin with RESERVED are marks, and count as missing.
+With STALE_FOR, what `get_or_set` has loaded follows after REFRESHED.
 """
 
 from __future__ import annotations
@@ -10,15 +11,19 @@ import hashlib
 import logging
 import pickle
 import zlib
+from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Final
 from urllib.parse import quote
+
+from asgiref.sync import sync_to_async
 
 from holdfast._shared.cached_values import RESERVED
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import TTL_MS_MAX, TTL_MS_MIN
 from holdfast.keys import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from holdfast.patterns._arguments import SUFFIX_BYTES
+from holdfast.patterns._outages.callers import Caller, ThreadCaller
 from holdfast.types import Reading
 
 log = logging.getLogger("holdfast.django")
@@ -31,6 +36,8 @@ PICKLE_BYTES_MAX: Final = 16 << 20  # larger ones are not worth the time to comp
 NEVER_MS: Final = TTL_MS_MAX // 2  # a longer time to live stands for none
 _PICKLED: Final = pickle.PROTO[0]
 _COMPRESSED: Final = b"z"
+_SCALARS: Final = (str, bytes, int, float, bool, type(None))
+REFRESHED: Final = b"s"
 
 
 def prefix_of(kind: str, key_prefix: str) -> bytes:
@@ -69,6 +76,17 @@ def dumps(value: Any, key: bytes) -> bytes | None:
     return data
 
 
+async def dumped(caller: Caller, values: Mapping[bytes, Any]) -> dict[bytes, bytes | None]:
+    """As `dumps`. Pickling may run a query, so a task leaves it to the thread in which Django runs them."""
+
+    def dump() -> dict[bytes, bytes | None]:
+        return {key: dumps(value, key) for key, value in values.items()}
+
+    if isinstance(caller, ThreadCaller) or all(type(each) in _SCALARS for each in values.values()):
+        return dump()
+    return await sync_to_async(dump)()
+
+
 def loads(data: bytes | None, default: Any = MISSING) -> Any:
     """Returns the default for what cannot be read, such as an object whose class is gone."""
     if data is None:
@@ -76,6 +94,8 @@ def loads(data: bytes | None, default: Any = MISSING) -> Any:
     try:
         if data[0] == _PICKLED:
             return pickle.loads(data)  # noqa: S301 - the format of all of Django's backends
+        if data.startswith(REFRESHED):
+            return loads(data[1:], default)
         if data.startswith(_COMPRESSED):
             return pickle.loads(zlib.decompress(data[1:]))  # noqa: S301 - the same, compressed
         return default if data.startswith(RESERVED) else int(data)

@@ -174,6 +174,8 @@ class Cached(Generic[K, V]):
     async def warm(self, keys: Iterable[K], *, rate: float = 100) -> None:
         """Loads the keys that are missing, at most `rate` a second. After an interruption, call it again.
 
+        A key whose loader raises an exception of `passes` is left out.
+
         Raises:
             HoldfastError: the cluster does not answer.
             PatternError: it does not take the values, or none of them could be cached.
@@ -184,15 +186,18 @@ class Cached(Generic[K, V]):
         caller = self._caller()
         for first in range(0, len(wanted), step):
             began_ms, loads = elapsed_ms(), self.counts["loads"]
-            await self._warm_step(caller, wanted[first : first + step])
-            pause_s = min(step, self.counts["loads"] - loads) / rate - (elapsed_ms() - began_ms) / 1000
+            passed = await self._warm_step(caller, wanted[first : first + step])
+            pause_s = (
+                min(step, self.counts["loads"] - loads + passed) / rate - (elapsed_ms() - began_ms) / 1000
+            )
             await caller.run(asyncio.sleep(pause_s))
         done = self.counts - before
         if 0 < done["loads"] <= done["not_stored"]:
             message = f"none of {done['loads']} loaded values was stored: they are too large, have no `ttl`,"
             raise PatternError(f"{message} cannot be serialized unchanged, or were read in a transaction")
 
-    async def _warm_step(self, caller: Caller, keys: list[K]) -> None:
+    async def _warm_step(self, caller: Caller, keys: list[K]) -> int:
+        """Returns the number of exceptions of `passes`."""
         if self._loader_of_one.kind == "none":
             raise invalid("load", "is not given: pass it or `load_many` to the cache")
         if switch.is_off():
@@ -202,10 +207,21 @@ class Cached(Generic[K, V]):
             await caller.run(cluster.client.get_many([self._wanted(key).key for key in keys]))
             await caller.run(cluster.shards.recovered())
             loads.obstacle = None
-            await self.get_many(keys)
+            passed = await self._load_missing(keys)
             if loads.obstacle is None:
-                return
+                return passed
         raise PatternError(f"the cluster does not take the values ({loads.obstacle}): warm again later")
+
+    async def _load_missing(self, keys: list[K]) -> int:
+        """An exception of `passes` does not say which key it is for, so it halves the keys."""
+        try:
+            await self.get_many(keys)
+        except self._settings.passes:
+            half = len(keys) // 2
+            return (
+                await self._load_missing(keys[:half]) + await self._load_missing(keys[half:]) if half else 1
+            )
+        return 0
 
     def _name(self, key: K) -> bytes:
         """Only rows have tuples as keys. Elsewhere, `invalidate((1, 2))` is a mistake for two keys."""

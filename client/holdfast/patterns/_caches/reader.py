@@ -169,6 +169,8 @@ class Reader:
         with transactions.view(loader.arguments) as view:
             since_ms, has_written = view.since_ms, view.has_written
         needs_slot = not (enclosing or has_written or since_ms < math.inf)
+        if not self._settings.minds_transactions:
+            since_ms = math.inf
         return Turn(tickets, since_ms=since_ms, is_private=has_written or is_recursive, needs_slot=needs_slot)
 
     async def _take(

@@ -54,7 +54,7 @@ class Writer:
         transactions.repeat_at_commit(scope.covers, partial(self._at_commit, caller, scope), arguments)
         await caller.call(partial(self._begin, caller, scope, must_confirm))
 
-    def _begin(self, caller: Caller, scope: Scope, must_confirm: bool) -> asyncio.Future[bool]:
+    def _begin(self, caller: Caller, scope: Scope, must_confirm: bool) -> asyncio.Future[int]:
         return caller.cluster.invalidations.invalidate(
             scope, self._settings.limit_s, must_confirm=must_confirm
         )

@@ -97,8 +97,9 @@ class Filler:
                 await self._produce(caller, turn, loader)
             except Exception as problem:  # noqa: BLE001 - `fill` raises it
                 turn.problem, turn.answer = problem, loader.answer_to(problem, min(keys), settings)
-            turn.since_ms = min(turn.since_ms, view.since_ms)
-            turn.is_private |= view.has_written
+            if settings.minds_transactions:
+                turn.since_ms = min(turn.since_ms, view.since_ms)
+                turn.is_private |= view.has_written
         turn.is_loaded = turn.problem is None
         self._counts["loads"] += len(keys) * turn.is_loaded
         metrics.loaded(settings.prefix, began_ms, has_raised=not turn.is_loaded)

@@ -36,6 +36,7 @@ class Permits(NamedTuple):
     name: bytes
     keys: list[bytes]
     ttl_ms: int
+    is_renewed: bool = True
 
     async def read(self, client: Client) -> list[Reading]:
         return await asyncio.gather(*(client.get(key, level=Level.LINEARIZABLE) for key in self.keys))
@@ -78,7 +79,7 @@ class Claim:
         raise LockTimeoutError(f"{name!r} was not free within {wait_s:g} s; it is held by {holder!r}")
 
     async def _take_one(self, found: list[Reading]) -> Lease | None:
-        client, (_, keys, ttl_ms) = self._client, self._permits
+        client, (_, keys, ttl_ms, is_renewed) = self._client, self._permits
         free = [pair for pair in zip(keys, found, strict=True) if pair[1].value in (None, self._owner)]
         # An earlier attempt may have taken a permit and lost the answer. Try that permit first.
         for key, reading in sorted(free, key=lambda pair: (not pair[1], random.random())):
@@ -95,7 +96,8 @@ class Claim:
                 raise
             except UnknownOutcomeError:
                 return None
-            if (lease := Lease(client, key, taken.revision, ttl_ms, sent_ms)).is_held:
+            lease = Lease(client, key, taken.revision, ttl_ms, sent_ms, is_renewed=is_renewed)
+            if lease.is_held:
                 self.lease = lease
                 del self._in_doubt[key]
             return self.lease

@@ -59,13 +59,15 @@ class Lease:
         fence: a condition for `txn` that holds only while the lease does. The keys must be in its unit.
     """
 
-    def __init__(self, client: Client, key: bytes, token: int, ttl_ms: int, sent_ms: float) -> None:
+    def __init__(
+        self, client: Client, key: bytes, token: int, ttl_ms: int, sent_ms: float, *, is_renewed: bool = True
+    ) -> None:
         self.token = token
         self.fence = Compare.revision(key, token)
         self._client, self._key, self._ttl_ms = client, key, ttl_ms
-        self._until_ms = sent_ms + SAFE_SHARE * ttl_ms
+        self._until_ms = sent_ms + (SAFE_SHARE if is_renewed else 1) * ttl_ms
         self._is_given_up = False  # any thread may set it
-        self._keeper = asyncio.create_task(self._keep())
+        self._keeper = asyncio.create_task(self._keep() if is_renewed else self._run_out())
 
     @property
     def is_held(self) -> bool:
@@ -79,6 +81,18 @@ class Lease:
 
     def _left_s(self) -> float:
         return (self._until_ms - self._client._backend.clock_ms()) / 1000
+
+    async def _run_out(self) -> None:
+        while self.is_held:  # noqa: ASYNC110 - it waits for a time, which `_restart` may put off
+            await asyncio.sleep(self._left_s())
+
+    async def _restart(self, ttl_ms: int) -> bool:
+        """Gives a lease that is not renewed a new time to live. False: it has ended."""
+        sent_ms = self._client._backend.clock_ms()
+        self._until_ms = min(self._until_ms, sent_ms + ttl_ms)  # the answer may be lost
+        is_ours = await renew(self._client, self._key, self.token, ttl_ms)
+        self._until_ms = sent_ms + ttl_ms if is_ours else 0.0
+        return is_ours
 
     async def _keep(self) -> None:
         """Renews the lease until it ends."""

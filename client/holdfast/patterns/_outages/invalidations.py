@@ -86,8 +86,8 @@ class Invalidations:
 
     # ---- for callers ----
 
-    def invalidate(self, scope: Scope, limit_s: float, *, must_confirm: bool) -> asyncio.Future[bool]:
-        """Deletes keys, also if the result is cancelled. Result: one of them is known to have existed.
+    def invalidate(self, scope: Scope, limit_s: float, *, must_confirm: bool) -> asyncio.Future[int]:
+        """Deletes keys, also if the result is cancelled. Result: how many are known to have existed.
 
         must_confirm: wait for an election, and raise InvalidationError unless the cluster confirms. Otherwise
         an outage costs `limit_s` at most. In both cases what has failed is repeated.
@@ -97,8 +97,8 @@ class Invalidations:
             for group, batch in self._keep(scope).items()
         ]
 
-        async def all_parts() -> bool:
-            return any(await asyncio.gather(*tasks))
+        async def all_parts() -> int:
+            return sum(await asyncio.gather(*tasks))
 
         result = asyncio.shield(tasks[0] if len(tasks) == 1 else self._shards.start(all_parts()))
         result.add_done_callback(lambda _: result.cancelled() or result.exception())  # its caller may be gone
@@ -151,29 +151,29 @@ class Invalidations:
 
     async def _delete_part(
         self, group: int, batch: _Batch, scope: Scope, limit_s: float, must_confirm: bool
-    ) -> bool:
+    ) -> int:
         shards, key, is_range = self._shards, next(iter(batch)), group == _RANGES
         if not must_confirm and shards.is_down(key, is_write=True):
             self._repeat(group, batch)
-            return False
+            return 0
         attempt = self._start(self._first_attempt(group, batch), scope)
         has_ended = await shards.wait(key, attempt, limit_s, is_write=True, is_range=is_range)
         problem = None
         if has_ended or (must_confirm and await shards.insist(key, attempt)):
             problem = attempt.exception()
             if not (isinstance(problem, HoldfastError) and is_outage(problem)):
-                return bool(attempt.result())
+                return int(attempt.result())
         if must_confirm:
             why = problem or "the cluster does not answer"
             message = f"{scope} may still be cached ({why}); this client repeats the invalidation"
             raise InvalidationError(message) from problem
-        return False
+        return 0
 
-    async def _first_attempt(self, group: int, batch: _Batch) -> bool:
-        existed = False
+    async def _first_attempt(self, group: int, batch: _Batch) -> int:
+        existed = 0
         try:
             while batch:
-                existed |= await self._delete_some(group, batch, AT_ONCE, self._client.timeout_s)
+                existed += await self._delete_some(group, batch, AT_ONCE, self._client.timeout_s)
         except HoldfastError as problem:
             if is_outage(problem):
                 self._repeat(group, batch)
@@ -182,7 +182,7 @@ class Invalidations:
             raise
         return existed
 
-    async def _delete_some(self, group: int, batch: _Batch, most: int, timeout_s: float) -> bool:
+    async def _delete_some(self, group: int, batch: _Batch, most: int, timeout_s: float) -> int:
         """Deletes the first entries and takes them out of the batch. Raises the first HoldfastError."""
         client, some = self._client, list(itertools.islice(batch.items(), most))
         deletes = [
@@ -199,7 +199,7 @@ class Invalidations:
         for result in results:
             if isinstance(result, BaseException):
                 raise result
-        return any(results)
+        return sum(map(bool, results))
 
     def _release(self, group: int, entries: Iterable[tuple[bytes, int]]) -> None:
         kept = self._ranges if group == _RANGES else self._keys

@@ -20,7 +20,7 @@ from django.utils.connection import ConnectionProxy
 
 from holdfast.patterns._transactions import search
 from holdfast.patterns._transactions.records import Transaction, use
-from holdfast.patterns._transactions.statements import Kind, chooses_tenant, kind_of
+from holdfast.patterns._transactions.statements import Kind, chooses_tenant, kind_of, savepoint_of
 
 _open: weakref.WeakKeyDictionary[Any, Transaction] = weakref.WeakKeyDictionary()
 _with_tenant: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -99,7 +99,7 @@ def _end(db: Any, *, may_be_committed: bool, is_committed: bool = False) -> None
         transaction.is_committed = is_committed
         if may_be_committed:
             transaction.repeat_invalidations()
-        transaction.end(is_committed=is_committed)
+        transaction.end(is_committed=is_committed, may_be_committed=may_be_committed)
     if _is_manual(db) and not db.closed_in_transaction:
         _begin(db)
 
@@ -110,7 +110,7 @@ def _execute(method: Callable[..., Any], cursor: Any, *args: Any, **kwargs: Any)
     if chooses_tenant(statement):
         _with_tenant.add(db)
     if transaction := _transaction_of(db):
-        transaction.will_run(kind)
+        transaction.will_run(kind, savepoint_of(statement, kind))
     result = method(cursor, *args, **kwargs)
     if kind is Kind.BEGIN and transaction is None:
         _begin(db)

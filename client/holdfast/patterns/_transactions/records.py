@@ -127,6 +127,8 @@ class Transaction(Record):
         self._has_written = not is_new
         self.undone_ms = -math.inf
         self.is_committed = False
+        self._undos: list[Callable[[], object]] = []
+        self._savepoints: dict[str, int] = {}  # how many undos each has before it
 
     @property
     def is_open(self) -> bool:
@@ -141,11 +143,36 @@ class Transaction(Record):
     def has_written(self) -> bool:
         return self._has_written
 
-    def will_run(self, kind: Kind) -> None:
-        """Called before each statement, so before the database takes its snapshot."""
+    def at_rollback(self, undo: Callable[[], object]) -> None:
+        """Calls it at a rollback, also at one to a savepoint that exists now."""
+        if len(self._undos) < INVALIDATIONS_MAX:
+            self._undos.append(undo)
+        else:
+            warn_once(
+                f"A database transaction has cached more than {INVALIDATIONS_MAX} values after a write. "
+                "A rollback does not remove further ones. Commit more often."
+            )
+
+    def _undo(self, first: int) -> None:
+        undos, self._undos = self._undos[first:], self._undos[:first]
+        for undo in undos:
+            try:
+                undo()
+            except Exception:
+                log.exception("A cached value could not be removed after the rollback")
+
+    def will_run(self, kind: Kind, savepoint: str = "") -> None:
+        """Called before each statement, so before the database takes its snapshot.
+
+        savepoint: the one that it sets or rolls back to, if that is known.
+        """
         use(self)
         if kind is Kind.SAVEPOINT:
+            if savepoint and self._undos:
+                self._savepoints[savepoint] = len(self._undos)
             return
+        if kind is Kind.UNDO:
+            self._undo(self._savepoints.get(savepoint, 0))
         if self._since_ms == math.inf:
             self._since_ms = elapsed_ms()
         if kind is Kind.WRITE:
@@ -153,8 +180,11 @@ class Transaction(Record):
         elif kind in (Kind.UNDO, Kind.ROLLBACK) and self._has_written:
             self.undone_ms = elapsed_ms()
 
-    def end(self, *, is_committed: bool = False) -> None:
+    def end(self, *, is_committed: bool = False, may_be_committed: bool = False) -> None:
         self._connection = None
+        if not (is_committed or may_be_committed):
+            self._undo(0)
+        self._undos, self._savepoints = [], {}
         self.drop_invalidations()
         if is_committed and self.undone_ms == -math.inf:
             self._has_written = False

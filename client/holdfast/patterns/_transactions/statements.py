@@ -51,6 +51,12 @@ def kind_of(statement: object) -> Kind:
     return _KINDS.get(word, Kind.WRITE)
 
 
+def savepoint_of(statement: object, kind: Kind) -> str:
+    """The name of the savepoint that it sets or rolls back to. Otherwise it is empty."""
+    words = str(statement).upper().rstrip("; ").split() if kind in (Kind.SAVEPOINT, Kind.UNDO) else []
+    return words[-1] if words and words[0] != "RELEASE" else ""
+
+
 def chooses_tenant(statement: object) -> bool:
     """Whether it sets the connection's schema or database, or a variable as row security uses them."""
     return isinstance(statement, str) and _TENANT.match(statement) is not None

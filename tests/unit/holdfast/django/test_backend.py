@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 
 import pytest
+from django.core.cache import CacheKeyWarning
 from django.core.exceptions import ImproperlyConfigured
 from holdfast import Outcome
 from holdfast.django import HoldfastCache
@@ -30,7 +31,7 @@ def test_values_come_back_with_their_type(cache, value):
 
 def test_timeouts(site, cache):
     """None and huge ones never end; 0 and negative ones delete; fractions count."""
-    timeouts = {"none": None, "huge": 10**400, "zero": 0, "negative": -1, "tiny": 0.001, "half": 0.5}
+    timeouts = {"none": None, "huge": 10**400, "zero": 0, "negative": -1, "tiny": 0.001, "half": 1.3}
     for key, timeout in timeouts.items():
         cache.set(key, "old")
         cache.set(key, "new", timeout)
@@ -119,13 +120,13 @@ def test_the_async_methods_need_no_threads(cache):
 
 
 def test_any_key_can_be_used(cache):
-    """Long keys that differ at their end stay apart."""
+    """Long keys that differ at their end stay apart. Django warns of them, as with its own backends."""
     data = {
         key: number for number, key in enumerate(["", "a b\n\0", "\ud800", 7, "é" * 5000, "é" * 5000 + "x"])
     }
 
-    assert cache.set_many(data) == []
-    assert cache.get_many(data) == data
+    with pytest.warns(CacheKeyWarning, match="memcached"):
+        assert (cache.set_many(data), cache.get_many(data)) == ([], data)
 
 
 def test_clear_deletes_only_the_keys_of_its_prefix(site):
@@ -247,3 +248,52 @@ def test_a_new_version_keeps_the_timeout(cache, timeout):
     assert (cache.get("k"), cache.ttl("k"), cache.has_key("k", version=2)) == ("v", timeout, False)
     with pytest.raises(ValueError, match="not found"):
         cache.incr_version("missing")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "keys"),
+    [("[^a]", "!*b"), ("[!a]", "!a"), ("\\*", "*"), ("[b-a]", "ab"), ("??", "é"), ("*a" * 30 + "b", "")],
+)
+def test_patterns_are_those_of_redis(cache, pattern, keys):
+    """They match bytes. Many stars do not make them slow."""
+    cache.set_many(dict.fromkeys([*"!*abé", "a" * 200], 1))
+    assert (cache.keys(pattern), cache.delete_pattern(pattern)) == (list(keys), len(keys))
+
+
+def test_patterns_see_sessions(cache):
+    """Not those that have ended. `delete_many` counts as well."""
+    sessions = [f"django.contrib.sessions.cache{number}" for number in range(2)]
+    cache.set_many(dict.fromkeys(["a", "b", *sessions], "value"), 7200)
+    assert cache.delete_many(["a", "missing", sessions[0]]) == 2
+    assert cache.keys("*") == ["b", sessions[1]]
+
+
+def test_jitter_spreads_the_timeouts_of_loaded_values(site):
+    """Those of `set` stay exact."""
+    cache = site.cache({"JITTER": 0.2})
+    for key in map(str, range(30)):
+        cache.get_or_set(key, int, 1000)
+    cache.set("set", 1, 1000)
+    ttls = {cache.ttl(str(key)) for key in range(30)}
+    assert (min(ttls) >= 800, max(ttls) <= 1200, len(ttls) > 15, cache.ttl("set")) == (True, True, True, 1000)
+
+
+@pytest.mark.parametrize("follows", [None, True])
+def test_a_stale_value_is_served_while_it_is_refreshed(site, follows):
+    """What `set` has stored is never refreshed, and a loaded number can still be incremented."""
+    cache = site.cache({"STALE_FOR": 100, "FOLLOW_TRANSACTIONS": follows})
+    cache.set("code", "set", 50)
+    assert (cache.get_or_set("price", lambda: 1, 10), cache.get_or_set("price", pytest.fail, 10)) == (1, 1)
+    site.client.advance(11_000)
+    assert (cache.get_or_set("code", str, 10), cache.get_or_set("price", lambda: 2, 10)) == ("set", 1)
+    site.returns()
+    assert (cache.get("code"), cache.ttl("price"), cache.incr("price")) == ("set", 110, 3)
+
+
+@pytest.mark.parametrize(
+    "options", [{"JITTER": 1}, {"STALE_FOR": -1}, {"STALE_FOR": 1, "FOLLOW_TRANSACTIONS": False}]
+)
+def test_wrong_options_of_loads_are_named(site, options):
+    """When the backend is made."""
+    with pytest.raises(ImproperlyConfigured, match=next(iter(options))):
+        site.cache(options)

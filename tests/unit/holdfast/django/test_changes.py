@@ -1,4 +1,4 @@
-"""The backend inside Django's transactions, on SQLite."""
+"""The backend inside Django's transactions, on SQLite, with FOLLOW_TRANSACTIONS on."""
 
 from __future__ import annotations
 
@@ -11,6 +11,11 @@ from holdfast.django import _changes
 
 from tests.unit.holdfast.patterns._transactions.conftest import path  # noqa: F401
 from tests.unit.holdfast.patterns._transactions.test_django_db import READ, WRITE, connections, run  # noqa: F401
+
+
+@pytest.fixture
+def cache(site):
+    return site.cache({"FOLLOW_TRANSACTIONS": True})
 
 
 @pytest.fixture

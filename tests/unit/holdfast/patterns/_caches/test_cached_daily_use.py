@@ -206,3 +206,14 @@ def test_warming_fails_if_nothing_is_stored(client, method, reason, row, text):
     with pytest.raises(Exception, match=text) as raised:
         cache.warm(range(3), rate=10**6)
     assert isinstance(raised.value, PatternError) == bool(cache.counts["loads"])
+
+
+@pytest.mark.parametrize("kind", ["load", "load_many"])
+def test_warming_goes_on_after_an_exception_that_passes(client, kind):
+    """It is an answer for its key, like None."""
+    rows = {key: "row" for key in range(10) if key not in (0, 7)}
+    loaders = {"load": rows.__getitem__, "load_many": lambda keys: {key: rows[key] for key in keys}}
+    cache = BlockingCached(client, passes=(KeyError,), **{kind: loaders[kind]}, **PATIENT)
+    cache.warm(range(10), rate=10**6)
+    rows.clear()
+    assert cache.get_many([1, 2, 3, 4, 5, 6, 8, 9]) == ["row"] * 8

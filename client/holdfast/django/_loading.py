@@ -1,0 +1,146 @@
+"""`get_or_set` with a function: the loads of `Cached`, in the backend's stored form."""
+
+from __future__ import annotations
+
+import inspect
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.cached_values import jittered
+from holdfast._shared.protocol.arguments import TTL_MS_MAX
+from holdfast.django._options import Options
+from holdfast.django._store import Store
+from holdfast.django._values import MISSING, REFRESHED, dumped, dumps, loads
+from holdfast.keys import VALUE_BYTES_MAX
+from holdfast.patterns._caches.reader import Reader
+from holdfast.patterns._loading.entries import Entry, Fetched, Wanted
+from holdfast.patterns._loading.filler import Filler
+from holdfast.patterns._loading.loader import Loader, Packer, Prepared
+from holdfast.patterns._loading.settings import Settings
+from holdfast.patterns._outages.callers import Caller, ThreadCaller, finished
+from holdfast.patterns._values.codec import Codec
+from holdfast.types import Reading
+
+
+class Loaded(NamedTuple):
+    """The result of a function, and how it is stored. Without `data` it is too large."""
+
+    value: Any
+    data: bytes | None
+    ttl_ms: int | None
+
+
+class Load:
+    """The function of one call. For a task it may be async, and runs there, as in Django's own backends.
+
+    Attributes:
+        result: None until it has run.
+    """
+
+    def __init__(
+        self, caller: Caller, key: bytes, function: Callable[[], Any], ttl_ms: int | None, settings: Settings
+    ) -> None:
+        self.key = key
+        self.result: Loaded | None = None
+        self._caller, self._function, self._ttl_ms, self._settings = caller, function, ttl_ms, settings
+        self._in_thread = isinstance(caller, ThreadCaller)
+
+    @property
+    def loader(self) -> Loader:
+        """The function is also its argument, so that a session in it is found."""
+        return Loader(self._plain if self._in_thread else self._awaited, "call", _CODEC, (self._function,))
+
+    async def run(self) -> Loaded:
+        return self._plain(self._function) if self._in_thread else await self._awaited(self._function)
+
+    def _plain(self, function: Callable[[], Any]) -> Loaded:
+        value = function()
+        if inspect.isawaitable(value):
+            value = finished(self._caller.run(_result_of(value)))
+        return self._loaded(value, dumps(value, self.key))
+
+    async def _awaited(self, function: Callable[[], Any]) -> Loaded:
+        value = await called(function)
+        return self._loaded(value, (await dumped(self._caller, {self.key: value}))[self.key])
+
+    def _loaded(self, value: Any, data: bytes | None) -> Loaded:
+        ttl_ms, stale_ms = self._ttl_ms, self._settings.stale_ms
+        if ttl_ms:
+            ttl_ms = jittered(ttl_ms, self.key, self._settings.jitter)
+            if stale_ms and data is not None and len(data) < VALUE_BYTES_MAX:
+                data, ttl_ms = REFRESHED + data, min(ttl_ms + stale_ms, TTL_MS_MAX)
+        self.result = Loaded(value, data, ttl_ms)
+        return self.result
+
+
+async def called(function: Callable[[], Any]) -> Any:
+    result = function()
+    return await result if inspect.isawaitable(result) else result
+
+
+async def _result_of(pending: Awaitable[Any]) -> Any:
+    return await pending
+
+
+class _Codec(Codec):
+    def decode(self, data: bytes, key: bytes | None = None) -> Any:  # noqa: ARG002 - it has no rows
+        if (value := loads(data)) is MISSING:
+            raise ValueError("it cannot be read")
+        return value
+
+
+_CODEC: Final = _Codec(None, None)
+
+
+class _Packer(Packer):
+    """Entries have no header, so that `get` and `incr` can use them."""
+
+    def prepare(
+        self, _wanted: Wanted, loaded: Loaded, _codec: Codec, _ttl: Any, _tags: Mapping[str, str]
+    ) -> Prepared:
+        value, data, ttl_ms = loaded
+        if data is None:
+            return Prepared(value, None, 0)
+        return Prepared(value, Entry(data), TTL_MS_MAX if ttl_ms is None else ttl_ms)
+
+
+class _Reader(Reader):
+    def _is_due(self, key: bytes, reading: Reading, entry: Entry) -> bool:
+        """What `set` has stored is good until it expires, and so is what never does."""
+        may_be_stale = entry.data.startswith(REFRESHED) and reading.ttl_ms > 0
+        return may_be_stale and super()._is_due(key, reading, entry)
+
+
+class Loading:
+    """One for a store."""
+
+    def __init__(self, store: Store, options: Options) -> None:
+        self.settings = settings = Settings(
+            store.prefix,
+            None,
+            {
+                "bound_ms": store.bound_ms,
+                "cache_timeout": store.limit_s,
+                "jitter": options.jitter,
+                "stale_for": options.stale_for,
+                "refresh_ahead": 0,
+            },
+        )
+        settings.breaker_pause_ms = 0  # no breaker: callers expect only the exceptions of their function
+        settings.minds_transactions = options.follow_transactions is True
+        counts: Counter[str] = Counter()
+        filler = Filler(settings, counts)
+        filler.packer = _Packer(settings)
+        self._reader = _Reader(settings, counts, filler)
+
+    async def fetch(self, caller: Caller, load: Load) -> Fetched[Any]:
+        """One caller of all processes runs the function, and a delete meanwhile wins."""
+        return await self._reader.fetch(caller, Wanted(load.key), load.loader)
+
+    async def hit(self, caller: Caller, load: Load) -> Fetched[Any] | None:
+        """Only reads, and starts a refresh that is due."""
+        began_ms, settings = elapsed_ms(), self.settings
+        readings = {Wanted(load.key): await caller.read(load.key, settings.bound_ms, settings.limit_s)}
+        return (await self._reader.hits(caller, readings, load.loader, began_ms)).get(load.key)

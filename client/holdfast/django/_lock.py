@@ -1,0 +1,150 @@
+"""`cache.lock`: the interface of redis-py's lock, on the claims of `holdfast.patterns`."""
+
+from __future__ import annotations
+
+import inspect
+import math
+import sys
+import threading
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from holdfast._shared.protocol.argument_types import real
+from holdfast.blocking import BlockingClient
+from holdfast.patterns import LeaseLostError, LockTimeoutError, PatternError
+from holdfast.patterns._arguments import duration_ms
+from holdfast.patterns._locks.blocks import ThreadBlock
+from holdfast.patterns._locks.claims import Permits
+from holdfast.patterns._locks.holds import F, Hold
+from holdfast.patterns._locks.leases import Lease
+from holdfast.patterns._outages.callers import caller_of, finished
+
+if TYPE_CHECKING:
+    _RedisLockError = _RedisNotOwnedError = ValueError
+else:
+    try:  # a program that came from Redis catches these
+        from redis.exceptions import LockError as _RedisLockError
+        from redis.exceptions import LockNotOwnedError as _RedisNotOwnedError
+    except ImportError:
+        _RedisLockError = _RedisNotOwnedError = ValueError
+
+RENEWED_MS: Final = 10_000  # without a `timeout`, a lock is free this long after its holder has died
+
+
+class LockError(PatternError, _RedisLockError):
+    """The call does not fit the state of the lock."""
+
+
+class NotFreeError(LockTimeoutError, LockError):
+    """A `with` statement has not got the lock."""
+
+
+class NotOwnedError(LeaseLostError, LockError, *{_RedisNotOwnedError} - {ValueError}):  # type: ignore[misc]
+    """The lock has expired."""
+
+
+class Lock:
+    """See `HoldfastCache.lock`. While it is held, it also has the attributes of its `Lease`."""
+
+    def __init__(
+        self,
+        client: BlockingClient,
+        name: bytes,
+        timeout: float | None,
+        *,
+        blocking: bool,
+        blocking_timeout: float | None,
+        thread_local: bool,
+    ) -> None:
+        self.name, self.timeout, self.blocking = name, timeout, blocking
+        self.blocking_timeout, self._client = blocking_timeout, client
+        ttl_ms = duration_ms(timeout, "timeout") if timeout else RENEWED_MS
+        self._permits = Permits(name, [name], ttl_ms, is_renewed=not timeout)
+        self._local = threading.local() if thread_local else SimpleNamespace()
+        self._hold = Hold(client, self._permits, self._wait_s(None, None), may_block=True)
+
+    def _wait_s(self, blocking: bool | None, limit: float | None) -> float:
+        limit = self.blocking_timeout if limit is None else limit
+        if not (self.blocking if blocking is None else blocking):
+            return 0
+        return math.inf if limit is None else duration_ms(limit, "blocking_timeout", 0) / 1000
+
+    def acquire(
+        self, sleep: float | None = None, blocking: bool | None = None, blocking_timeout: float | None = None
+    ) -> bool:
+        """Whether it has got the lock. Raises HoldfastError during an outage."""
+        del sleep
+        try:
+            self._take(self._wait_s(blocking, blocking_timeout), in_generator=False)
+        except NotFreeError:
+            return False
+        return True
+
+    def _take(self, wait_s: float, *, in_generator: bool) -> None:
+        block = ThreadBlock(caller_of(self._client, blocks=True), self._permits)
+        try:
+            block.enter(wait_s, in_generator=in_generator)
+        except LockTimeoutError as problem:
+            raise NotFreeError(str(problem)) from None
+        self._local.block = block
+
+    def release(self) -> None:
+        """Raises LockError unless it holds the lock."""
+        self._leave(None)
+
+    def _leave(self, problem: BaseException | None) -> None:
+        if (block := vars(self._local).pop("block", None)) is None:
+            raise LockError(f"{self.name!r} is not released: this thread has not acquired it")
+        try:
+            block.leave(problem)
+        except LeaseLostError as lost:
+            raise NotOwnedError(str(lost)) from None
+
+    def _lease(self) -> Lease | None:
+        block: ThreadBlock | None = getattr(self._local, "block", None)
+        return block.claim.lease if block else None
+
+    def locked(self) -> bool:
+        """Whether anybody holds it."""
+        return bool(self._client.get(self.name))
+
+    def owned(self) -> bool:
+        return (lease := self._lease()) is not None and lease.is_held
+
+    def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+        """Adds seconds to the time that is left, or replaces it. Raises LockError."""
+        if (lease := self._lease()) is None or not self.timeout:
+            raise LockError(f"{self.name!r} is not extended: it must be acquired, and have a `timeout`")
+        seconds = real(additional_time, "additional_time") + (0 if replace_ttl else max(0, lease._left_s()))
+        ttl_ms = duration_ms(seconds, "additional_time") if lease.is_held else 0
+        if not (ttl_ms and finished(caller_of(self._client, blocks=True).run(lease._restart(ttl_ms)))):
+            raise NotOwnedError(f"{self.name!r} is not extended: it has expired")
+        return True
+
+    def reacquire(self) -> bool:
+        """Starts its `timeout` again. Raises LockError."""
+        return self.extend(self.timeout or 0, replace_ttl=True)
+
+    def __enter__(self) -> Self:
+        in_generator = bool(sys._getframe(1).f_code.co_flags & inspect.CO_GENERATOR)
+        self._take(self._wait_s(None, None), in_generator=in_generator)
+        return self
+
+    def __exit__(self, kind: object, problem: BaseException | None, trace: object) -> None:
+        self._leave(problem)
+
+    async def __aenter__(self) -> Lease:
+        return await self._hold.__aenter__()
+
+    async def __aexit__(self, kind: object, problem: BaseException | None, trace: object) -> None:
+        await self._hold.__aexit__(kind, problem, trace)
+
+    def __call__(self, function: F) -> F:
+        return self._hold(function)
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "is_held":
+            return self.owned()
+        if name in {"token", "fence", "check"} and (lease := self._lease()):
+            return getattr(lease, name)
+        raise AttributeError(f"this lock has no {name!r}")

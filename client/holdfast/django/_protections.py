@@ -1,0 +1,110 @@
+"""What a cache does about database transactions by default. It holds nothing back.
+
+1. A delete is repeated after the commit, because others may have cached the old row meanwhile.
+2. A rollback removes what a function of `get_or_set` has loaded after a write.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Collection
+from functools import partial
+
+from holdfast._process.elapsed import elapsed_ms
+from holdfast.django._changes import open_transactions
+from holdfast.django._store import Store, together
+from holdfast.patterns._outages.callers import Caller, from_anywhere
+from holdfast.patterns._outages.cluster import Cluster
+from holdfast.patterns._outages.invalidations import Scope
+from holdfast.patterns._transactions.records import INVALIDATIONS_MAX, Invalidation, Transaction, warn_once
+
+Matches = Callable[[bytes], object]
+
+
+class Deletes:
+    """Those of one transaction in one store.
+
+    Attributes:
+        ranges: prefixes, each with the test of its pattern, if it has one.
+        stored: keys that it has stored since it deleted them or their range. They stay.
+        locks: keys that it has taken with `add`. Their delete is a release, so it is not repeated.
+    """
+
+    def __init__(self) -> None:
+        self.keys: set[bytes] = set()
+        self.ranges: set[tuple[bytes, Matches | None]] = set()
+        self.stored: set[bytes] = set()
+        self.locks: set[bytes] = set()
+
+    async def repeat(self, cluster: Cluster, store: Store) -> None:
+        """Runs on the client's event loop."""
+        keys, spared, scopes = set(self.keys), self.stored | self.locks, []
+        for prefix, matches in self.ranges:
+            found = await store.scan(cluster, prefix, matches) if matches or spared else None
+            if found is None:
+                scopes.append(Scope(prefix))
+            else:
+                keys |= found.keys() - spared
+        scopes += [Scope(store.prefix, frozenset(keys))] if keys else []
+        await together(partial(store.delete, cluster, scope, may_raise=False) for scope in scopes)
+
+
+class Protections:
+    """Those of one store. All methods run in the caller's context."""
+
+    def __init__(self, store: Store, *, are_on: bool) -> None:
+        self._store, self._are_on = store, are_on
+        self._deletes: weakref.WeakKeyDictionary[Transaction, Deletes] = weakref.WeakKeyDictionary()
+
+    def written(self) -> list[Transaction]:
+        """The caller's open transactions that have written."""
+        return [each for each in open_transactions() if each.has_written] if self._are_on else []
+
+    def deleted(self, caller: Caller, keys: Collection[bytes]) -> None:
+        for deletes in self._open(caller):
+            _add(deletes.keys, set(keys) - deletes.locks)
+            deletes.stored.difference_update(keys)
+
+    def deleted_range(self, caller: Caller, prefix: bytes, matches: Matches | None = None) -> None:
+        for deletes in self._open(caller):
+            deletes.ranges.add((prefix, matches))
+            inside = {key for key in deletes.stored if key.startswith(prefix)}
+            deletes.stored -= set(filter(matches, inside))
+
+    def stored(self, caller: Caller, keys: Collection[bytes], *, is_lock: bool = False) -> None:
+        for deletes in self._open(caller):
+            deletes.keys.difference_update(keys)
+            if is_lock or deletes.ranges:
+                _add(deletes.locks if is_lock else deletes.stored, keys)
+
+    def loaded(self, caller: Caller, key: bytes, revision: int) -> None:
+        """revision: that of the stored value; 0 if it is not known."""
+        remove = partial(self._store.remove, caller.cluster, key, revision)
+        for transaction in self.written():
+            transaction.at_rollback(partial(from_anywhere, caller.cluster, remove))
+
+    def _open(self, caller: Caller) -> list[Deletes]:
+        found = open_transactions() if self._are_on else ()
+        return [self._deletes.get(each) or self._begin(caller.cluster, each) for each in found]
+
+    def _begin(self, cluster: Cluster, transaction: Transaction) -> Deletes:
+        deletes = self._deletes[transaction] = Deletes()
+
+        def commit() -> None:
+            if not transaction.has_written:
+                deletes.ranges.clear()
+            if deletes.keys or deletes.ranges:
+                from_anywhere(cluster, partial(deletes.repeat, cluster, self._store))
+
+        transaction.add(Invalidation(lambda _: False, commit, elapsed_ms()))
+        return deletes
+
+
+def _add(known: set[bytes], keys: Collection[bytes]) -> None:
+    if len(known) < INVALIDATIONS_MAX:
+        known.update(keys)
+    else:
+        warn_once(
+            f"A database transaction has changed more than {INVALIDATIONS_MAX} keys of a cache. Its commit "
+            "may repeat too few or too many deletes. Commit more often, or change them after the commit."
+        )
