@@ -23,10 +23,10 @@ from typing import Any
 import holdfast
 import uvloop
 from grpc import aio
-from holdfast._shared.network.channels import OPTIONS
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.protocol import wire
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange, prefix_end
+from holdfast_node.node.grpcio_channels import OPTIONS
 
 from bench import percentiles
 from bench.generator import say, settle, wait_for_start

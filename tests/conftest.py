@@ -18,8 +18,8 @@ import signal
 from functools import cache
 from pathlib import Path
 
+import grpc
 import pytest
-from holdfast._process import fork_guard
 from hypothesis import HealthCheck, settings
 
 from tests import warm
@@ -33,8 +33,10 @@ QUICK = "not slow"
 GC_OBJECTS = 10_000  # as in a node: with Python's 700, collections take a tenth of a simulation
 
 os.environ["HOLDFAST_CONFIG"] = os.devnull  # the contexts of whoever runs the tests
-# Before any test uses gRPC without the SDK: gRPC's fork handlers crash some children, such as PostgreSQL's.
-fork_guard.start_grpc()
+# Before any test uses grpcio: its fork handlers crash some children, such as PostgreSQL's.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+grpc.insecure_channel("127.0.0.1:1").close()  # reads the setting; without calls it never connects
+del os.environ["GRPC_ENABLE_FORK_SUPPORT"]  # the programs that tests start choose for themselves
 # A shell ignores SIGINT in its background jobs. Children would inherit that, and no Ctrl-C would reach them.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

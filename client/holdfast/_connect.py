@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, NoReturn, Protocol, TypeVar
 
 from holdfast._near.session import NearSession, checked_prefixes
-from holdfast._process import fork_locks, green_threads
+from holdfast._process import fork_locks
 from holdfast._process.not_waiting import waits_by_default
 from holdfast._session.session import Session
 from holdfast._shared.network.api_token import ApiToken
@@ -175,8 +175,7 @@ def check_settings(
     direct: bool | None,
     near_cache: NearCache | None,
 ) -> Settings:
-    """Raises the errors of wrong arguments. Needs no event loop, and starts neither a thread nor gRPC."""
-    green_threads.check_threads()
+    """Raises the errors of wrong arguments. Needs no event loop, and starts no thread."""
     endpoints = list(endpoints) if isinstance(endpoints, Iterator) else endpoints
     addresses, source = find_endpoints(endpoints)
     with fork_locks.new_lock():

@@ -14,7 +14,6 @@ from collections import Counter
 from pathlib import Path
 
 import uvloop
-from holdfast._process import fork_guard
 
 from examples.settings_service.postgres import IS_INSTALLED
 from tests.differential.columns import POSTGRESQL, SQLITE
@@ -91,7 +90,6 @@ def summarize(dialect, results):
 
 def main():
     options, has_failed = read_options(), False
-    fork_guard.start_grpc()
     gc.freeze()
     gc.set_threshold(10_000)
     if MEMORY.is_dir() and shutil.disk_usage(MEMORY).free > 4 << 30:  # there a sync costs nothing

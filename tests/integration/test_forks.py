@@ -132,24 +132,24 @@ thread.run(work())
     assert subprocess.run(command, check=True, capture_output=True, text=True, timeout=100).stdout == "0\n"
 
 
-def test_a_child_does_not_collect_its_parents_garbage():
-    """That could release objects of gRPC, which would wait for the parent's locks or end its connections."""
+def test_a_child_does_not_finalize_the_tasks_of_its_parents_client():
+    """They would end the parent's calls, on the sockets and the selector that the two share."""
     program = """
-import gc, os, weakref
-from holdfast._process import fork_guard
-fork_guard.start_grpc()
+import asyncio, gc, os, sys, weakref, holdfast
 gc.disable()
-class Cycle: pass
-garbage = Cycle()
-garbage.own, seen = garbage, weakref.ref(garbage)
-del garbage
+loop = asyncio.new_event_loop()
+loop.run_until_complete(holdfast.connect(sys.argv[1]))
+tasks = weakref.WeakSet(asyncio.all_tasks(loop))
+before = len(tasks)
+del loop
 if os.fork() == 0:
     gc.collect()
-    os._exit(seen() is None)
+    os._exit(not 0 < before == len(tasks))
 print(os.wait()[1])
 """
-    said = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
-    assert said.stdout.split() == ["0"]
+    with served() as cluster:
+        command = [sys.executable, "-c", program, *cluster.endpoints]
+        assert subprocess.run(command, check=True, capture_output=True, text=True).stdout == "0\n"
 
 
 @pytest.mark.parametrize("child", ["os._exit(0)", "sys.exit(0)", "None"], ids=["exits", "ends", "execs"])

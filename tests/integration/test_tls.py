@@ -11,7 +11,6 @@ from pathlib import Path
 
 import holdfast
 import pytest
-from holdfast._process import fork_guard
 from holdfast._shared.network import failures
 from holdfast._shared.network.credentials import CredentialFiles
 from holdfast.v1 import cache_pb2 as pb
@@ -80,10 +79,8 @@ def test_a_client_is_told_why_it_cannot_connect(single, tmp_path, mistake):
         holdfast.connect_blocking(single.endpoints, tls=tls, timeout_s=600)
 
 
-@pytest.mark.parametrize("is_forked", [False, True], ids=["grpcio", "after a fork"])
-def test_a_client_that_does_not_wait_is_told_why_and_recovers(single, tmp_path, monkeypatch, is_forked):
+def test_a_client_that_does_not_wait_is_told_why_and_recovers(single, tmp_path):
     """Its calls raise the error of `connect` until the wrong CA file is replaced."""
-    monkeypatch.setattr(fork_guard, "has_inherited_grpc", lambda: is_forked)
     right, ca = single.certificates.client("a"), tmp_path / "own-ca.crt"
     shutil.copy(Certificates(tmp_path).client().ca, ca)
 

@@ -118,7 +118,10 @@ STOPS_AT = {
     ),
     "pydantic": ("holdfast.patterns._values.typed",),
     "fsspec": ("holdfast_cli.backup.store",),
+    "redis": ("holdfast_cli.files.redis.connections", "holdfast.django._lock"),
+    "asgiref": ("holdfast.django._values",),
     "rdb": ("holdfast_cli.files.redis.snapshots",),
+    "gevent": ("holdfast._process.green_threads",),
     "h2": ("holdfast._shared.network.python_channel",),
     "paho": (
         "holdfast_worker.mqtt.connection",

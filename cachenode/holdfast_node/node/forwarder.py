@@ -15,7 +15,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import DecodeError
 from holdfast._shared.network.api_token import ApiToken, Metadata
-from holdfast._shared.network.channels import Channels, refusal_of
+from holdfast._shared.network.channels import refusal_of
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import OPENING
 from holdfast._shared.protocol.rpcs import rpc_of
@@ -23,6 +23,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 from holdfast_node.access.gate import NODE
+from holdfast_node.node.grpcio_channels import GrpcioChannels
 
 NODE_KEY: Final = "holdfast-node"
 """The header with a node's secret. On the direct path it stands in place of the word Bearer."""
@@ -42,7 +43,7 @@ class _Secret(ApiToken):
         self._metadata = ((NODE_KEY, self.text), (FOR_KEY, NODE))
 
 
-class Forwarder(Channels):
+class Forwarder(GrpcioChannels):
     """See the module docstring."""
 
     def __init__(self, credentials: Callable[[], Credentials] | None = None) -> None:

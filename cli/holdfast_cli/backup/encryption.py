@@ -10,12 +10,15 @@ import hashlib
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from cryptography.cobblestone import Cobblestone256Decryptor, Cobblestone256Encryptor
+import cryptography
 from cryptography.exceptions import InvalidTag
 
 from holdfast_cli.commands import CommandError
+
+if TYPE_CHECKING:
+    from cryptography.cobblestone import Cobblestone256Decryptor, Cobblestone256Encryptor
 
 _FILE_BYTES_MAX: Final = 1024
 _READ_BYTES: Final = 64 << 10
@@ -29,6 +32,14 @@ class Key:
     """A secret of 32 bytes. id: tells keys apart, and may be shown."""
 
     def __init__(self, secret: bytes) -> None:
+        try:
+            from cryptography import cobblestone  # all other commands work without it
+        except ImportError:
+            raise CommandError(
+                f"encrypted backups need cryptography 50 or later, and this is {cryptography.__version__}:"
+                " run `pip install 'cryptography>=50'`, which needs Rust on a Mac with an Intel processor"
+            ) from None
+        self._cipher = cobblestone
         self._secret = secret
         self.id = hashlib.sha256(b"holdfast backup key id" + secret).hexdigest()[:12]
 
@@ -46,10 +57,12 @@ class Key:
         return cls(bytes.fromhex(text.decode()))
 
     def encryptor(self, context: bytes) -> Cobblestone256Encryptor:
-        return Cobblestone256Encryptor(self._secret, b"holdfast backup " + context)
+        return self._cipher.Cobblestone256Encryptor(self._secret, b"holdfast backup " + context)
 
     def decrypting(self, read: Callable[[int], bytes], context: bytes) -> Decrypted:
-        return Decrypted(read, Cobblestone256Decryptor(self._secret, b"holdfast backup " + context))
+        return Decrypted(
+            read, self._cipher.Cobblestone256Decryptor(self._secret, b"holdfast backup " + context)
+        )
 
 
 class Decrypted:

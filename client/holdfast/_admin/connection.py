@@ -16,18 +16,16 @@ import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from typing import Final, Self
 
-from grpc import ChannelConnectivity, StatusCode, aio
+from grpc import StatusCode, aio
 
 from holdfast._admin.failures import TLS_FAILED, Failures, error_of_change, unreachable
 from holdfast._admin.methods import Admin, Method, Request, Response
-from holdfast._process import fork_guard
 from holdfast._shared import retry
 from holdfast._shared.network.api_token import ApiToken
-from holdfast._shared.network.channel_pool import keepalive
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.credentials import Credentials
-from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
+from holdfast._shared.network.python_channel import Patience
 from holdfast._shared.network.settings import Tls
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import HoldfastError, Reason
@@ -39,15 +37,8 @@ HEDGE_S: Final = 0.5
 # Nodes wait for an election themselves.
 _POLICY: Final = retry.Policy(repeats_unknown=False, election_patience_ms=0.0)
 
-CHANNEL_OPTIONS: Final = (
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    *keepalive(timeout_ms=15_000),  # on a slow link, a ping waits behind the pages of a backup
-    # A caller that polls keeps its connections. gRPC's usual pauses between attempts grow from 1 s to
-    # 2 minutes, so the caller would find a restarted node late.
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", int(1000 * ENDPOINT_TIMEOUT_S)),  # in fact the timeout of an attempt
-    ("grpc.max_reconnect_backoff_ms", 200),
-)
+# On a slow link, a ping waits behind the pages of a backup.
+_PATIENCE: Final = Patience(connect_s=ENDPOINT_TIMEOUT_S, ping_s=15.0)
 
 
 class Connection(Admin):
@@ -65,12 +56,11 @@ class Connection(Admin):
         credentials: Callable[[], Credentials] | None = None,
         token: ApiToken | None = None,
     ) -> None:
-        fork_guard.start_grpc()
         self.endpoints = list(endpoints)
         self.timeout_s = timeout_s
         self.routes: dict[str, str] = {}
         self._follows_leader = True
-        self._channels = Channels(credentials, token, options=CHANNEL_OPTIONS)
+        self._channels = Channels(credentials, token, patience=_PATIENCE)
 
     @classmethod
     def to(
@@ -211,19 +201,8 @@ class Connection(Admin):
 
     async def _may_connect(self, address: str) -> bool:
         """Whether the endpoint can be reached. The first failed attempt decides."""
-        if fork_guard.has_inherited_grpc():  # that channel connects only for a call, and reports its failure
-            return True
         await self._look_up(address)
-        channel = self._channels.channel(address)
-        try:
-            async with asyncio.timeout(ENDPOINT_TIMEOUT_S):
-                state = channel.get_state(try_to_connect=True)
-                while state not in (ChannelConnectivity.READY, ChannelConnectivity.TRANSIENT_FAILURE):
-                    await channel.wait_for_state_change(state)
-                    state = channel.get_state(try_to_connect=True)
-        except TimeoutError:
-            return False
-        return state is ChannelConnectivity.READY
+        return bool(await self._channels.channel(address).connects())
 
     async def _why(self, address: str, failure: aio.AioRpcError, timeout_s: float) -> str:
         """Why a node gave no answer to a query, to follow the node's name in a sentence."""

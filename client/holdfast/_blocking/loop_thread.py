@@ -23,19 +23,21 @@ T = TypeVar("T")
 FORGOTTEN_S: Final = 1.0
 
 
-class _Selector(selectors.DefaultSelector):
-    """Releases a lock while the loop waits."""
+def _selector(kind: Any, turn: threading.RLock, birth: fork_guard.OwnerProcess) -> selectors.BaseSelector:
+    """A selector of this class that releases a lock while the loop waits."""
 
-    def __init__(self, turn: threading.RLock) -> None:
-        super().__init__()
-        self._turn = turn
+    class Selector(kind):  # type: ignore[misc]  # gevent may patch after this module was imported
+        def select(self, timeout: float | None = None) -> Any:
+            turn.release()
+            try:
+                ready = super().select(timeout)
+                if birth.is_inherited:
+                    green_threads.rest()
+                return ready
+            finally:
+                turn.acquire()
 
-    def select(self, timeout: float | None = None) -> Any:
-        self._turn.release()
-        try:
-            return super().select(timeout)
-        finally:
-            self._turn.acquire()
+    return Selector()
 
 
 class LoopThread:
@@ -49,25 +51,27 @@ class LoopThread:
     """
 
     def __init__(self) -> None:
-        green_threads.check_threads()
-        green_threads.check_waiting()
+        self._is_green = green_threads.are_used()
         self.birth = fork_guard.OwnerProcess()
         self.turn = fork_locks.new_lock()
-        self._loop = asyncio.SelectorEventLoop(_Selector(self.turn))
+        kind = green_threads.selector_class() if self._is_green else selectors.DefaultSelector
+        self._loop = asyncio.SelectorEventLoop(_selector(kind, self.turn, self.birth))
         self._is_stopped = False
         self._lock = threading.RLock()  # held while work is submitted, so that none is after `stop`
         self._thread = threading.Thread(target=self._serve, name="holdfast", daemon=True)
         self._thread.start()
 
     def _serve(self) -> None:
-        asyncio.set_event_loop(self._loop)
+        if self._is_green:
+            green_threads.keep_loop_private()
         with self.turn:
             try:
                 self._loop.run_forever()
             finally:
-                self._loop.run_until_complete(_cancel_tasks())
-                self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-                self._loop.close()
+                if not self.birth.is_inherited:  # a forked process may end the greenlets of its parent
+                    self._loop.run_until_complete(_cancel_tasks())
+                    self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+                    self._loop.close()
 
     def _wait(self, for_loop: Callable[[], T]) -> T:
         """A signal handler may use the client while its thread has the turn. The loop then needs it."""

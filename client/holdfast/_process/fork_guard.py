@@ -1,35 +1,27 @@
-"""Keeps a forked process away from the clients of its parent, and from the parent's grpcio.
+"""Keeps a forked process away from the clients of its parent.
 
 A client serves only the process that created it. In a forked child it would write under its parent's session,
 on its parent's connections. So `OwnerProcess.check` refuses every call there.
 
-grpcio that was used before a fork sometimes connects to nothing, hangs or crashes after it, even if all its
-channels were closed. So new clients of such a child never call it: they use `python_channel.py`.
-
-A child that does not use the client must survive. By default gRPC's fork handlers restart its threads in
-every child, next to state that the parent's threads were changing, and some children abort, even those that
-only start another program. So `start_grpc` starts gRPC without these handlers. This has no effect if another
-library has used gRPC before: gRPC reads the setting once per process.
-
-The fork hook releases nothing. It runs in every child, also before another program starts, and some event
-loops (uvloop) wait for it. Objects of gRPC that are released in a child wait for locks that threads of the
-parent held at the fork, or shut down the parent's sockets. So the hook also hides the parent's objects from
-the child's garbage collector.
+The child must not finalize such a client either: its tasks would write to the parent's sockets as they end,
+and remove them from the selector, which the two processes share. So the child keeps the clients' event loops,
+and with them all that waits there.
 """
 
 from __future__ import annotations
 
-import gc
+import asyncio
 import os
+import weakref
 from typing import Any, Final
 
 from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 
-SETTING: Final = "GRPC_ENABLE_FORK_SUPPORT"
 _INSTEAD = "connect after the fork, or use `connect_blocking(wait=False)`, which connects in each process"
 
 count = 0
-_used_at: int | None = None
+_loops: Final[weakref.WeakSet[asyncio.AbstractEventLoop]] = weakref.WeakSet()
+_inherited: Final[set[asyncio.AbstractEventLoop]] = set()
 
 
 class OwnerProcess:
@@ -39,6 +31,8 @@ class OwnerProcess:
 
     def __init__(self) -> None:
         self.forks: Final = count
+        if (loop := asyncio._get_running_loop()) is not None:
+            _loops.add(loop)
 
     @property
     def is_inherited(self) -> bool:
@@ -60,37 +54,10 @@ class OwnerProcess:
         return f"<OwnerProcess after {self.forks} forks, now {count}>"
 
 
-def start_grpc() -> None:
-    """Call this before using grpcio."""
-    global _used_at  # noqa: PLW0603 - one for the process
-    if _used_at is None:
-        _used_at = count  # first, because another thread may fork at any moment
-        _start_without_fork_handlers()
-
-
-def has_inherited_grpc() -> bool:
-    """Whether this process was forked after grpcio's first use, and so must not use it."""
-    return _used_at is not None and _used_at != count
-
-
-def _start_without_fork_handlers() -> None:
-    """Starts gRPC without its fork handlers, unless the environment sets them explicitly."""
-    if SETTING in os.environ:
-        return
-    import grpc  # imported here because most users of this module only read the fork count
-
-    os.environ[SETTING] = "0"
-    try:
-        grpc.insecure_channel("127.0.0.1:1").close()  # starts gRPC; a channel without calls never connects
-    finally:
-        os.environ.pop(SETTING, None)  # programs started from here choose for themselves
-
-
 def _forked() -> None:
     global count  # noqa: PLW0603 - one for the process
     count += 1
-    if _used_at is not None:
-        gc.freeze()
+    _inherited.update(_loops)
 
 
 if hasattr(os, "register_at_fork"):

@@ -83,7 +83,6 @@ class Session:
     """One client's session with a cluster. Create it in the event loop that will use it."""
 
     def __init__(self, name: str = "", token: Token | None = None, channels: Channels | None = None) -> None:
-        fork_guard.start_grpc()
         self.process = fork_guard.OwnerProcess()
         self.id = os.urandom(16)
         self.token = token or Token()

@@ -6,8 +6,9 @@ import asyncio
 
 import grpc
 import pytest
-from holdfast._admin.connection import CHANNEL_OPTIONS, Connection
+from holdfast._admin.connection import Connection
 from holdfast._admin.failures import UnreachableError
+from holdfast._shared.network.python_channel import RECONNECT_S
 from holdfast.errors import Reason
 from holdfast.types import Outcome
 from holdfast.v1 import placement_pb2 as pb
@@ -170,9 +171,9 @@ async def find_again(address: str) -> None:
 
 
 def test_a_poll_finds_a_node_that_starts():
-    """The connection is kept, and gRPC's pauses between its attempts stay short."""
+    """The connection is kept, and the pauses between attempts stay short."""
     with serving(ScriptedAdmin()) as stopped:
         pass
 
     asyncio.run(find_again(stopped))
-    assert dict(CHANNEL_OPTIONS)["grpc.max_reconnect_backoff_ms"] == 200
+    assert RECONNECT_S == 0.2

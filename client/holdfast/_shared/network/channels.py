@@ -7,34 +7,23 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 import grpc
 from grpc import aio
 
-from holdfast._process import fork_guard
 from holdfast._shared.network.api_token import ApiToken, Metadata
-from holdfast._shared.network.channel_pool import IDLE_S, RECONNECT_S, ChannelPool, keepalive
+from holdfast._shared.network.channel_pool import ChannelPool
 from holdfast._shared.network.credentials import Credentials
-from holdfast._shared.network.direct import MESSAGE_BYTES_MAX, OPENING
+from holdfast._shared.network.direct import OPENING
+from holdfast._shared.network.python_channel import Patience
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import ShardMap
 from holdfast.v1 import types_pb2
 
-OPTIONS: Final = (
-    ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
-    *keepalive(timeout_ms=5_000),
-    # The session has its own pauses between attempts. gRPC's default of 1 s is longer than an election.
-    ("grpc.initial_reconnect_backoff_ms", 50),
-    ("grpc.min_reconnect_backoff_ms", 1_000),  # in fact the timeout of a connection attempt
-    ("grpc.max_reconnect_backoff_ms", round(1000 * RECONNECT_S)),
-    # Each client has its own connection, so that clients of one process do not share its flow control window.
-    ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.client_idle_timeout_ms", round(1000 * IDLE_S)),
-)
+PATIENCE: Final = Patience(connect_s=1.0, ping_s=5.0)
 
 # What gRPC writes before the cause of a failed connection. The caller names the address.
 _CONNECTING: Final = re.compile(
@@ -43,7 +32,7 @@ _CONNECTING: Final = re.compile(
 
 
 class BytesStream(Protocol):
-    """A streaming call of grpc.aio whose messages are bytes, or a DirectConnection."""
+    """A streaming call of a channel whose messages are bytes, or a DirectConnection."""
 
     async def read(self) -> Any:
         """The next message, or EOF. Raises AioRpcError."""
@@ -64,24 +53,12 @@ class Channels(ChannelPool):
         token: ApiToken | None = None,
         *,
         direct: bool = True,
-        options: Sequence[tuple[str, Any]] = OPTIONS,
+        patience: Patience = PATIENCE,
     ) -> None:
         self.may_go_direct = direct
-        super().__init__(options, credentials)
+        super().__init__(patience, credentials)
         self._token = token or ApiToken()
         self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
-        self._without_grpcio: Callable[..., Any] | None = None
-        if fork_guard.has_inherited_grpc():
-            from holdfast._shared.network.python_channel import PythonChannel  # most processes never load it
-
-            self._without_grpcio = PythonChannel
-
-    def _create(
-        self, address: str, credentials: Credentials | None, fallback: Sequence[str], server_name: str | None
-    ) -> Any:
-        if self._without_grpcio is not None:
-            return self._without_grpcio(address, credentials, self.lookups)
-        return super()._create(address, credentials, fallback, server_name)
 
     def _start(self, method: str, address: str) -> BytesStream:
         metadata = self._sent[method, address] = self._token.metadata()

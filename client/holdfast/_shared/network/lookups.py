@@ -112,7 +112,7 @@ class Lookups:
                 await self.addresses(address.rpartition(":")[0])
 
     def fallback(self, host: str) -> tuple[str, ...]:
-        """For gRPC, which looks up names itself: the last addresses while lookups are slow or fail."""
+        """For those who look up names themselves: the last addresses while lookups are slow or fail."""
         name = self._refreshed(host)
         return name.addresses if name is not None and name.is_unreliable else ()
 

@@ -1,8 +1,8 @@
-"""A gRPC channel in Python, for a process that was forked after grpcio had started (`fork_guard.py`).
+"""The gRPC channel of the SDK. It is written in Python, and never starts grpcio, whose state is process-wide.
 
-It has those methods of `grpc.aio.Channel` that `channels.py` uses, and raises the same errors, so a session
-works on either. The library `h2` does HTTP/2. The thin layer of gRPC above it follows `doc/PROTOCOL-HTTP2.md`
-of the gRPC project. See docs/decisions/0010-grpc-in-python-after-a-fork.md.
+It has those methods of `grpc.aio.Channel` that `channels.py` uses, and raises the same errors. The library
+`h2` does HTTP/2. The thin layer of gRPC above it follows `doc/PROTOCOL-HTTP2.md` of the gRPC project. See
+docs/decisions/0010-grpc-in-python.md.
 
 Invariant: no request is sent before the node has accepted the connection. So a call that has "failed to
 connect" had no effect.
@@ -13,14 +13,13 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import logging
 import math
 import os
 import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import unquote
 
 from grpc import ChannelConnectivity, StatusCode, aio
@@ -32,19 +31,70 @@ from h2.settings import SettingCodes
 
 from holdfast._shared.network import direct
 from holdfast._shared.network.api_token import Metadata
-from holdfast._shared.network.channel_pool import IDLE_S, RECONNECT_S
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import RESOLVER
 from holdfast._shared.network.lookups import Lookups
 
-CONNECT_S: Final = 1.0  # for TCP and TLS at each IP address, and again for HTTP/2
+RECONNECT_S: Final = 0.2
+"""The longest pause between two attempts to connect. So late a client notices a node that has returned."""
+IDLE_S: Final = 5.0
+"""A connection without calls is closed after this time: its stream has moved to the direct path."""
+STREAM_MAX: Final = 1 << 30  # numbers of streams end at twice this, so later calls get a new connection
+TIMEOUT_MS_MAX: Final = 99_999_999  # the header has eight digits
 CALL_WINDOW_BYTES: Final = 4 << 20  # so much may wait to be read
 CONNECTION_WINDOW_BYTES: Final = 1 << 30  # a call that is not read must not hold up the others
 _UNCOMPRESSED: Final = b"\0"  # the flag before each message; the length follows as on the direct path
 _CODES: Final = {str(code.value[0]).encode(): code for code in StatusCode}
 
-# The encoder of `h2` writes every header to the log at level DEBUG, also the API token.
-logging.getLogger("hpack").setLevel(logging.INFO)
+
+class Patience(NamedTuple):
+    """How long a channel waits for its peer.
+
+    Attributes:
+        connect_s: for TCP and TLS at each IP address, and again for HTTP/2.
+        ping_s: for the answer to a ping.
+        silence_s: before it sends a ping.
+    """
+
+    connect_s: float
+    ping_s: float
+    silence_s: float = 10.0
+
+
+class _PlainHeaders:
+    """Takes the place of the encoder of `h2`, which writes every header to the log, also the API token.
+
+    It sends literals that are never indexed (RFC 7541, 6.2.3), which also takes less time than compressing.
+    """
+
+    header_table_size = 0
+
+    def encode(self, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+        block = bytearray(b"\x20")  # the table has the size 0, whatever the peer allows
+        for header in headers:
+            block.append(0x10)
+            for text in header:
+                block.append(min(len(text), 127))
+                if (rest := len(text) - 127) >= 0:
+                    while rest >= 128:
+                        block.append(rest & 127 | 128)
+                        rest >>= 7
+                    block.append(rest)
+                block += text
+        return bytes(block)
+
+
+class _Http2(H2Connection):
+    """Lets calls finish after a GOAWAY. `h2` itself accepts nothing after one."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.encoder = cast("Any", _PlainHeaders())
+
+    def _receive_goaway_frame(self, frame: Any) -> tuple[list[Any], list[events.Event]]:
+        event = events.ConnectionTerminated()
+        event.last_stream_id = frame.last_stream_id
+        return [], [event]
 
 
 def _failure(code: StatusCode, details: str, trailers: aio.Metadata | None = None) -> aio.AioRpcError:
@@ -54,21 +104,36 @@ def _failure(code: StatusCode, details: str, trailers: aio.Metadata | None = Non
 class PythonChannel:
     """See the module docstring. It connects when a call needs it."""
 
-    def __init__(self, address: str, credentials: Credentials | None, lookups: Lookups) -> None:
-        self._connect = partial(_Connection, address, credentials, lookups)
+    def __init__(
+        self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
+    ) -> None:
+        self._connect = partial(_Connection, address, credentials, lookups, patience)
         self._connection: _Connection | None = None
+        self._retired: list[_Connection] = []  # they finish their calls
 
     def get_state(self) -> ChannelConnectivity:
         """That of the latest connection."""
         return self._connection.state if self._connection else ChannelConnectivity.IDLE
 
-    def _call(self, method: str, request: bytes = b"", *, metadata: Metadata) -> _Call:
-        if self._connection is None or asyncio.get_running_loop().time() >= self._connection.replace_at:
+    def _current(self) -> _Connection:
+        if self._connection is None:
             self._connection = self._connect()
-        return _Call(self._connection, method, metadata, request)
+        elif asyncio.get_running_loop().time() >= self._connection.replace_at:
+            self._retired = [each for each in (*self._retired, self._connection) if not each.failure]
+            self._connection = self._connect()
+        return self._connection
+
+    async def connects(self) -> bool:
+        """Whether there is a connection, after at most one attempt."""
+        connection = self._current()
+        await connection.until(lambda: connection.state is not ChannelConnectivity.CONNECTING)
+        return connection.state is ChannelConnectivity.READY
+
+    def _call(self, method: str, request: bytes | None = None, *, metadata: Metadata) -> _Call:
+        return _Call(self._current(), method, metadata, request)
 
     def stream_stream(self, method: str) -> Callable[..., _Call]:
-        """A function that starts a call. It has `write` and `read`, or is an iterator over the responses."""
+        """A function that starts a call. Given a request, the call has no other."""
         return partial(self._call, method)
 
     unary_stream = stream_stream
@@ -76,9 +141,10 @@ class PythonChannel:
     def unary_unary(self, method: str) -> Callable[..., Awaitable[bytes]]:
         """A function that makes a call and returns its response."""
 
-        async def call(request: bytes, *, timeout: float, metadata: Metadata) -> bytes:  # noqa: ASYNC109 - grpcio's name
-            limit = ("grpc-timeout", f"{max(1, round(1000 * timeout))}m")
-            started = self._call(method, request, metadata=(limit, *metadata))
+        async def call(request: bytes, *, timeout: float | None, metadata: Metadata) -> bytes:  # noqa: ASYNC109 - grpcio's name
+            if timeout is not None and 1000 * timeout <= TIMEOUT_MS_MAX:
+                metadata = (("grpc-timeout", f"{max(1, math.ceil(1000 * timeout))}m"), *metadata)
+            started = self._call(method, request, metadata=metadata)
             try:
                 async with asyncio.timeout(timeout):
                     responses = [response async for response in started]
@@ -95,7 +161,7 @@ class PythonChannel:
     async def close(self, grace: float | None = None) -> None:
         """Closes the connection. Calls that have not ended after `grace` seconds are cancelled."""
         if self._connection is not None:
-            await self._connection.close(grace or 0.0)
+            await asyncio.gather(*(each.close(grace or 0.0) for each in (*self._retired, self._connection)))
 
 
 class _Connection(asyncio.Protocol):
@@ -108,13 +174,15 @@ class _Connection(asyncio.Protocol):
         replace_at: from then on new calls need another connection.
     """
 
-    def __init__(self, address: str, credentials: Credentials | None, lookups: Lookups) -> None:
+    def __init__(
+        self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
+    ) -> None:
         self.state = ChannelConnectivity.CONNECTING
         self.calls: set[_Call] = set()
         self.streams: dict[int, _Call] = {}
         self.failure = ""
         self.replace_at = math.inf
-        self.h2 = H2Connection()
+        self.h2 = _Http2()
         self.h2.initiate_connection()
         self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: CALL_WINDOW_BYTES})
         self.h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
@@ -124,6 +192,9 @@ class _Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._changed = asyncio.Event()
         self._idle_timer: asyncio.TimerHandle | None = None
+        self._patience = patience
+        self._heard_at = 0.0
+        self._ping_timer: asyncio.TimerHandle | None = None
         self._dialling = self._loop.create_task(self._dial(lookups))
 
     @property
@@ -138,8 +209,9 @@ class _Connection(asyncio.Protocol):
                 await self._loop.create_unix_connection(lambda: self, self._address.removeprefix("unix:"))
             else:
                 await self._dial_host(lookups)
-            async with asyncio.timeout(CONNECT_S):
+            async with asyncio.timeout(self._patience.connect_s):
                 await self.until(lambda: self.state is not ChannelConnectivity.CONNECTING)
+            self._keep_alive()
         except OSError as problem:
             self._end(_cause(problem))
         except ValueError as problem:  # a server name that TLS cannot carry
@@ -152,11 +224,39 @@ class _Connection(asyncio.Protocol):
         addresses = await lookups.addresses(host)
         for ip in addresses:
             with contextlib.suppress(*(() if ip == addresses[-1] else (OSError,))):
-                async with asyncio.timeout(CONNECT_S):
+                async with asyncio.timeout(self._patience.connect_s):
                     await self._loop.create_connection(
                         lambda: self, ip, int(port), ssl=context, server_hostname=name
                     )
                 return
+
+    def _keep_alive(self, pinged_at: float = -math.inf) -> None:
+        """Pings a silent peer. Keepalives of TCP are not enough: the kernel of a hung proxy answers them."""
+        now = self._loop.time()
+        if self.failure:
+            return
+        if self._heard_at < pinged_at:
+            self._end("no answer to a ping")
+        elif (left_s := self._heard_at + self._patience.silence_s - now) > 0:
+            self._ping_timer = self._loop.call_later(left_s, self._keep_alive)
+        else:
+            self.h2.ping(bytes(8))
+            self.flush()
+            self._ping_timer = self._loop.call_later(self._patience.ping_s, self._keep_alive, now)
+
+    def _retire(self, last_stream: int) -> None:
+        """After a GOAWAY. The peer has not looked at later streams, and finishes the others."""
+        self.replace_at = 0.0
+        refused = _failure(StatusCode.UNAVAILABLE, self._not_connected("the node has closed the connection"))
+        for call in list(self.calls):
+            if not 0 < call.stream <= last_stream:
+                call.end(refused)
+        if not self.calls:
+            self._end("the node has closed the connection")
+
+    def _not_connected(self, why: str) -> str:
+        """In the form of grpcio, which callers recognise."""
+        return f"failed to connect to all addresses; last error: UNKNOWN: {self._address}: {why}"
 
     async def until(self, holds: Callable[[], object]) -> None:
         """Waits for a condition on the connection, its windows or its calls."""
@@ -181,6 +281,10 @@ class _Connection(asyncio.Protocol):
             with contextlib.suppress(ProtocolError):  # both sides have ended it
                 self.h2.reset_stream(call.stream, ErrorCodes.CANCEL)
             self.flush()
+        if call.stream > STREAM_MAX:
+            self.replace_at = 0.0
+        if not (self.calls or self.replace_at):
+            self._end("the connection is retired")
         if not (self.calls or self.failure):
             if self._idle_timer is not None:
                 self._idle_timer.cancel()
@@ -208,17 +312,18 @@ class _Connection(asyncio.Protocol):
             return
         if self.state is ChannelConnectivity.READY:
             self.failure, self.state, self.replace_at = why, ChannelConnectivity.IDLE, 0.0
-        else:  # in the form of grpcio, which callers recognise
-            self.failure = f"failed to connect to all addresses; last error: UNKNOWN: {self._address}: {why}"
+        else:
+            self.failure = self._not_connected(why)
             self.state = ChannelConnectivity.TRANSIENT_FAILURE
             self.replace_at = self._loop.time() + RECONNECT_S
-        for part in (self._dialling, self._idle_timer):
+        for part in (self._dialling, self._idle_timer, self._ping_timer):
             if part is not None:
                 part.cancel()
         if self._transport is not None:
             self._transport.abort()
         for call in list(self.calls):
             call.end(_failure(StatusCode.UNAVAILABLE, self.failure))
+        self._changed.set()
 
     # ---- called by the loop ----
 
@@ -230,12 +335,13 @@ class _Connection(asyncio.Protocol):
         self.flush()
 
     def data_received(self, data: bytes) -> None:
+        self._heard_at = self._loop.time()
         try:
             for event in self.h2.receive_data(data):
                 if isinstance(event, events.RemoteSettingsChanged) and not self.failure:
                     self.state = ChannelConnectivity.READY
                 elif isinstance(event, events.ConnectionTerminated):
-                    self._end("the node has closed the connection")  # `h2` accepts nothing after a GOAWAY
+                    self._retire(event.last_stream_id or 0)
                 elif call := self.streams.get(getattr(event, "stream_id", 0)):
                     call.receive(event)
         except ProtocolError as problem:
@@ -257,9 +363,11 @@ def _cause(problem: OSError) -> str:
 
 
 class _Call:
-    """A call of any kind. It begins with its first `write`, or with the iteration that sends `request`."""
+    """A call of any kind. It begins with its first `write`, or with the `read` that sends `request`."""
 
-    def __init__(self, connection: _Connection, method: str, metadata: Metadata, request: bytes) -> None:
+    def __init__(
+        self, connection: _Connection, method: str, metadata: Metadata, request: bytes | None
+    ) -> None:
         self.stream = 0
         self._connection = connection
         self._headers = (
@@ -304,6 +412,9 @@ class _Call:
 
     async def read(self) -> object:
         """The next message, or EOF."""
+        if self._request is not None:
+            request, self._request = self._request, None
+            await self.write(request, is_last=True)
         while (message := self._take_message()) is None:
             if self._problem is not None:
                 raise self._problem
@@ -321,15 +432,13 @@ class _Call:
             raise _failure(StatusCode.RESOURCE_EXHAUSTED, str(problem)) from None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        await self.write(self._request, is_last=True)
         while isinstance(message := await self.read(), bytes):
             yield message
 
     def _acknowledge(self) -> None:
         """Lets the node send as much again as has arrived."""
         if self._unacknowledged_bytes and not self._connection.failure:
-            with contextlib.suppress(ProtocolError):  # a GOAWAY has arrived
-                self._connection.h2.acknowledge_received_data(self._unacknowledged_bytes, self.stream)
+            self._connection.h2.acknowledge_received_data(self._unacknowledged_bytes, self.stream)
             self._connection.flush()
         self._unacknowledged_bytes = 0
 

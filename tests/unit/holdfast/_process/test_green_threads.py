@@ -1,7 +1,6 @@
-"""A client refuses to start if gevent has replaced threads, because it would hang."""
+"""A blocking client refuses to start where its loop could not wait. tests/integration has gevent itself."""
 
 import _thread
-import asyncio
 import select
 
 import holdfast
@@ -19,21 +18,16 @@ def replaced(function, library):
     return by_the_library
 
 
-@pytest.mark.parametrize("library", ["gevent.thread", "eventlet.green.thread"])
-def test_no_client_is_created_if_threads_are_greenlets(monkeypatch, library):
-    """gRPC would block the whole process in one of them."""
-    monkeypatch.setattr(_thread, "start_new_thread", replaced(_thread.start_new_thread, library))
+def test_no_blocking_client_is_created_under_eventlet(monkeypatch):
+    """Its event loop would block the whole process, or be seen by all other greenlets."""
+    replacement = replaced(_thread.start_new_thread, "eventlet.green.thread")
+    monkeypatch.setattr(_thread, "start_new_thread", replacement)
 
-    async def run():
-        await holdfast.connect("127.0.0.1:1")
-
-    with pytest.raises(ClientUnusableError, match="has replaced Python's threads"):
-        asyncio.run(run())
-    with pytest.raises(ClientUnusableError, match=r"patch_all\(thread=False, select=False\)"):
+    with pytest.raises(ClientUnusableError, match="eventlet has replaced Python's threads"):
         holdfast.connect_blocking("127.0.0.1:1")
 
 
-def test_a_blocking_client_needs_the_real_select(monkeypatch):
+def test_a_real_thread_needs_the_real_select(monkeypatch):
     """Its event loop waits in a thread of its own."""
     monkeypatch.setattr(select, "select", replaced(select.select, "gevent.select"))
 

@@ -1,0 +1,39 @@
+"""How a node's channels connect to other nodes."""
+
+import asyncio
+import contextlib
+import re
+from pathlib import Path
+
+import grpc
+import pytest
+from grpc._cython import cygrpc
+from holdfast_node.node import grpcio_channels
+from holdfast_node.node.grpcio_channels import OPTIONS, GrpcioChannels
+
+
+def test_grpc_knows_every_option():
+    """It ignores other names in silence."""
+    library = Path(cygrpc.__file__).read_bytes()
+
+    assert [name for name, _ in OPTIONS if f"{name}\0".encode() not in library] == []
+
+
+def test_a_connection_whose_peer_answers_no_ping_ends(monkeypatch):
+    """The peer's kernel still acknowledges, as that of a proxy does. The times are a fiftieth of ours."""
+    quick = [(name, ms // 50 if re.search("(keepalive|ping).*_ms", name) else ms) for name, ms in OPTIONS]
+    monkeypatch.setattr(grpcio_channels, "OPTIONS", quick)
+
+    async def hang(reader, writer):
+        writer.write(b"\0\0\0\4\0\0\0\0\0" + b"\0\0\0\4\1\0\0\0\0")  # SETTINGS, and the answer to theirs
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            await reader.read()
+
+    async def run():
+        async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
+            pool = GrpcioChannels()
+            with pytest.raises(grpc.aio.AioRpcError, match=r"(?s)UNAVAILABLE.*ping"):
+                await pool.call(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", "/any/Method", b"", 15)
+            await pool.close()
+
+    asyncio.run(run())
