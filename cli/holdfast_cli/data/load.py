@@ -1,4 +1,4 @@
-"""`holdfast load`: writes the rows of a file to the cluster, with many writes in flight.
+"""`holdfast load`: writes the rows of a file, or the keys of Redis, with many writes in flight.
 
 What the file is and what its rows are is decided in cli/files, before the first write. A row that fails does
 not stop the others. Loading the same file again is safe: each row is a plain put.
@@ -6,7 +6,9 @@ not stop the others. Loading the same file again is safe: each row is a plain pu
 
 from __future__ import annotations
 
+import os
 import time
+from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
@@ -30,6 +32,8 @@ from holdfast_cli.files.load_progress import LoadProgress, size_of
 from holdfast_cli.files.opening import Asked, OpenFile, open_file
 from holdfast_cli.files.options import file_options
 from holdfast_cli.files.problems import FileError, Problems
+from holdfast_cli.files.redis import keys, urls
+from holdfast_cli.files.redis.servers import Server
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 from holdfast_cli.output import bytes_field, bytes_text, count_text, print_json, print_table
@@ -47,12 +51,23 @@ $ holdfast load fleet.csv --dry-run
 # Copy a namespace exactly
 $ holdfast scan -n default -o json | holdfast load -n copy -
 
+# The sessions in database 1 of a running Redis or Valkey; the password is in REDISCLI_AUTH
+$ holdfast load redis://cache.internal:6379/1 --match 'session:*'
+
 # Other column names: the second column is the key, the fourth the value
 $ holdfast load export.csv --columns -,key,-,value --header
 """
 
 ROWS_SHOWN: Final = 10
-AGAIN: Final = "Loading the file again is safe"
+
+
+class _FileOrUrl(click.File):
+    """An open file, or the URL of a Redis as text."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Passes a URL on. click calls it."""
+        is_url = isinstance(value, str) and urls.BEGINS.match(value)
+        return value if is_url else super().convert(value, param, ctx)
 
 
 def register(root: click.Group) -> None:
@@ -60,14 +75,16 @@ def register(root: click.Group) -> None:
     verb(root, "load", EXAMPLES)(load)
 
 
-@click.argument("source", metavar="FILE", type=click.File("rb"))
+@click.argument("source", metavar="FILE", type=_FileOrUrl("rb"))
+@click.option("--match", metavar="PATTERN", help="Of a running Redis, read only such keys, as in `user:*`.")
 @file_options
 @dry_run_option
 @client_options
 def load(
-    options: Options, source: BinaryIO, dry_run: bool, namespace: str, session_file: Path | None, **asked: Any
-) -> None:
-    """Writes the keys in a JSON Lines or CSV file.
+    options: Options, source: BinaryIO | str, match: str | None, dry_run: bool, namespace: str,
+    session_file: Path | None, **asked: Any,
+) -> None:  # fmt: skip
+    """Writes the keys of a file or of a running Redis.
 
     \b
     FILE (-: stdin) has one key per row:
@@ -77,6 +94,9 @@ def load(
       stored as JSON. What `holdfast scan -o json` prints is copied exactly.
     - a dump of Redis: dump.rdb, commands, or the JSON of a dump tool. Collections are stored as JSON.
 
+    In place of FILE, redis://[USER@]HOST[:PORT][/DB] reads a running Redis, Valkey or Redis Cluster, as do
+    rediss:// (TLS), valkey:// and unix:///PATH. Put the password into the variable REDISCLI_AUTH.
+
     A ttl is a number of seconds or text such as 10m; a key without one does not expire. Binary data are in
     key_b64 and value_b64. FILE may be compressed with gzip.
 
@@ -84,21 +104,38 @@ def load(
     line, and the others are loaded. Exit code: 4 if the outcome of any row is unknown, otherwise 3 if any was
     refused, otherwise 1 if any could not be read.
     """  # noqa: D301 click keeps the line breaks after \b
-    # Read without a buffer: at exit, a thread that waits for stdin must not hold the lock of one.
-    raw: BinaryIO = getattr(source, "raw", source)
-    remarks = Problems(note, shown=1)
+    remarks = Problems(note, shown=1, unit="key" if isinstance(source, str) else "line")
     try:
-        file = open_file(raw, Asked(**asked), remarks.add)
+        if isinstance(source, str):
+            file, total = _open_server(source, Asked(**asked), match, remarks)
+        elif match is not None:
+            raise click.UsageError("--match is for a running Redis: give redis://HOST:PORT in place of FILE")
+        else:
+            # Read without a buffer: at exit, a thread that waits for stdin must not hold the lock of one.
+            raw: BinaryIO = getattr(source, "raw", source)
+            file, total = open_file(raw, Asked(**asked), remarks.add), size_of(raw)
         if dry_run:
             _preview(options, file, remarks)
             return
     except KeyboardInterrupt:
         raise InterruptedCommandError("interrupted: nothing was written") from None
     except (FileError, TextFileError) as problem:
-        name = getattr(source, "name", "-")
-        raise CommandError(f"{name}: {problem}. Nothing was written") from None
-    progress = LoadProgress(size_of(raw), lambda: file.lines.bytes_read)
+        name = "" if isinstance(source, str) else f"{getattr(source, 'name', '-')}: "
+        raise CommandError(f"{name}{problem}. Nothing was written") from None
+    progress = LoadProgress(total, lambda: file.lines.bytes_read)
     _load(options, file, progress, remarks, namespace, session_file)
+
+
+def _open_server(url: str, asked: Asked, match: str | None, remarks: Problems) -> tuple[OpenFile, int | None]:
+    """The rows of a running Redis, and the number of its keys."""
+    if asked != Asked(redis_db=asked.redis_db):
+        raise click.UsageError("--format and the other options for files do not apply to a running Redis")
+    server = Server(urls.parse(url, asked.redis_db), None if match is None else os.fsencode(match))
+    note(f"{server} has {count_text(server.total, 'key')}")
+    for db, count in sorted(server.elsewhere.items()):
+        note(f"database {db} has {count_text(count, 'key')} and is not read: load it with --redis-db {db}")
+    rows = keys.rows(server.keys(remarks.add), None, remarks.add)
+    return OpenFile(rows, str(server), server), server.total or None
 
 
 def _load(
@@ -106,9 +143,10 @@ def _load(
     session_file: Path | None,
 ) -> None:  # fmt: skip
     """Writes the rows, and reports the result."""
-    problems = Problems(progress.report)
+    problems = Problems(progress.report, unit=remarks.unit)
     rows = loader.Loader(progress, problems)
     stopped: Exception | None = None
+    again = f"Loading {'the keys' if isinstance(file.lines, Server) else 'the file'} again is safe"
     began = time.monotonic()
 
     async def work() -> None:
@@ -117,50 +155,59 @@ def _load(
             async with open_client(options, namespace, session_file) as client:
                 try:
                     await rows.load(client, file, options)
-                except (loader.LoadStoppedError, TextFileError) as problem:
+                except (loader.LoadStoppedError, FileError, TextFileError) as problem:
                     stopped = problem
 
     try:
         run(work(), writes=True)
     except InterruptedCommandError:
         loaded = count_text(rows.counts["loaded"], "row")
-        raise InterruptedCommandError(f"interrupted: {loaded} loaded. {AGAIN}", EXIT_UNKNOWN) from None
+        raise InterruptedCommandError(f"interrupted: {loaded} loaded. {again}", EXIT_UNKNOWN) from None
     took = time.monotonic() - began
     remarks.finish()
     problems.finish()
-    _note_repeats(rows.repeats)
-    _summarize(options, rows, took)
+    _note_repeats(rows.repeats, file)
+    left_out = remarks.counts + problems.counts if isinstance(file.lines, Server) else Counter[str]()
+    left_out += Counter({keys.EXPIRED: rows.counts["expired"]})
+    _summarize(options, rows, took, left_out)
     if stopped is not None:
-        raise CommandError(f"stopped: {stopped}. {AGAIN}", rows.exit_code() or EXIT_ERROR)
+        raise CommandError(f"stopped: {stopped}. {again}", rows.exit_code() or EXIT_ERROR)
     if rows.exit_code():
         click.get_current_context().exit(rows.exit_code())
 
 
-def _summarize(options: Options, rows: Loader, took: float) -> None:
+def _summarize(options: Options, rows: Loader, took: float, left_out: Counter[str]) -> None:
     counts = rows.counts
     if options.is_json:
         totals = {outcome: counts[outcome] for outcome in ("loaded", "refused", "unknown", "bad")}
-        print_json({**totals, "seconds": round(took, 3), "evicted": rows.evicted})
+        causes = {"left_out": dict(left_out)} if left_out else {}
+        print_json({**totals, "seconds": round(took, 3), "evicted": rows.evicted, **causes})
         return
     rate = counts["loaded"] / took if took > 0 else 0
     note(f"loaded {count_text(counts['loaded'], 'row')} in {took:.1f} s ({rate:,.0f}/s)")
     for outcome, text in (("refused", "refused"), ("unknown", "with unknown outcome"), ("bad", "unreadable")):
         if counts[outcome]:
             note(f"  {counts[outcome]} {text}")
+    if left_out:
+        note(f"left out {count_text(left_out.total(), 'key')}:")
+    for cause, count in left_out.most_common():
+        note(f"  {count}: {cause}")
     if rows.evicted:
         note(evictions.text_of(rows.evicted))
 
 
-def _note_repeats(repeats: Repeats) -> None:
+def _note_repeats(repeats: Repeats, file: OpenFile) -> None:
     count, first, second = repeats.find()
-    if count:
+    if count and isinstance(file.lines, Server):
+        note(f"Redis listed {count_text(count, 'key')} again, as SCAN may; each is counted again")
+    elif count:
         rows = count_text(count, "row")
         note(f"{rows} replaced by a later one with the same key, such as line {first} by line {second}")
 
 
 def _preview(options: Options, file: OpenFile, remarks: Problems) -> None:
     """Checks the whole file, and shows the first rows as they would be stored."""
-    problems, repeats = Problems(note), Repeats()
+    problems, repeats = Problems(note, unit=remarks.unit), Repeats()
     first: list[Row] = []
     bad = good = 0
     for row in file.rows:
@@ -174,7 +221,7 @@ def _preview(options: Options, file: OpenFile, remarks: Problems) -> None:
             first.append(row)
     remarks.finish()
     problems.finish()
-    _note_repeats(repeats)
+    _note_repeats(repeats, file)
     if options.is_json:
         rows = [
             {**bytes_field("key", row.key), **bytes_field("value", row.value), "ttl_ms": row.ttl_ms}

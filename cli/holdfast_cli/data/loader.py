@@ -18,13 +18,15 @@ from holdfast_cli.data.evictions import evicted_between, eviction_counters
 from holdfast_cli.files.background import Batch, batches
 from holdfast_cli.files.load_progress import LoadProgress
 from holdfast_cli.files.opening import OpenFile
-from holdfast_cli.files.problems import Problems
+from holdfast_cli.files.problems import FileError, Problems
+from holdfast_cli.files.redis.keys import now_ms, ttl_now_ms
 from holdfast_cli.files.repeats import Repeats
 from holdfast_cli.files.rows import BadRow, Row
 
 BATCHES_IN_FLIGHT: Final = 2
 # After this many failures of the cluster in a row, further rows would fail too. Overload does not count.
 FAILURES_MAX: Final = 1000
+_SHOW_S: Final = 0.2
 
 
 class LoadStoppedError(Exception):
@@ -32,7 +34,7 @@ class LoadStoppedError(Exception):
 
 
 class Loader:
-    """Writes rows and counts them by outcome: loaded, refused, unknown, bad (cannot be read).
+    """Writes rows and counts them by outcome: loaded, refused, unknown, bad (cannot be read), expired.
 
     evicted: the keys of the namespace that the cluster evicted meanwhile. None: not known.
     """
@@ -54,7 +56,7 @@ class Loader:
         stopped: Exception | None = None
         try:
             await self._write_all(client, file)
-        except (LoadStoppedError, TextFileError) as problem:
+        except (LoadStoppedError, FileError, TextFileError) as problem:
             stopped = problem
         if before is not None and self.counts["loaded"]:
             self.evicted = evicted_between(before, await eviction_counters(options, client))
@@ -64,7 +66,8 @@ class Loader:
     async def _write_all(self, client: Client, file: OpenFile) -> None:
         """Of two rows with the same key, the later one takes effect last."""
         running: deque[tuple[asyncio.Task[None], set[bytes]]] = deque()
-        unreadable: TextFileError | None = None
+        unreadable: Exception | None = None
+        showing = asyncio.create_task(self._show_progress())
         try:
             try:
                 async for batch in batches(file):
@@ -75,11 +78,12 @@ class Loader:
                     ):
                         await running.popleft()[0]
                     running.append((asyncio.create_task(self._write(client, list(rows.values()))), set(rows)))
-            except TextFileError as problem:
+            except (FileError, TextFileError) as problem:
                 unreadable = problem
             while running:
                 await running.popleft()[0]
         finally:
+            showing.cancel()
             for task, _ in running:
                 task.cancel()
         if unreadable is not None:
@@ -100,15 +104,24 @@ class Loader:
         return rows
 
     async def _write(self, client: Client, rows: list[Row]) -> None:
-        operations = [(row.key, (row.value, row.ttl_ms or 0)) for row in rows]
+        now = now_ms()
+        alive = [row for row in rows if row.expires_ms is None or row.expires_ms > now]
+        self.counts["expired"] += len(rows) - len(alive)
+        rows = alive
         try:
-            await put_rows(client, operations)
+            if rows:
+                await put_rows(client, [(row.key, (row.value, ttl_now_ms(row))) for row in rows])
             self.counts["loaded"] += len(rows)
             self._failed_in_turn = 0
         except SomeFailedError as problem:
             for row, outcome in zip(rows, problem.outcomes, strict=True):
                 self._count(row, outcome)
-        self._progress.show(self.counts["loaded"])
+
+    async def _show_progress(self) -> None:
+        """Also while no row arrives, as when few keys of Redis match a pattern."""
+        while True:
+            await asyncio.sleep(_SHOW_S)
+            self._progress.show(self.counts["loaded"])
 
     def _count(self, row: Row, outcome: object) -> None:
         if not isinstance(outcome, HoldfastError):

@@ -6,8 +6,8 @@ What could be read in two ways is refused: the message shows both and names the 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from typing import BinaryIO, Final, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from holdfast._shared.text_files import TextFileError, TextLines
 
@@ -33,12 +33,26 @@ class Asked(NamedTuple):
     redis_db: int | None = None
 
 
+class Input(Protocol):
+    """What rows are read from: the lines of a file, or a server."""
+
+    def call_before_read(self, function: Callable[[], None], /) -> None:
+        """It is called before each read that might block."""
+
+    def has_more(self, timeout_s: float, /) -> bool:
+        """Whether a read would go on, after waiting at most this long."""
+
+    @property
+    def bytes_read(self) -> int:
+        """How far it has got. A server counts keys."""
+
+
 class OpenFile(NamedTuple):
     """A file whose format is known. rows can be read once. description: of the format, for people."""
 
     rows: Iterator[Row | BadRow]
     description: str
-    lines: TextLines
+    lines: Input
 
 
 def open_file(file: BinaryIO, asked: Asked, remark: Remark) -> OpenFile:

@@ -53,9 +53,13 @@ class Problems:
 
     Attributes:
         counts: rows by cause.
+        unit: what the number of a row counts.
     """
 
-    def __init__(self, report: Callable[[str], None], shown: int = SHOWN_PER_CAUSE) -> None:
+    def __init__(
+        self, report: Callable[[str], None], shown: int = SHOWN_PER_CAUSE, unit: str = "line"
+    ) -> None:
+        self.unit = unit
         self.counts: Counter[str] = Counter()
         self._report = report
         self._shown = shown
@@ -69,7 +73,7 @@ class Problems:
         self.counts[cause] += 1
         self._last[cause] = line
         if self.counts[cause] <= self._shown:
-            self._report(f"line {line}: {text}")
+            self._report(f"{self.unit} {line}: {text}")
 
     def finish(self) -> None:
         """Reports how often each cause occurred, if that has not been shown."""
@@ -77,7 +81,7 @@ class Problems:
             if count > self._shown:
                 more = count - self._shown
                 self._report(
-                    f"{more} more with the same cause, the last in line {self._last[cause]}: {cause}"
+                    f"{more} more with the same cause, the last in {self.unit} {self._last[cause]}: {cause}"
                 )
 
 

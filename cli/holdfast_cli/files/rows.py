@@ -23,6 +23,7 @@ from holdfast_cli.files.problems import RowError
 from holdfast_cli.parameters import parse_ttl
 
 BASE64: Final = "base64:"
+TOO_LARGE: Final = f"a value must have at most {VALUE_BYTES_MAX} bytes"
 
 # White space of all kinds, and characters that nobody sees: soft hyphens, zero-width ones, byte-order marks,
 # and the NULs that fill fields of a fixed width.
@@ -33,12 +34,16 @@ BLANKS: Final = (
 
 
 class Row(NamedTuple):
-    """One key to write. ttl_ms None: it does not expire. line: where the row begins, from 1."""
+    """One key to write. ttl_ms None: it does not expire. line: where the row begins, from 1.
+
+    expires_ms: the deadline from which ttl_ms was computed, since 1970. None: ttl_ms counts from the write.
+    """
 
     line: int
     key: bytes
     value: bytes
     ttl_ms: int | None
+    expires_ms: int | None = None
 
 
 class BadRow(NamedTuple):
@@ -108,7 +113,7 @@ def check_sizes(key: bytes, value: bytes) -> None:
             raise RowError("the key is empty")
         raise RowError(f"a key must have 1..{KEY_BYTES_MAX} bytes", f"this one has {len(key)}")
     if len(value) > VALUE_BYTES_MAX:
-        raise RowError(f"a value must have at most {VALUE_BYTES_MAX} bytes", f"this one has {len(value)}")
+        raise RowError(TOO_LARGE, f"this one has {len(value)}")
 
 
 @lru_cache(4096)

@@ -20,6 +20,7 @@ from holdfast.patterns._caching import caching
 
 from holdfast_cli.commands import CommandError, note
 from holdfast_cli.data.state_files import read_state, write_state
+from holdfast_cli.files.redis.keys import ttl_now_ms
 from holdfast_cli.files.rows import BadRow, Row
 from holdfast_cli.warm.sources import Pages
 
@@ -76,7 +77,9 @@ class Warming:
         if isinstance(row, BadRow):
             self._skip(f"line {row.line}: {row.problem}" if row.line else row.problem)
             return
-        ttl_ms = row.ttl_ms or (self._ttl_ms and jittered(self._ttl_ms, row.key, JITTER) + self._stale_ms)
+        ttl_ms = ttl_now_ms(row) or (
+            self._ttl_ms and jittered(self._ttl_ms, row.key, JITTER) + self._stale_ms
+        )
         try:
             await caching(client).put(row.key, row.value, ttl_ms=ttl_ms, if_absent=True)
             self.counts["added"] += 1

@@ -1,1 +1,1 @@
-"""Dumps of Redis: snapshots, commands and JSON. Each reader gives keys, which `keys.py` turns into rows."""
+"""Redis as a server, snapshot, commands or JSON. Each reader gives keys, which `keys.py` turns into rows."""

@@ -9,11 +9,15 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared.protocol.arguments import TTL_MS_MIN
+
 from holdfast_cli.files.problems import RowError
 from holdfast_cli.files.rows import BadRow, Number, Remark, Row, check_sizes, json_text, ttl_ms_of
 
 EXPIRED: Final = "the key has expired and is left out"
-ADVICE: Final = "load a snapshot, as `redis-cli --rdb dump.rdb` writes it"
+FIELDS_EXPIRE: Final = "fields of the hash expire on their own"
+FROM_SERVER: Final = "read the running server with `holdfast load redis://HOST:PORT`"
+ADVICE: Final = f"load a snapshot, as `redis-cli --rdb dump.rdb` writes it, or {FROM_SERVER}"
 _REPLACEMENT: Final = "\ufffd".encode()
 STORED_TYPES: Final = ("string", "hash", "list", "set", "zset")
 
@@ -27,6 +31,7 @@ class RedisKey(NamedTuple):
         name: the key.
         kind: its type in Redis.
         value: the bytes of a string. Otherwise what JSON can hold, in which text may be bytes.
+            A RowError: why the reader has no value.
         expires_ms: since 1970. None: never.
         is_of_text: the tool wrote text, and may have replaced bytes that are none.
     """
@@ -43,6 +48,13 @@ class RedisKey(NamedTuple):
 def now_ms() -> int:
     """The clock of `RedisKey.expires_ms`."""
     return time.time_ns() // 1_000_000
+
+
+def ttl_now_ms(row: Row) -> int:
+    """The time to live for a write that begins now: a row may have waited for a slow cluster. 0: never."""
+    if row.expires_ms is None:
+        return row.ttl_ms or 0
+    return max(row.expires_ms - now_ms(), TTL_MS_MIN)
 
 
 def rows(keys: Iterable[RedisKey | BadRow], db: int | None, remark: Remark) -> Iterator[Row | BadRow]:
@@ -75,10 +87,13 @@ def _row(key: RedisKey, db: int, left_ms: int | None) -> Row:
     check_sizes(key.name, value)
     if key.is_of_text and _REPLACEMENT in key.name + value:
         raise RowError("the tool has replaced binary data by U+FFFD", ADVICE)
-    return Row(key.line, key.name, value, None if left_ms is None else ttl_ms_of(str(left_ms)))
+    ttl_ms = None if left_ms is None else ttl_ms_of(str(left_ms))
+    return Row(key.line, key.name, value, ttl_ms, key.expires_ms)
 
 
 def _value(key: RedisKey) -> bytes:
+    if isinstance(key.value, RowError):
+        raise key.value
     if key.kind not in STORED_TYPES:
         raise RowError(f"a {key.kind} is not stored", "only strings, hashes, lists, sets and sorted sets are")
     if isinstance(key.value, bytes):

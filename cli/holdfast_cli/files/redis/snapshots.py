@@ -13,8 +13,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from holdfast_cli.files.problems import FileError
-from holdfast_cli.files.redis.keys import ADVICE, RedisKey, collection
+from holdfast_cli.files.problems import FileError, RowError
+from holdfast_cli.files.redis import expiring_fields
+from holdfast_cli.files.redis.keys import ADVICE, FIELDS_EXPIRE, FROM_SERVER, RedisKey, collection
 
 BEGINS: Final = re.compile(rb"REDIS\d{4}|VALKEY\d{3}")
 # The library calls the rest of the file its checksum. `redis-cli --rdb -` adds a mark to it.
@@ -33,7 +34,9 @@ def read(content: BinaryIO) -> Iterator[RedisKey]:
             with path.open("wb") as copy:
                 shutil.copyfileobj(content, copy)
             missing = _check(RdbDecoder, path)
-            return _keys(RdbDecoder(path), missing)  # it keeps the file open
+            items = RdbDecoder(path)  # it keeps the file open
+            is_new = items.version >= expiring_fields.FIRST_FORMAT
+            return _keys(items, missing, expiring_fields.names(path) if is_new else set())
     except gzip.BadGzipFile:
         raise  # `content` explains it
     except OSError as problem:
@@ -55,11 +58,13 @@ def _check(decoder: Callable[[Path], Iterator[Any]], path: Path) -> dict[int, in
             elif item["type"] == "checksum" and _END.fullmatch(item["checksum"]):
                 return missing
     except ValueError as problem:
-        raise FileError(f"the snapshot of Redis is cut off, damaged or too new: {problem}") from None
+        raise FileError(
+            f"the snapshot of Redis is cut off, damaged or too new ({problem}): {FROM_SERVER}"
+        ) from None
     raise FileError(f"something follows the snapshot, as in an append-only file or joined files: {ADVICE}")
 
 
-def _keys(items: Iterator[Any], missing: dict[int, int]) -> Iterator[RedisKey]:
+def _keys(items: Iterator[Any], missing: dict[int, int], expiring: set[bytes]) -> Iterator[RedisKey]:
     db = number = 0
     for item in items:
         if item["type"] == "select_db":
@@ -72,4 +77,6 @@ def _keys(items: Iterator[Any], missing: dict[int, int]) -> Iterator[RedisKey]:
             kind, content = item["type"], item.get("value", item.get("values", item.get("members")))
             if kind == "sorted_set":
                 kind, content = "zset", {member: score for score, member in content}
+            elif kind == "hash" and item["key"] in expiring:
+                content = RowError(FIELDS_EXPIRE, f"a snapshot would bring expired ones back; {FROM_SERVER}")
             yield RedisKey(number, db, item["key"], kind, collection(kind, content), item["expiry"])

@@ -9,6 +9,7 @@ import time
 
 import pytest
 from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.redis.keys import ttl_now_ms
 
 from tests.unit.holdfast_cli.files.reading import Read
 
@@ -204,3 +205,36 @@ def test_an_object_of_keys_on_one_long_line_is_read_in_pieces():
 def test_other_files_are_not_taken_for_dumps(text, value, ttl_ms):
     """They may use the same words."""
     assert [(row.value, row.ttl_ms) for row in Read(text).rows] == [(value, ttl_ms)]
+
+
+@pytest.mark.parametrize("head", [b"REDIS0014", b"VALKEY080"])
+def test_a_snapshot_that_is_too_new_names_the_running_server(head):
+    """That way does not depend on a format."""
+    with pytest.raises(FileError, match="holdfast load redis://"):
+        Read(head + snapshot()[9:])
+
+
+@pytest.mark.parametrize(
+    ("written", "name"),
+    [
+        (b"\x01s", b"s"),
+        (b"\xc1\x39\x30", b"12345"),
+        (b"\xc3\x08\x1e\x01ab\xe0\x12\x01\x00c", b"ab" * 14 + b"ac"),
+    ],
+)
+def test_a_hash_with_fields_that_expire_is_reported(written, name):
+    """The library would bring an expired field back. Keys are text, numbers or compressed."""
+    fields = struct.pack("<Q", 1000) + b"\x02" + b"\x01\x03otp\x011" + b"\x00\x04user\x03ann"
+    plain = b"\x04\x05plain\x01\x01a\x01b"
+    read = Read(b"REDIS0012\xfe\x00\x18" + written + fields + plain + b"\xff" + bytes(8))
+
+    assert list(stored(read)) == [b"plain"]
+    assert [why.startswith(f"{name!r}: fields of the hash expire") for why in read.bad.values()] == [True]
+
+
+def test_a_row_that_has_waited_keeps_its_deadline(monkeypatch):
+    """A slow cluster does not prolong the life of a key."""
+    row = Read(snapshot()).rows[0]
+    monkeypatch.setattr("holdfast_cli.files.redis.keys.now_ms", lambda: row.expires_ms - 500)
+
+    assert ttl_now_ms(row) == 500

@@ -1,0 +1,136 @@
+"""A connection to one process of Redis, which has all its keys at hand.
+
+Invariant: all replies come from the same process. A cursor of SCAN means nothing to another one, which would
+skip keys without an error.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.redis.urls import PASSWORD_VARIABLES, Address
+
+CONNECT_S: Final = 5
+REPLY_S: Final = 30
+PAUSES_S: Final = (0.0, 0.5, 2.0, 5.0)  # before each attempt to connect again
+_RIGHTS: Final = "the user needs `~* +@read +info +select`, in a cluster also `+cluster|slots +cluster|nodes`"
+
+Command = tuple[str | bytes | int, ...]
+
+
+class Connection:
+    """Sends commands that only read, so that each can be repeated. All methods raise FileError.
+
+    Attributes:
+        info: the fields of INFO at the last check.
+    """
+
+    def __init__(self, address: Address) -> None:
+        try:
+            import redis  # an extra
+        except ImportError:
+            raise FileError("reading a running Redis needs the extra `redis`: pip install redis") from None
+        self.address = address
+        self.info: dict[str, str] = {}
+        self._errors = redis.exceptions
+        common = {**address.login, "db": address.db, "protocol": 2, "socket_timeout": REPLY_S}
+        tcp = {**common, "host": address.host, "port": address.port, "socket_connect_timeout": CONNECT_S}
+        self._socket: Any
+        if address.port is None:
+            self._socket = redis.UnixDomainSocketConnection(address.host, **common)
+        elif address.tls is None:
+            self._socket = redis.Connection(**tcp)
+        else:
+            self._socket = redis.SSLConnection(**tcp, **address.tls, ssl_check_hostname=True)
+
+    def __repr__(self) -> str:
+        return f"<Connection to {self.address}>"
+
+    def close(self) -> None:
+        """The next command connects again."""
+        self._socket.disconnect()
+
+    def check(self) -> None:
+        """Refuses a server that may lack keys, or that is not the process that it was."""
+        self.ask([])
+
+    def one(self, *command: str | bytes | int) -> Any:
+        """The reply to a command that must succeed."""
+        return self.sure(self.ask([command])[0])
+
+    def sure(self, reply: Any) -> Any:
+        """The reply, unless it is an error."""
+        if isinstance(reply, Exception):
+            advice = f": {_RIGHTS}" if isinstance(reply, self._errors.NoPermissionError) else ""
+            raise FileError(f"{self.address} answers {self._without_secrets(reply)!r}{advice}")
+        return reply
+
+    def ask(self, commands: Sequence[Command]) -> list[Any]:
+        """The replies, in one round trip. An error of a single command is returned as an exception."""
+        pauses = iter(PAUSES_S if self.info else ())
+        must_check = not commands
+        while True:
+            try:
+                if must_check:
+                    self._check(self.sure(self._exchange([("INFO",)])[0]))
+                return self._exchange(commands)
+            except self._errors.BusyLoadingError:
+                raise self._still_loading() from None
+            except self._errors.AuthenticationError:
+                raise FileError(
+                    f"{self.address} wants a password, or has refused this one: set {PASSWORD_VARIABLES[0]},"
+                    " and name a user as in redis://USER@HOST"
+                ) from None
+            except self._errors.ResponseError as problem:  # of AUTH or SELECT
+                self.sure(problem)
+            except (self._errors.RedisError, OSError, ValueError) as problem:
+                self.close()
+                if (pause := next(pauses, None)) is None:
+                    raise self._unreachable(problem) from None
+                time.sleep(pause)
+                must_check = True
+
+    def _exchange(self, commands: Sequence[Command]) -> list[Any]:
+        replies: list[Any] = []
+        if commands:
+            self._socket.send_packed_command(self._socket.pack_commands(commands))
+        for _ in commands:
+            try:
+                replies.append(self._socket.read_response())
+            except self._errors.ResponseError as problem:
+                replies.append(problem.with_traceback(None))
+        return replies
+
+    def _check(self, reply: bytes) -> None:
+        lines = reply.decode(errors="replace").splitlines()
+        info = dict(line.split(":", 1) for line in lines if ":" in line)
+        if self.info and info.get("run_id") != self.info.get("run_id"):
+            raise FileError(f"{self.address} was restarted or replaced while it was read")
+        if "1" in (info.get("loading"), info.get("async_loading"), info.get("master_sync_in_progress")):
+            raise self._still_loading()
+        if info.get("master_link_status", "up") != "up":
+            primary = f"{info.get('master_host')}:{info.get('master_port')}"
+            raise FileError(
+                f"{self.address} is a replica without a link to its primary, so it may lack keys:"
+                f" wait for the link, or load from {primary}"
+            )
+        self.info = info
+
+    def _still_loading(self) -> FileError:
+        return FileError(f"{self.address} is still loading its keys: wait until it is done")
+
+    def _unreachable(self, problem: Exception) -> FileError:
+        cause = self._without_secrets(problem).rstrip(".")
+        if self.info:
+            return FileError(f"the connection to {self.address} is lost: {cause}")
+        advice = "check the address; a server with TLS needs rediss://"
+        if self.address.tls is not None:
+            advice = "check the address, and that it has TLS; name a private CA with ?ssl_ca_certs=FILE"
+        return FileError(f"cannot connect to {self.address} ({cause}): {advice}")
+
+    def _without_secrets(self, problem: Exception) -> str:
+        """A server that does not know AUTH quotes its arguments."""
+        return str(problem).partition(", with args beginning")[0]

@@ -1,0 +1,137 @@
+"""Lists the keys of a running Redis, Valkey or Redis Cluster with SCAN.
+
+Invariant: a key that exists from the beginning to the end is listed at least once, or FileError is raised.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import Final
+
+from holdfast_cli.files.problems import FileError
+from holdfast_cli.files.redis import values
+from holdfast_cli.files.redis.connections import Connection
+from holdfast_cli.files.redis.keys import RedisKey
+from holdfast_cli.files.redis.urls import Address
+from holdfast_cli.files.rows import Remark
+
+PAGE_KEYS: Final = 1000
+GONE: Final = "the key was deleted or expired while Redis was read, and is left out"
+_SLOTS: Final = 16384
+_MOVING: Final = "the Redis Cluster moves slots or has changed a primary: load when it has settled"
+
+
+class Server:
+    """One database of a server, or of all primaries of its cluster. It only reads.
+
+    Attributes:
+        total: the keys of the database at the beginning.
+        bytes_read: about how many of them SCAN has passed, under the name that a file has for its progress.
+        listed: the keys that SCAN has returned.
+        elsewhere: the number of keys in each other database.
+    """
+
+    def __init__(self, address: Address, pattern: bytes | None) -> None:
+        """Checks every node. Raises FileError."""
+        self._pattern = pattern
+        self._before_read: Callable[[], None] = lambda: None
+        self._first = Connection(address)
+        self._nodes = [self._first]
+        try:
+            self._first.check()
+            self._refuse_sentinel()
+            self._slots = self._slots_now()
+            if self._slots:
+                primaries = sorted({(host, port) for _, _, host, port in self._slots})
+                self._nodes = [Connection(replace(address, host=host, port=port)) for host, port in primaries]
+            self._check()
+        except FileError:
+            self._close()
+            raise
+        self.elsewhere: dict[int, int] = {}
+        for name, text in (field for node in self._nodes for field in node.info.items()):
+            if found := re.match(r"db(\d+) keys=(\d+)", f"{name} {text}"):
+                self.elsewhere[int(found[1])] = self.elsewhere.get(int(found[1]), 0) + int(found[2])
+        self.total = self.elsewhere.pop(address.db, 0)
+        self.bytes_read = self.listed = 0
+
+    def __repr__(self) -> str:
+        return f"<Server {self}>"
+
+    def __str__(self) -> str:
+        kind = f"the Redis Cluster ({len(self._nodes)} primaries)" if self._slots else "Redis"
+        return f"database {self._first.address.db} of {kind} at {self._first.address}"
+
+    def call_before_read(self, function: Callable[[], None]) -> None:
+        """It is called before each page of keys."""
+        self._before_read = function
+
+    def has_more(self, _timeout_s: float, /) -> bool:
+        """A server can always be asked."""
+        return True
+
+    def keys(self, remark: Remark) -> Iterator[RedisKey]:
+        """Can be read once. Raises FileError."""
+        db = self._first.address.db
+        try:
+            for node in self._nodes:
+                for names in self._pages(node):
+                    for name, kind, content, expires_ms in values.read(node, names):
+                        self.listed += 1
+                        if kind == "none":
+                            remark(self.listed, GONE, f"{name[:80]!r}: {GONE}")
+                        else:
+                            yield RedisKey(self.listed, db, name, kind, content, expires_ms)
+            self._check()
+        finally:
+            self._close()
+
+    def _pages(self, node: Connection) -> Iterator[list[bytes]]:
+        match = () if self._pattern is None else ("MATCH", self._pattern)
+        cursor = None
+        while cursor != b"0":
+            self._before_read()
+            cursor, names = node.one("SCAN", cursor or 0, "COUNT", PAGE_KEYS, *match)
+            self.bytes_read = min(self.total, self.bytes_read + (PAGE_KEYS if match else len(names)))
+            yield names
+
+    def _mode(self) -> str | None:
+        return self._first.info.get("redis_mode") or self._first.info.get("server_mode")
+
+    def _refuse_sentinel(self) -> None:
+        if self._mode() == "sentinel":
+            primaries = re.findall(r"name=([^,]*),.*?address=([^,]*)", "\n".join(self._first.info.values()))
+            known = ", ".join(f"redis://{address} ({name})" for name, address in primaries)
+            raise FileError(
+                f"{self._first.address} is a Sentinel, which has no keys: load from {known or 'the primary'}"
+            )
+
+    def _slots_now(self) -> list[tuple[int, int, str, int]]:
+        """First slot, last slot, host and port of each range. Empty: it is no cluster."""
+        if self._mode() != "cluster" and self._first.info.get("cluster_enabled") != "1":
+            return []
+        own = "localhost" if self._first.address.port is None else self._first.address.host
+        slots = sorted(
+            (first, last, (primary[0] or b"").decode() or own, primary[1])
+            for first, last, primary, *_ in self._first.one("CLUSTER", "SLOTS")
+        )
+        if (served := sum(last - first + 1 for first, last, _, _ in slots)) != _SLOTS:
+            raise FileError(
+                f"the Redis Cluster serves only {served} of {_SLOTS} slots: see `redis-cli --cluster check`"
+            )
+        return slots
+
+    def _check(self) -> None:
+        """A key that moves to a node that was read already would be missed."""
+        for node in self._nodes:
+            node.check()
+            if self._slots and re.search(rb"\[\d+-[<>]-", node.one("CLUSTER", "NODES")):
+                raise FileError(_MOVING)
+        if self._slots_now() != self._slots:
+            raise FileError(_MOVING)
+
+    def _close(self) -> None:
+        for node in (self._first, *self._nodes):
+            node.close()

@@ -1,0 +1,84 @@
+"""The URL of a running Redis or Valkey. No message shows its login or a parameter's value."""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import dataclass, field
+from typing import Any, Final
+from urllib.parse import parse_qsl, unquote, unquote_to_bytes
+
+from holdfast_cli.files.problems import FileError
+
+BEGINS: Final = re.compile(r"(?i)(?:(?:redis|valkey)(?:s|[+-]\w+)?|unix)://")
+PASSWORD_VARIABLES: Final = ("REDISCLI_AUTH", "VALKEYCLI_AUTH")
+_TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+_HOST: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]+))(?::(\d{1,5}))?(?:/(\d{0,9}))?")
+_FORM: Final = "write redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://... for TLS, or unix:///PATH[?db=DB]"
+
+
+@dataclass(frozen=True)
+class Address:
+    """Where a server is, and how to log in.
+
+    Attributes:
+        host: with port None, the path of a socket.
+        db: the number of the database.
+        tls: the files for TLS, by their names in redis-py. None: no TLS.
+        login: user name and password, by their names in redis-py.
+    """
+
+    host: str
+    port: int | None
+    db: int
+    tls: dict[str, Any] | None = field(repr=False)
+    login: dict[str, Any] = field(repr=False)
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return self.host if self.port is None else f"{host}:{self.port}"
+
+
+def parse(url: str, db: int | None) -> Address:
+    """Unlike redis-py's parser, it takes a password in which nobody has escaped `/`, `#` or `?`.
+
+    Args:
+        url: matches BEGINS.
+        db: the value of --redis-db.
+
+    Raises:
+        FileError: it cannot be used.
+    """
+    scheme, _, rest = url.partition("://")
+    scheme = scheme.lower().replace("valkey", "redis")
+    if scheme not in ("redis", "rediss", "unix"):
+        raise FileError(f"{scheme}:// is not supported: name the server itself; {_FORM}")
+    if re.search(r"[?&]password=", rest):
+        raise FileError(f"the URL has a parameter `password`: set {PASSWORD_VARIABLES[0]} instead")
+    login, _, rest = ("", "", rest) if rest.startswith("/") else rest.rpartition("@")
+    place, _, query = rest.partition("?")
+    given = dict(parse_qsl(query, keep_blank_values=True))
+    tls = {name: given.pop(name) for name in _TLS_FILES if name in given} if scheme == "rediss" else None
+    numbers = [given.pop("db", None), None if db is None else str(db)]
+    if given:
+        raise FileError(f"the URL may have only the parameter db, and with rediss:// {', '.join(_TLS_FILES)}")
+    if scheme == "unix" and place.startswith("/"):
+        host, port = unquote(place), None
+    elif scheme != "unix" and (found := _HOST.fullmatch(place)) and 0 < int(found[3] or 6379) < 1 << 16:
+        host, port = found[1] or found[2], int(found[3] or 6379)
+        numbers.append(found[4] or None)
+    else:
+        raise FileError(f"the URL cannot be read: {_FORM}")
+    named = {number for number in numbers if number is not None}
+    if len(named) > 1 or not all(re.fullmatch(r"[0-9]{1,9}", number) for number in named):
+        raise FileError("the URL and --redis-db must name one database, by its number")
+    return Address(host, port, int(named.pop()) if named else 0, tls, _login(login))
+
+
+def _login(text: str) -> dict[str, Any]:
+    user, colon, password = text.partition(":")
+    outside = next(filter(None, map(os.environ.get, PASSWORD_VARIABLES)), "")
+    if not colon and not outside:  # as redis-cli reads it
+        user, password = "", user
+    secret = unquote_to_bytes(os.fsencode(password)) or os.fsencode(outside)
+    return {"username": unquote(user) or None, "password": secret if secret or user else None}
