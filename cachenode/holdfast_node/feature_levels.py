@@ -48,6 +48,7 @@ FEATURES: Final = {
         "a merge does not prolong times to live",
         "the points of watches stay valid through a split and the merge that undoes it",
         "idempotency keys",
+        "eviction learns from misses at followers",
         "write-behind keeps a removal before a write, and no restarted counter overwrites its row",
         "a full queue accepts the repair of a refused change",
         "one reader for each range of a consumer, and the right consume",
@@ -81,6 +82,7 @@ PROMOTED_REVISION_LEVEL: Final = 5
 REAL_TIME_LEVEL: Final = 5
 IDEMPOTENCY_LEVEL: Final = 5
 MARKS_LEVEL: Final = 5
+MISSES_LEVEL: Final = 5
 READERS_LEVEL: Final = 5
 CONNECTIONS_LEVEL: Final = 5
 

@@ -88,6 +88,7 @@ def test_each_event_is_counted_once(cluster):
     total = shown["total"]
     assert [total[name] for name in ("reads", "writes", "hits", "misses")] == [110, 1230, 30, 80]
     assert (total["evictions"], total["refusals_by_cause"]["OUT_OF_SPACE"]) == (1230 - kept, 4)
+    assert total["evictions_by_cause"] == {"budget": 1230 - kept}
     assert (total["read_p99_ms"] > 0, shown["unanswered"]) == (True, [])
     assert [sums[name] for name in ("operations_total", "operation_seconds_count", "hits_total")] == [
         1340,

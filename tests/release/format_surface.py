@@ -47,6 +47,8 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
     "messages holdfast_node.v1.DiskReport": 5,
     "messages holdfast_node.v1.MemoryReport disk": 5,
+    "messages holdfast_node.v1.MemoryReport cache_bounds": 5,
+    "messages holdfast_node.v1.MemoryReport.CacheBoundsEntry": 5,
     "messages holdfast_node.v1.AccessPoll asked_us": 5,
     "messages holdfast_node.v1.AccessPoll is_unheard": 5,
     "messages holdfast_node.v1.AccessUpdate asked_us": 5,

@@ -225,6 +225,7 @@ class MemoryBound(NamedTuple):
         why: the budget is bounded, for callers.
         queue_bytes: for each queue of changes; None: no bound.
         why_no_growth: too many disks are full for any write that adds something; for callers.
+        is_by_disk: a disk bounds the budget of a shard that evicts, and not memory.
     """
 
     budget_bytes: int | None = None
@@ -233,6 +234,7 @@ class MemoryBound(NamedTuple):
     why: str = ""
     queue_bytes: int | None = None
     why_no_growth: str = ""
+    is_by_disk: bool = False
 
     def refusal(self) -> HoldfastError:
         """For writes that do not fit the bounded budget."""
@@ -246,6 +248,17 @@ class MemoryBound(NamedTuple):
 
 
 UNBOUNDED = MemoryBound()
+
+
+def eviction_cause(policy: Policy, budget_bytes: int, bound: MemoryBound, held: Size) -> str:
+    """Why a state with this policy has evicted keys. budget_bytes: of its namespace. held: what is left."""
+    if policy.limit.keys and held.keys * policy.budget_bytes >= held.bytes * policy.slice.keys:
+        return "limits.keys"
+    if policy.limit.bytes and policy.budget_bytes >= policy.slice.bytes:
+        return "limits.bytes"
+    if bound.budget_bytes and policy.budget_bytes < budget_bytes:
+        return "node_disk" if bound.is_by_disk else "node_memory"
+    return "budget"
 
 
 def wanted_policy(policy: Policy, bound: MemoryBound, sizes: Size) -> Policy:

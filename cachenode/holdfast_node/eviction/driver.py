@@ -6,6 +6,7 @@ Invariants:
   TOUCH_INTERVAL_MS.
 - With another policy the leader has an evictor while the shard is near its budget. It receives the samples,
   and names the victims of every entry with writes. A follower's samples leave soon after each entry.
+  Misses are sampled too: they tell a key that was loaded from one that is written to be read later.
 - An exception of an evictor stops nothing else: CLOCK evicts until the leader or the policy changes.
 
 shard/leader_tasks.py calls it in the shard's turns, and owns the timer and the proposals.
@@ -17,6 +18,7 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress
+from operator import not_
 from typing import Any, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError
@@ -40,7 +42,7 @@ from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.state import State
 from holdfast_node.eviction.evictor import Choice, Evictor, Sampler
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_node.feature_levels import EVICTION_LEVEL, MISSES_LEVEL
 from holdfast_node.raft_group import RaftGroup
 
 logger = logging.getLogger(__name__)
@@ -56,6 +58,8 @@ ADOPT_PAUSE_MIN, ADOPT_PAUSE_MAX = 0.001, 0.1
 # How often to check whether an evictor that knows all keys is still needed.
 REVIEW_EVERY = 0.1
 _NEVER = float("inf")
+# Samples between nodes need no stamp, so it tells their kind. Leaders below level 5 know only hits.
+_HITS, _MISSES = 0, 1
 # The kinds of its proposals.
 EVICT, _TOUCH = "evict", "touch"
 
@@ -105,7 +109,9 @@ class EvictionDriver:
         self._evictor: Evictor | None = None
         self._failed_policy = ""
         self._hit_sampler, self._overwrite_sampler = Sampler(), Sampler(uses_an_eviction=0)
+        self._miss_sampler = Sampler()
         self.hits: list[bytes] = []  # the samples for an evictor
+        self.misses: list[bytes] = []
         self._hits_sent_at = 0.0
         self._adopt_at = _NEVER
         self._review_at = 0.0
@@ -115,7 +121,7 @@ class EvictionDriver:
         """Samples the keys that were read, if eviction is near."""
         if self._has_own_policy():
             if self._evictor is not None or self._is_near_budget():
-                self._note_hits(_keys_found(ops, results))
+                self._note(*_hits_and_misses(ops, results))
             return
         if not self._shard.state.wants_touch():
             return
@@ -136,8 +142,8 @@ class EvictionDriver:
         if entry.kind != TOUCH_SAMPLES or not self._group.is_leader:
             return
         if self._has_own_policy():
-            self._note_hits(entry.keys[:])
-        elif self._shard.state.wants_touch():
+            self._note(*(((), entry.keys) if entry.stamp_ms == _MISSES else (entry.keys, ())))
+        elif entry.stamp_ms == _HITS and self._shard.state.wants_touch():
             room = limits.TOUCH_KEYS_MAX - len(self._samples)
             self._samples.update(dict.fromkeys(entry.keys[:room]))
             self._tasks.request_turn_at(self._touch_at)
@@ -256,9 +262,10 @@ class EvictionDriver:
         else:
             self._tasks.propose(EVICT, encode_evict, now)
 
-    def _note_hits(self, keys: Sequence[bytes]) -> None:
-        self.hits += keys
-        if len(self.hits) >= HITS_MAX:
+    def _note(self, hits: Sequence[bytes], misses: Sequence[bytes]) -> None:
+        self.hits += hits
+        self.misses += misses
+        if len(self.hits) + len(self.misses) >= HITS_MAX:
             self._pass_hits()
         elif not self._group.is_leader:
             self._tasks.request_turn_at(self._touch_at)
@@ -273,49 +280,58 @@ class EvictionDriver:
                 self._overwrite_sampler.sample(evictor.overwritten, state, now),
             )
             evictor.overwritten = []
-        if not self.hits:
+        if not (self.hits or self.misses):
             return
-        keys, self.hits = self._hit_sampler.sample(self.hits, state, now), []
+        hits, self.hits = self._hit_sampler.sample(self.hits, state, now), []
+        misses, self.misses = self._miss_sampler.sample(self.misses, state, now), []
         if evictor is not None:
-            self._guarded(evictor, evictor.policy.read, keys)
+            self._guarded(evictor, evictor.policy.miss, misses)
+            self._guarded(evictor, evictor.policy.read, hits)
         else:
             self._hits_sent_at = now
-            for first in range(0, len(keys), limits.TOUCH_KEYS_MAX):
-                self._send_to_leader(keys[first : first + limits.TOUCH_KEYS_MAX])
+            if state.level >= MISSES_LEVEL:
+                self._send_to_leader(misses, _MISSES)
+            self._send_to_leader(hits, _HITS)
 
     # ---- a follower ------------------------------------------------------------
 
     def send_hits_soon(self) -> None:
-        """A follower has applied an entry while it has `hits`."""
+        """A follower has applied an entry while it has `hits` or `misses`."""
         self._touch_at = min(self._touch_at, self._hits_sent_at + HITS_EVERY)
         self._tasks.request_turn_at(self._touch_at)
 
     def send_samples(self, now: float) -> None:
         """A follower's turn: sends its samples to the leader, if they are due."""
-        if not (self._samples or self.hits):
+        if not (self._samples or self.hits or self.misses):
             return
         if now < self._touch_at:
             self._tasks.request_turn_at(self._touch_at)
             return
         self._pass_hits()
-        if self._samples:
-            self._send_to_leader(list(self._samples))
+        self._send_to_leader(list(self._samples), _HITS)
         self._samples.clear()
         self._touch_at = now + limits.TOUCH_INTERVAL_MS / 1000
 
-    def _send_to_leader(self, keys: list[bytes]) -> None:
+    def _send_to_leader(self, keys: list[bytes], kind: int) -> None:
         leader = self._group.leader
         if leader is not None and leader != self._shard.node:
-            self._group.send_payload(leader, encode_touch(0, keys))
+            for first in range(0, len(keys), limits.TOUCH_KEYS_MAX):
+                samples = keys[first : first + limits.TOUCH_KEYS_MAX]
+                self._group.send_payload(leader, encode_touch(kind, samples))
 
 
-def _keys_found(ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> list[bytes]:
-    """The keys that Gets have found. A miss is no use of a key: the write that follows it is."""
-    keys = []
+def _hits_and_misses(
+    ops: list[Op], results: Sequence[OpResult | HoldfastError]
+) -> tuple[list[bytes], list[bytes]]:
+    """The keys that Gets have found, and those that they have not."""
+    hits, misses = [], []
     for op, result in zip(ops, results, strict=True):
         if isinstance(result, OpResult):
             if result.value is not None:
-                keys.append(op.key)
+                hits.append(op.key)
             elif op.many is not None and result.many is not None:
-                keys += compress(op.many.keys, result.many.revisions)
-    return keys
+                hits += compress(op.many.keys, result.many.revisions)
+                misses += compress(op.many.keys, map(not_, result.many.revisions))
+            elif op.kind == GET and not result.error:
+                misses.append(op.key)
+    return hits, misses

@@ -3,8 +3,9 @@
 A policy is told what happens to keys, and names the next victim. It knows neither the shard nor its budget,
 reads no clock, and gives the same victims for the same calls:
 
-    policy.add(key, size)      # a miss was stored
     policy.read(keys)          # hits
+    policy.miss(keys)
+    policy.add(key, size)      # a new key was stored
     while too_full:
         victim = policy.step()     # None: no victim yet
 
@@ -18,6 +19,7 @@ evictor.py connects a policy to a shard.
 from __future__ import annotations
 
 import math
+from collections import OrderedDict, deque
 from collections.abc import Sequence
 from typing import Final
 
@@ -30,7 +32,7 @@ _START = 1024
 _TIME_MAX = 2**31
 # Times are even. In a key's number the lowest bit says that it has been read.
 _READ = 1
-_PROBATION, _PROTECTED = 0, 1
+_PROBATION, _PROTECTED, _WAITING = 0, 1, 2
 
 
 class Lru:
@@ -66,6 +68,9 @@ class Lru:
         """Keys were read. Unknown ones are ignored."""
         self._count(len(keys))
         self._keys.set(keys, self._now | _READ)
+
+    def miss(self, keys: Sequence[bytes]) -> None:
+        """Keys were not found. Some may have been added since."""
 
     def overwrite(self, keys: Sequence[bytes]) -> None:
         """Keys were written again. Unknown ones are ignored."""
@@ -195,43 +200,75 @@ class Slru(Lru):
 class Adaptive(Lru):
     """LIRS (Jiang and Zhang 2002), with a probation whose size follows the load as in ARC (Megiddo 2003).
 
-    A new key is on probation. It is protected if it is read there, or if it returns after its eviction and
-    its last use is later than that of the oldest protected key. So neither a scan nor a loop that is larger
-    than the cache displaces protected keys.
+    A key that is stored after a miss is on probation. It is protected if it is read there, or if it returns
+    after its eviction and its last use is later than that of the oldest protected key. So neither a scan nor
+    a loop that is larger than the cache displaces protected keys.
 
     A miss that a slightly larger probation would have avoided enlarges it, and likewise for the protected
-    keys. With the largest probation the policy is nearly LRU.
+    keys. With the largest probation the policy is nearly LRU. It grows much faster if the missed key is not
+    stored again: then it was no loaded row, but for instance a result that somebody polled for.
+
+    A key that nobody has missed, such as a one-time code, has its use still ahead and cannot be loaded again.
+    It waits for its first read as long as it would under LRU. Only when waiting keys exceed their share do
+    they leave ahead of older keys that were read. One miss of such a key doubles the share, and it shrinks
+    slowly while they leave unread. So writes that nobody reads do not empty the cache.
     """
 
     # The probation's share of the bytes. A few keys always fit: a client may be about to use what it wrote.
     _SHARE_MIN, _SHARE_START, _SHARE_MAX = 0.01, 0.05, 0.9
     _KEYS_MIN, _SHARE_FOR_KEYS_MAX = 24, 0.25
-    _STEP_KEYS = 2
+    _STEP_KEYS, _STEP_KEYS_IF_LOST = 2, 32
+    # The least share of the waiting keys, and what it loses while as many leave unread as the cache holds.
+    _WAITING_MIN, _WAITING_LOSS = 0.125, 0.03
     # Evicted keys that are remembered for each key: in all, and as the margin of each queue.
-    _GHOSTS, _MARGIN = 1.5, 0.125
+    _GHOSTS, _MARGINS = 1.5, (0.125, 0.125, 0.5)
+    # Misses that are remembered until their keys are stored: so many, and more for each key.
+    _MISSES, _MISSES_A_KEY = 1024, 1 / 128
+    _LOAD_TIME = 16  # after which a missed key that was not stored counts as lost
 
     def __init__(self) -> None:
         super().__init__()
         self._share = self._SHARE_START
+        self._waiting_share = self._WAITING_MIN
         self._capacity = 0  # the bytes at which the cache was last full; 0: it never was
         self._has_grown = True
         self._ghosts = Ghosts()
-        self._margins = (Ghosts(), Ghosts())
+        self._margins = (Ghosts(), Ghosts(), Ghosts())
+        self._misses: OrderedDict[int, int] = OrderedDict()  # by hash: the last use before an eviction, or 0
+        self._loading: deque[tuple[int, int]] = deque(maxlen=self._MISSES)  # time, hash; LRU had hit these
 
     def add(self, key: bytes, size: int) -> None:
-        keys, now = self._keys, self._now
-        if not self._capacity:  # there is room for all, but those that are never read will go first
-            keys.push(_PROTECTED, key, size, _time_of(0), _time_of(0))
-        elif used := self._ghosts.take(key, now):
-            keys.push(self._queue_on_return(key, size, used), key, size, now, now)
+        if (used := self._misses.pop(hash(key), None)) is not None:
+            self._add_missed(key, size, used)
         else:
-            keys.push(_PROBATION, key, size, now, now)
+            self._keys.push(_WAITING, key, size, self._now, self._now)
         self._count(_READS_AN_ADD)
         self._has_grown = True
 
     def adopt(self, key: bytes, size: int, age: float) -> None:
         self._keys.push(_PROTECTED, key, size, _time_of(age), _time_of(age))
         self._has_grown = True
+
+    def miss(self, keys: Sequence[bytes]) -> None:
+        misses, loading, now = self._misses, self._loading, self._now
+        for key in keys:
+            if hash(key) in misses:
+                continue
+            used = self._ghosts.take(key, now)
+            if self._margins[_WAITING].take(key, now):
+                self._waiting_share = min(2 * self._waiting_share, 1.0)
+            if (number := self._keys.get(key)) is None:
+                misses[hash(key)] = used
+                if used > self._keys.first_rank(_PROTECTED):
+                    loading.append((now, hash(key)))
+            elif not number & _READ and (size := self._keys.size_in(_WAITING, key)):
+                self._keys.remove(key)  # the write has overtaken a follower's report
+                self._add_missed(key, size, used)
+        while loading and loading[0][0] < now - self._LOAD_TIME:
+            if misses.get(loading.popleft()[1]):
+                self._enlarge_probation(self._STEP_KEYS_IF_LOST)
+        while len(misses) > self._MISSES + self._MISSES_A_KEY * len(self):
+            misses.popitem(last=False)
 
     def overwrite(self, keys: Sequence[bytes]) -> None:
         """Does not end a probation: loaders write a marker first, and then the value."""
@@ -242,37 +279,71 @@ class Adaptive(Lru):
         keys = self._keys
         if self._has_grown:
             self._capacity, self._has_grown = sum(keys.sizes), False
-        is_full = not keys.sizes[_PROBATION] or not self._has_room(0)
+        queue, oldest = self._next_queue(), keys.first_rank(_PROTECTED)
         # Even if no protected key has to go, the first one must be the oldest: `add` compares with it.
-        queue, oldest = _PROTECTED, keys.first_rank(_PROTECTED)
-        found = keys.pop(queue, only_changed=not is_full)
-        if found is None and not is_full and keys.first_rank(_PROTECTED) == oldest:
-            queue, found = _PROBATION, keys.pop(_PROBATION)
+        found = keys.pop(_PROTECTED, only_changed=queue != _PROTECTED)
+        if found is not None:
+            queue = _PROTECTED
+        elif queue != _PROTECTED and keys.first_rank(_PROTECTED) == oldest:
+            found = keys.pop(queue)
         if found is None:
             return None
         key, size, rank, number = found
         if number > rank:
-            is_proven = number & _READ or (queue == _PROTECTED and rank >= _START)
-            keys.push(_PROTECTED if is_proven else _PROBATION, key, size, number, number)
+            if number & _READ:
+                queue = _PROTECTED
+            elif rank < _START:
+                queue = _PROBATION
+            keys.push(queue, key, size, number, number)
             return None
-        self._ghosts.add(key, number, int(self._GHOSTS * keys.count))
-        self._margins[queue].add(key, number, int(self._MARGIN * keys.count))
+        if queue == _WAITING:
+            loss = self._WAITING_LOSS * size / self._capacity
+            self._waiting_share = max(self._waiting_share - loss, self._WAITING_MIN)
+        else:
+            self._ghosts.add(key, number, int(self._GHOSTS * keys.count))
+        self._margins[queue].add(key, number, int(self._MARGINS[queue] * keys.count))
         return key
+
+    def _next_queue(self) -> int:
+        """The queue that has to give up a key."""
+        sizes, first_rank = self._keys.sizes, self._keys.first_rank
+        if sizes[_PROBATION] and self._has_room(0):
+            return _PROBATION
+        if not sizes[_WAITING]:
+            return _PROTECTED
+        # Protected keys from before _START are not known to have been read.
+        spares_protected = (
+            sizes[_WAITING] > self._waiting_share * self._capacity and first_rank(_PROTECTED) >= _START
+        )
+        queues = (_PROBATION, _WAITING) if spares_protected else (_PROBATION, _PROTECTED, _WAITING)
+        return min((queue for queue in queues if sizes[queue]), key=first_rank)
+
+    def _add_missed(self, key: bytes, size: int, used: int) -> None:
+        """used: the time of its last use before it was evicted; 0: unknown."""
+        keys, now = self._keys, self._now
+        if not self._capacity:  # there is room for all, but those that are never read will go first
+            keys.push(_PROTECTED, key, size, _time_of(0), _time_of(0))
+            return
+        keys.push(self._queue_on_return(key, size, used) if used else _PROBATION, key, size, now, now)
 
     def _queue_on_return(self, key: bytes, size: int, used: int) -> int:
         """Where an evicted key belongs that was last used at `used`. Adapts the probation to the miss."""
         is_frequent = used > self._keys.first_rank(_PROTECTED)
         one_key = 1 / (len(self) + 1)
         if self._margins[_PROBATION].take(key, self._now) and is_frequent:
-            self._share = min(self._share + self._STEP_KEYS * one_key, self._SHARE_MAX)
+            self._enlarge_probation(self._STEP_KEYS)
         elif self._margins[_PROTECTED].take(key, self._now):
             least = max(self._SHARE_MIN, min(self._KEYS_MIN * one_key, self._SHARE_FOR_KEYS_MAX))
             self._share = max(self._share - self._STEP_KEYS * one_key, least)
         return _PROTECTED if is_frequent or self._has_room(size) else _PROBATION
 
+    def _enlarge_probation(self, keys: int) -> None:
+        self._share = min(self._share + keys / (len(self) + 1), self._SHARE_MAX)
+
     def _has_room(self, size: int) -> bool:
-        """Whether so many more bytes may be protected."""
-        return self._keys.sizes[_PROTECTED] + size <= (1 - self._share) * self._capacity
+        """Whether so many more bytes may be kept outside the probation."""
+        sizes = self._keys.sizes
+        return sizes[_PROTECTED] + sizes[_WAITING] + size <= (1 - self._share) * self._capacity
 
 
 def _time_of(age: float) -> int:

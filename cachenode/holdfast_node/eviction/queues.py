@@ -23,6 +23,8 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from zlib import crc32
 
+_QUEUES = 3
+_SERIALS_IN_LABELS = 256 // _QUEUES
 _CHUNK_KEYS_MAX = 256
 _REMOVALS_A_TIDYING = 16
 # Larger groups of cells take longer to search, smaller ones more memory.
@@ -34,30 +36,30 @@ _LABEL_AT, _SIZE_AT, _NUMBER_AT = 4, 5, 6
 _SIZES = tuple(round(2 ** (index / 8)) for index in range(256))
 _packed = _HASH.pack
 
-# Rank, serial number, label, keys. The lowest bit of the label is the queue.
+# Rank, serial number, label, keys. The label modulo _QUEUES is the queue.
 _Chunk = tuple[int, int, int, list[bytes]]
 
 
 class Queues:
-    """Keys in two queues, 0 and 1. Each is ordered by rank, and within a rank by arrival.
+    """Keys in three queues, 0 to 2. Each is ordered by rank, and within a rank by arrival.
 
     Attributes:
-        count: of the keys in both queues.
+        count: of the keys in all queues.
         sizes: the sum of the sizes of the keys in each queue. Each is rounded up by at most 9 %.
     """
 
     def __init__(self, number_format: str = "I") -> None:
         """number_format: of each key's number, as for `struct`."""
         self.count = 0
-        self.sizes = [0, 0]
+        self.sizes = [0] * _QUEUES
         self._cell = struct.Struct(f"<4sBB{number_format}")
         self._number = struct.Struct(f"<{number_format}")
         self._width = self._cell.size
         # Extendible hashing (Fagin 1979): the low bits of a hash select a group; several may share one.
         self._groups = [bytearray()]
         self._mask = 0
-        self._heaps: tuple[list[_Chunk], list[_Chunk]] = ([], [])
-        self._last: tuple[dict[int, _Chunk], dict[int, _Chunk]] = ({}, {})  # by rank
+        self._heaps: list[list[_Chunk]] = [[] for _ in range(_QUEUES)]
+        self._last: list[dict[int, _Chunk]] = [{} for _ in range(_QUEUES)]  # by rank
         self._serials = count()
         self._left_over = 0
         self._untidy: list[_Chunk] = []
@@ -66,6 +68,11 @@ class Queues:
         """The key's number; None: it is not known."""
         group, at = self._find(key)
         return None if at < 0 else self._number.unpack_from(group, at + _NUMBER_AT)[0]
+
+    def size_in(self, queue: int, key: bytes) -> int:
+        """The key's size; 0: it is not in this queue."""
+        group, at = self._find(key)
+        return _SIZES[group[at + _SIZE_AT]] if at >= 0 and group[at + _LABEL_AT] % _QUEUES == queue else 0
 
     def set(self, keys: Iterable[bytes], number: int) -> None:
         """Changes the number of those keys that are known."""
@@ -91,7 +98,7 @@ class Queues:
         group, at = self._find(key)
         if at >= 0:
             index = bisect_left(_SIZES, size)
-            self.sizes[group[at + _LABEL_AT] & 1] += _SIZES[index] - _SIZES[group[at + _SIZE_AT]]
+            self.sizes[group[at + _LABEL_AT] % _QUEUES] += _SIZES[index] - _SIZES[group[at + _SIZE_AT]]
             group[at + _SIZE_AT] = index
 
     def push(self, queue: int, key: bytes, size: int, rank: int, number: int) -> None:
@@ -103,7 +110,12 @@ class Queues:
         chunk = self._last[queue].get(rank)
         if chunk is None or len(chunk[3]) >= _CHUNK_KEYS_MAX:
             serial = next(self._serials)
-            chunk = self._last[queue][rank] = (rank, serial, serial % 128 * 2 + queue, [])
+            chunk = self._last[queue][rank] = (
+                rank,
+                serial,
+                serial % _SERIALS_IN_LABELS * _QUEUES + queue,
+                [],
+            )
             heappush(self._heaps[queue], chunk)
         chunk[3].append(key)
         index = bisect_left(_SIZES, size)
@@ -150,7 +162,7 @@ class Queues:
         if at < 0:
             return
         self.count -= 1
-        self.sizes[group[at + _LABEL_AT] & 1] -= _SIZES[group[at + _SIZE_AT]]
+        self.sizes[group[at + _LABEL_AT] % _QUEUES] -= _SIZES[group[at + _SIZE_AT]]
         del group[at : at + self._width]
         self._left_over += 1
         if self._left_over > _CHUNK_KEYS_MAX + self.count // 8 and not self._left_over % _REMOVALS_A_TIDYING:

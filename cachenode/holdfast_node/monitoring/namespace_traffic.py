@@ -45,6 +45,7 @@ class Counts:
         reads, writes: the latency of each operation, and thus their number.
         read_bytes, write_bytes: of the results of reads, and of the requests of writes.
         refusals: operations by reason and limit. The limit is '' if none of the namespace was the cause.
+        evictions_by_cause: see `cache.policy.eviction_cause`.
     """
 
     reads: Histogram = field(default_factory=Histogram)
@@ -56,12 +57,13 @@ class Counts:
     evictions: int = 0
     expiries: int = 0
     refusals: dict[tuple[str, str], int] = field(default_factory=dict)
+    evictions_by_cause: dict[str, int] = field(default_factory=dict)
 
     def copy(self) -> Counts:
         """The present values."""
         return Counts(
             self.reads.copy(), self.writes.copy(), self.read_bytes, self.write_bytes, self.hits, self.misses,
-            self.evictions, self.expiries, self.refusals.copy(),
+            self.evictions, self.expiries, self.refusals.copy(), self.evictions_by_cause.copy(),
         )  # fmt: skip
 
 
@@ -82,6 +84,11 @@ class NamespaceTraffic(Counts):
         self.sample = ReadSample()
         self.sample_free_at = 0.0
         self.settings: object = None
+
+    def evicted(self, cause: str, count: int) -> None:
+        """Counts keys that were evicted."""
+        self.evictions += count
+        self.evictions_by_cause[cause] = self.evictions_by_cause.get(cause, 0) + count
 
     def refused(self, reason: int, field: str, count: int = 1) -> None:
         """Counts operations whose client gets an error with this reason and field."""

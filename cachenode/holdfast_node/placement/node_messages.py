@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
@@ -122,6 +123,11 @@ class MemoryReport(NamedTuple):
     history_bytes_max: int = 0
     paused_groups: tuple[int, ...] = ()
     disk: DiskReport | None = None
+    cache_bounds: Mapping[str, int] = MappingProxyType({})
+
+    def cache_bound(self, namespace: str) -> int:
+        """The memory that the keys of each evicting shard of this namespace may take."""
+        return self.cache_bounds.get(namespace, self.cache_bytes_max)
 
     @property
     def keys_percent(self) -> int:

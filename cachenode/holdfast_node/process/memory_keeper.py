@@ -155,7 +155,7 @@ class MemoryKeeper:
         shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
         by_node: dict[int, list[Footprint]] = defaultdict(list)
         for shard in shards:
-            footprints = _footprints(shard.state)
+            footprints = _footprints(shard)
             for node in shard.group.members:
                 by_node[node] += footprints
         self._silent = {node for node in by_node if node != core.node and self._is_silent(node)}
@@ -211,6 +211,7 @@ class MemoryKeeper:
             kept_bytes=division.kept_bytes(replicas),
             is_full=division.is_full(ceiling, replicas, was_full=self._was_full(self._core.node)),
             cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
+            cache_bounds=division.near_bounds(ceiling, replicas),
             history_bytes_max=division.fair_bound(buffer_bytes, [s.state.history_bytes for s in shards]),
             paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
         )
@@ -291,16 +292,18 @@ class MemoryKeeper:
             limit, most = report.limit_bytes, division.capacity(report.limit_bytes)
             report = MemoryReport(limit, keys_bytes_max=most, cache_bytes_max=most, history_bytes_max=limit)
         ceiling = report.keys_bytes_max
+        bounds = division.cache_bounds(ceiling, shared)
         return report._replace(
             is_full=report.is_full or division.is_full(ceiling, shared, was_full=self._was_full(node)),
-            cache_bytes_max=min(report.cache_bytes_max, division.cache_bytes_max(ceiling, shared)),
+            cache_bounds={name: min(bound, report.cache_bound(name)) for name, bound in bounds.items()},
         )
 
 
-def _footprints(state: State) -> list[Footprint]:
+def _footprints(shard: Shard) -> list[Footprint]:
     """Queued changes are never evicted."""
+    state = shard.state
     queued_bytes = state.queues_memory_bytes
-    keys = Footprint(state.memory_bytes - queued_bytes, state.policy.eviction.evicts)
+    keys = Footprint(state.memory_bytes - queued_bytes, state.policy.eviction.evicts, shard.entry.namespace)
     return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
 
 
@@ -308,16 +311,12 @@ def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
     """The bound that suits the memory and the disk of all nodes of the shard."""
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
     full = next(((node, report) for node, report in reports if report.is_full), None)
-    budget, why = None, ""
+    budget, why, is_by_disk = None, "", False
     if state.policy.eviction.evicts:
-        sizes = {
-            MemoryReport: _footprints(state)[0].size_bytes + 1,
-            DiskReport: disk_footprints(state)[0].size_bytes,
-        }
-        node, report = min(reports, key=lambda each: each[1].cache_bytes_max / sizes[type(each[1])])
-        most = report.cache_bytes_max * (state.byte_count + 1) // sizes[type(report)]
-        budget = _steady(max(1, most), state.byte_count, before.budget_bytes)
+        node, report = min(reports, key=lambda each: _cache_budget(shard, each[1]))
+        budget = _steady(max(1, _cache_budget(shard, report)), state.byte_count, before.budget_bytes)
         why = "" if budget is None else report.shortage(node)
+        is_by_disk = budget is not None and isinstance(report, DiskReport)
     elif full is not None:
         node, report = full
         small = int(report.keys_bytes_max * SMALL_SHARDS_SHARE / shard_count)
@@ -331,7 +330,17 @@ def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
         any(group in report.paused_groups for _, report in reports if isinstance(report, MemoryReport)),
         why,
         _queue_bound(shard, full[1] if full else None, shard_count),
+        is_by_disk=is_by_disk,
     )
+
+
+def _cache_budget(shard: Shard, report: MemoryReport | DiskReport) -> int:
+    """The budget at which an evicting shard takes all the memory, or disk space, that a node allows it."""
+    if isinstance(report, MemoryReport):
+        most, size = report.cache_bound(shard.entry.namespace), _footprints(shard)[0].size_bytes + 1
+    else:
+        most, size = report.cache_bytes_max, disk_footprints(shard.state)[0].size_bytes
+    return most * (shard.state.byte_count + 1) // size
 
 
 def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_count: int) -> int | None:

@@ -1,4 +1,4 @@
-"""Divides the memory of a node between keys, histories and logs, and then between its replicas.
+"""Divides the memory of a node between keys, histories and logs, then between namespaces, then replicas.
 
 The memory of keys is estimated from their number and size. Unlike the memory of the process, the estimate
 falls as soon as keys are deleted. What the process really uses only corrects the result (`Ceiling`).
@@ -8,6 +8,7 @@ Pure. process/memory_keeper.py measures and acts. The rules in users' words: doc
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -34,6 +35,7 @@ class Footprint(NamedTuple):
 
     size_bytes: int
     evicts: bool
+    namespace: str = ""
 
 
 def capacity(limit_bytes: int) -> int:
@@ -88,14 +90,40 @@ def is_full(ceiling_bytes: int, replicas: Sequence[Footprint], *, was_full: bool
 
 
 def cache_bytes_max(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
-    """The most that one evicting replica may take. Together they get what the others leave.
+    """The most that one evicting replica may take, if namespaces are not told apart."""
+    sizes = [replica.size_bytes for replica in replicas if replica.evicts]
+    return fair_bound(_room_for_caches(ceiling_bytes, replicas), sizes)
+
+
+def cache_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, int]:
+    """The most that one replica of each evicting namespace may take. The largest namespaces shrink first."""
+    sizes: dict[str, list[int]] = defaultdict(list)
+    for replica in replicas:
+        if replica.evicts:
+            sizes[replica.namespace].append(replica.size_bytes)
+    share = fair_bound(_room_for_caches(ceiling_bytes, replicas), [sum(each) for each in sizes.values()])
+    return {name: fair_bound(share, each) for name, each in sizes.items()}
+
+
+def near_bounds(ceiling_bytes: int, replicas: Sequence[Footprint]) -> dict[str, int]:
+    """Those `cache_bounds` that matter: a replica has half of its own bound, or of `cache_bytes_max`."""
+    bounds, common = cache_bounds(ceiling_bytes, replicas), cache_bytes_max(ceiling_bytes, replicas)
+    return {
+        name: bounds[name]
+        for size_bytes, evicts, name in replicas
+        if evicts and 2 * size_bytes >= min(bounds[name], common)
+    }
+
+
+def _room_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
+    """What the evicting replicas get together: what the others leave.
 
     Of that, some stays free: CLOCK rewrites every record that it passes, while a snapshot or the source of a
     split keeps the old one. The memory outside the ceiling has room for a quarter of it in such copies.
     """
     left = max(ceiling_bytes - kept_bytes(replicas), int(ceiling_bytes * (1 - KEPT_SHARE)))
     copies = min(COPIES_BYTES_MAX, max(0, left - ceiling_bytes // 4) // 2)
-    return fair_bound(left - copies, [replica.size_bytes for replica in replicas if replica.evicts])
+    return left - copies
 
 
 def fair_bound(total: int, sizes: Sequence[int]) -> int:

@@ -135,7 +135,7 @@ class LeaderTasks:
         """An entry was applied."""
         if not self._group.is_leader:
             self.stamps.follow(stamp_ms, self._clock.elapsed(), term)
-            if self.eviction.hits:  # the leader is choosing victims
+            if self.eviction.hits or self.eviction.misses:  # the leader is choosing victims
                 self.eviction.send_hits_soon()
             return
         self.stamps.seen(stamp_ms, self._clock.elapsed())

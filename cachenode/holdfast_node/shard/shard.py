@@ -47,7 +47,7 @@ from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.cache.keyspace.bucket import pack_record
 from holdfast_node.cache.keyspace.history import Event, RemainingEvents
 from holdfast_node.cache.op import QUEUE_KINDS, Op, row_count
-from holdfast_node.cache.policy import UNBOUNDED, MemoryBound, Policy
+from holdfast_node.cache.policy import UNBOUNDED, MemoryBound, Policy, Size, eviction_cause
 from holdfast_node.cache.results import OpResult, QueueFigures
 from holdfast_node.cache.seal import Seal, SealCommand, Sealed, Target
 from holdfast_node.cache.state import State
@@ -430,8 +430,13 @@ class Shard:
         return results
 
     def _count_removals(self, before: tuple[int, int]) -> None:
-        evicted, expired = self.state.removals()
-        self.traffic.evictions += evicted - before[0]
+        state = self.state
+        evicted, expired = state.removals()
+        if evicted > before[0]:
+            budget_bytes = (self._policy or state.policy).budget_bytes
+            held = Size(bytes=state.byte_count, keys=state.key_count)
+            cause = eviction_cause(state.policy, budget_bytes, self.memory_bound, held)
+            self.traffic.evicted(cause, evicted - before[0])
         self.traffic.expiries += expired - before[1]
 
     def _applied_sealed(self, data: bytes, results: list[list[OpResult]]) -> object:

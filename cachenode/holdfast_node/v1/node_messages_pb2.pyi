@@ -225,6 +225,26 @@ class MemoryReport(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class CacheBoundsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LIMIT_BYTES_FIELD_NUMBER: _builtins.int
     USED_BYTES_FIELD_NUMBER: _builtins.int
     KEYS_BYTES_FIELD_NUMBER: _builtins.int
@@ -235,6 +255,7 @@ class MemoryReport(_message.Message):
     HISTORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
     PAUSED_GROUPS_FIELD_NUMBER: _builtins.int
     DISK_FIELD_NUMBER: _builtins.int
+    CACHE_BOUNDS_FIELD_NUMBER: _builtins.int
     limit_bytes: _builtins.int
     """The memory that the process may use, and uses."""
     used_bytes: _builtins.int
@@ -256,6 +277,10 @@ class MemoryReport(_message.Message):
     def disk(self) -> Global___DiskReport:
         """Absent: the node runs an earlier release."""
 
+    @_builtins.property
+    def cache_bounds(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By namespace, in place of cache_bytes_max, which takes no account of namespaces. Only those near either bound."""
+
     def __init__(
         self,
         *,
@@ -269,10 +294,11 @@ class MemoryReport(_message.Message):
         history_bytes_max: _builtins.int = ...,
         paused_groups: _abc.Iterable[_builtins.int] | None = ...,
         disk: Global___DiskReport | None = ...,
+        cache_bounds: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk", b"disk"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bytes_max", b"cache_bytes_max", "disk", b"disk", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "kept_bytes", b"kept_bytes", "keys_bytes", b"keys_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "paused_groups", b"paused_groups", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cache_bounds", b"cache_bounds", "cache_bytes_max", b"cache_bytes_max", "disk", b"disk", "history_bytes_max", b"history_bytes_max", "is_full", b"is_full", "kept_bytes", b"kept_bytes", "keys_bytes", b"keys_bytes", "keys_bytes_max", b"keys_bytes_max", "limit_bytes", b"limit_bytes", "paused_groups", b"paused_groups", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

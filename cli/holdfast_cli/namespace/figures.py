@@ -56,11 +56,15 @@ def json_of(fields: Fields) -> Fields:
 
 def _period_fields(sums: Sums, bounds_s: Sequence[float], suffix: str) -> Fields:
     gets = sums["hits"] + sums["misses"]
-    causes = sorted(key[1] for key in sums if key[0] == "refusals")
     return {
         "hit_ratio": round(sums["hits"] / gets, 4) if gets else None,
         **{name + suffix: round(sums[name], 1) for name in (*COUNTS, "refusals")},
-        "refusals_by_cause": {cause: round(sums["refusals", cause], 1) for cause in causes},
+        **{
+            f"{name}_by_cause": {
+                key[1]: round(sums[key], 1) for key in sorted(k for k in sums if k[0] == name)
+            }
+            for name in ("refusals", "evictions")
+        },
         **{
             f"{kind}_p{percent}_ms": percentile_ms(sums, f"{kind}s", bounds_s, percent)
             for kind in ("read", "write")
@@ -114,8 +118,8 @@ def _figure_rows(recent: Fields, total: Fields, least: str) -> Iterable[tuple[st
             yield name.replace("_", " "), f"{least}{size_text(rate)}/s", least + size_text(count)
         else:
             yield name, f"{least}{rate:.1f}/s", f"{least}{count}"
-    for cause, count in total["refusals_by_cause"].items():
-        yield f"  {cause}", f"{least}{recent['refusals_by_cause'].get(cause, 0):.1f}/s", f"{least}{count}"
+        for cause, count in total.get(f"{name}_by_cause", {}).items():
+            yield f"  {cause}", f"{least}{recent[f'{name}_by_cause'].get(cause, 0):.1f}/s", f"{least}{count}"
     for kind in ("read", "write"):
         for percent in _PERCENTILES:
             name = f"{kind}_p{percent}_ms"

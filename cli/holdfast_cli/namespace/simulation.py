@@ -258,6 +258,8 @@ class MiniatureCache:
         """Whether it is a hit."""
         if is_hit := key in self.sizes:
             self._policy.read((key,))
+        else:
+            self._policy.miss((key,))
         return is_hit
 
     def store(self, key: bytes, size: int, now_ms: int, ttl_ms: float) -> None:

@@ -1654,11 +1654,14 @@ type NamespaceCounts struct {
 	Hits   uint64 `protobuf:"varint,5,opt,name=hits,proto3" json:"hits,omitempty"`
 	Misses uint64 `protobuf:"varint,6,opt,name=misses,proto3" json:"misses,omitempty"`
 	// Keys.
-	Evictions     uint64                      `protobuf:"varint,7,opt,name=evictions,proto3" json:"evictions,omitempty"`
-	Expiries      uint64                      `protobuf:"varint,8,opt,name=expiries,proto3" json:"expiries,omitempty"`
-	Refusals      []*NamespaceCounts_Refusals `protobuf:"bytes,9,rep,name=refusals,proto3" json:"refusals,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Evictions uint64                      `protobuf:"varint,7,opt,name=evictions,proto3" json:"evictions,omitempty"`
+	Expiries  uint64                      `protobuf:"varint,8,opt,name=expiries,proto3" json:"expiries,omitempty"`
+	Refusals  []*NamespaceCounts_Refusals `protobuf:"bytes,9,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	// The evictions by what was full: budget, limits.bytes, limits.keys, node_memory or node_disk. Nodes of earlier
+	// releases name no causes.
+	EvictionsByCause map[string]uint64 `protobuf:"bytes,10,rep,name=evictions_by_cause,json=evictionsByCause,proto3" json:"evictions_by_cause,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NamespaceCounts) Reset() {
@@ -1750,6 +1753,13 @@ func (x *NamespaceCounts) GetExpiries() uint64 {
 func (x *NamespaceCounts) GetRefusals() []*NamespaceCounts_Refusals {
 	if x != nil {
 		return x.Refusals
+	}
+	return nil
+}
+
+func (x *NamespaceCounts) GetEvictionsByCause() map[string]uint64 {
+	if x != nil {
+		return x.EvictionsByCause
 	}
 	return nil
 }
@@ -5515,7 +5525,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x05total\x18\x03 \x01(\v2\x1c.holdfast.v1.NamespaceCountsR\x05total\x126\n" +
 	"\aearlier\x18\x04 \x01(\v2\x1c.holdfast.v1.NamespaceCountsR\aearlier\x12$\n" +
 	"\x0eearlier_ms_ago\x18\x05 \x01(\x04R\fearlierMsAgo\x12\x18\n" +
-	"\awatches\x18\x06 \x01(\x04R\awatches\"\xf8\x02\n" +
+	"\awatches\x18\x06 \x01(\x04R\awatches\"\x9f\x04\n" +
 	"\x0fNamespaceCounts\x12\x14\n" +
 	"\x05reads\x18\x01 \x03(\x04R\x05reads\x12\x16\n" +
 	"\x06writes\x18\x02 \x03(\x04R\x06writes\x12\x1d\n" +
@@ -5527,11 +5537,16 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x06misses\x18\x06 \x01(\x04R\x06misses\x12\x1c\n" +
 	"\tevictions\x18\a \x01(\x04R\tevictions\x12\x1a\n" +
 	"\bexpiries\x18\b \x01(\x04R\bexpiries\x12A\n" +
-	"\brefusals\x18\t \x03(\v2%.holdfast.v1.NamespaceCounts.RefusalsR\brefusals\x1aN\n" +
+	"\brefusals\x18\t \x03(\v2%.holdfast.v1.NamespaceCounts.RefusalsR\brefusals\x12`\n" +
+	"\x12evictions_by_cause\x18\n" +
+	" \x03(\v22.holdfast.v1.NamespaceCounts.EvictionsByCauseEntryR\x10evictionsByCause\x1aN\n" +
 	"\bRefusals\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\tR\x05limit\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x04R\x05count\">\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\x1aC\n" +
+	"\x15EvictionsByCauseEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\">\n" +
 	"\x14GetReadSampleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\rR\x04node\"`\n" +
@@ -5885,7 +5900,7 @@ func file_holdfast_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_holdfast_v1_placement_proto_goTypes = []any{
 	(Node_State)(0),                      // 0: holdfast.v1.Node.State
 	(ListReplicasRequest_Digests)(0),     // 1: holdfast.v1.ListReplicasRequest.Digests
@@ -5968,20 +5983,21 @@ var file_holdfast_v1_placement_proto_goTypes = []any{
 	nil,                                  // 78: holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
 	nil,                                  // 79: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
 	(*NamespaceCounts_Refusals)(nil),     // 80: holdfast.v1.NamespaceCounts.Refusals
-	nil,                                  // 81: holdfast.v1.SampleChunk.ShardsEntry
-	nil,                                  // 82: holdfast.v1.JoinClusterRequest.LabelsEntry
-	nil,                                  // 83: holdfast.v1.AddNodeRequest.LabelsEntry
-	nil,                                  // 84: holdfast.v1.SetNodeRequest.SetLabelsEntry
-	(*ShardMap)(nil),                     // 85: holdfast.v1.ShardMap
-	(*Shard)(nil),                        // 86: holdfast.v1.Shard
-	(*Replica)(nil),                      // 87: holdfast.v1.Replica
-	(*NamespaceLimits)(nil),              // 88: holdfast.v1.NamespaceLimits
-	(*Consumer)(nil),                     // 89: holdfast.v1.Consumer
-	(*Mirror)(nil),                       // 90: holdfast.v1.Mirror
+	nil,                                  // 81: holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	nil,                                  // 82: holdfast.v1.SampleChunk.ShardsEntry
+	nil,                                  // 83: holdfast.v1.JoinClusterRequest.LabelsEntry
+	nil,                                  // 84: holdfast.v1.AddNodeRequest.LabelsEntry
+	nil,                                  // 85: holdfast.v1.SetNodeRequest.SetLabelsEntry
+	(*ShardMap)(nil),                     // 86: holdfast.v1.ShardMap
+	(*Shard)(nil),                        // 87: holdfast.v1.Shard
+	(*Replica)(nil),                      // 88: holdfast.v1.Replica
+	(*NamespaceLimits)(nil),              // 89: holdfast.v1.NamespaceLimits
+	(*Consumer)(nil),                     // 90: holdfast.v1.Consumer
+	(*Mirror)(nil),                       // 91: holdfast.v1.Mirror
 }
 var file_holdfast_v1_placement_proto_depIdxs = []int32{
-	85, // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
-	86, // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
+	86, // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
+	87, // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
 	11, // 2: holdfast.v1.ListNodesResponse.nodes:type_name -> holdfast.v1.Node
 	0,  // 3: holdfast.v1.Node.state:type_name -> holdfast.v1.Node.State
 	74, // 4: holdfast.v1.Node.labels:type_name -> holdfast.v1.Node.LabelsEntry
@@ -5993,121 +6009,122 @@ var file_holdfast_v1_placement_proto_depIdxs = []int32{
 	77, // 10: holdfast.v1.ListReplicasResponse.figures:type_name -> holdfast.v1.ListReplicasResponse.Figures
 	17, // 11: holdfast.v1.ListReplicasResponse.hot_keys:type_name -> holdfast.v1.HotKey
 	78, // 12: holdfast.v1.ListReplicasResponse.mirror_ages_s:type_name -> holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
-	86, // 13: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
+	87, // 13: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
 	2,  // 14: holdfast.v1.ReplicaStatus.role:type_name -> holdfast.v1.ReplicaStatus.Role
 	17, // 15: holdfast.v1.ListHotKeysResponse.keys:type_name -> holdfast.v1.HotKey
 	20, // 16: holdfast.v1.GetNamespaceFiguresResponse.nodes:type_name -> holdfast.v1.NodeFigures
 	21, // 17: holdfast.v1.NodeFigures.total:type_name -> holdfast.v1.NamespaceCounts
 	21, // 18: holdfast.v1.NodeFigures.earlier:type_name -> holdfast.v1.NamespaceCounts
 	80, // 19: holdfast.v1.NamespaceCounts.refusals:type_name -> holdfast.v1.NamespaceCounts.Refusals
-	24, // 20: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
-	81, // 21: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
-	85, // 22: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
-	42, // 23: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
-	42, // 24: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 25: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 26: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 27: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 28: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
-	3,  // 29: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
-	4,  // 30: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
-	86, // 31: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
-	86, // 32: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
-	82, // 33: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
-	11, // 34: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
-	85, // 35: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
-	87, // 36: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
-	83, // 37: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
-	84, // 38: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
-	11, // 39: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
-	11, // 40: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
-	11, // 41: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
-	5,  // 42: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	88, // 43: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
-	89, // 44: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
-	90, // 45: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
-	51, // 46: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
-	51, // 47: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
-	5,  // 48: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	88, // 49: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
-	89, // 50: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
-	51, // 51: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	51, // 52: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	51, // 53: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	6,  // 54: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
-	6,  // 55: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
-	6,  // 56: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
-	60, // 57: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
-	60, // 58: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	60, // 59: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	67, // 60: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
-	6,  // 61: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
-	42, // 62: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
-	72, // 63: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	72, // 64: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	73, // 65: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
-	79, // 66: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	20, // 67: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
-	25, // 68: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
-	7,  // 69: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
-	9,  // 70: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
-	12, // 71: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
-	15, // 72: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
-	18, // 73: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
-	22, // 74: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
-	26, // 75: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	28, // 76: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
-	30, // 77: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
-	31, // 78: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
-	32, // 79: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
-	33, // 80: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
-	35, // 81: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
-	36, // 82: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
-	43, // 83: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
-	45, // 84: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
-	46, // 85: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
-	47, // 86: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	52, // 87: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
-	54, // 88: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
-	55, // 89: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
-	56, // 90: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
-	61, // 91: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
-	62, // 92: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
-	65, // 93: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
-	68, // 94: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
-	70, // 95: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	8,  // 96: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
-	10, // 97: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
-	13, // 98: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
-	16, // 99: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
-	19, // 100: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
-	23, // 101: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
-	27, // 102: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	29, // 103: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
-	37, // 104: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
-	38, // 105: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
-	39, // 106: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
-	34, // 107: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
-	40, // 108: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
-	41, // 109: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
-	44, // 110: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
-	48, // 111: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
-	49, // 112: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
-	50, // 113: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	53, // 114: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
-	57, // 115: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
-	58, // 116: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
-	59, // 117: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
-	63, // 118: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
-	64, // 119: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
-	66, // 120: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
-	69, // 121: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
-	71, // 122: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	96, // [96:123] is the sub-list for method output_type
-	69, // [69:96] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	81, // 20: holdfast.v1.NamespaceCounts.evictions_by_cause:type_name -> holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	24, // 21: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
+	82, // 22: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
+	86, // 23: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
+	42, // 24: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
+	42, // 25: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
+	42, // 26: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
+	42, // 27: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
+	42, // 28: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
+	42, // 29: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
+	3,  // 30: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
+	4,  // 31: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
+	87, // 32: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
+	87, // 33: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
+	83, // 34: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
+	11, // 35: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
+	86, // 36: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
+	88, // 37: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
+	84, // 38: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
+	85, // 39: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
+	11, // 40: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
+	11, // 41: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
+	11, // 42: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
+	5,  // 43: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	89, // 44: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
+	90, // 45: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
+	91, // 46: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
+	51, // 47: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
+	51, // 48: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
+	5,  // 49: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	89, // 50: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
+	90, // 51: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
+	51, // 52: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	51, // 53: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	51, // 54: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	6,  // 55: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
+	6,  // 56: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
+	6,  // 57: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
+	60, // 58: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
+	60, // 59: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	60, // 60: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	67, // 61: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
+	6,  // 62: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
+	42, // 63: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
+	72, // 64: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	72, // 65: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	73, // 66: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
+	79, // 67: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	20, // 68: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
+	25, // 69: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
+	7,  // 70: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
+	9,  // 71: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
+	12, // 72: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
+	15, // 73: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
+	18, // 74: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
+	22, // 75: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
+	26, // 76: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	28, // 77: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
+	30, // 78: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
+	31, // 79: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
+	32, // 80: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
+	33, // 81: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
+	35, // 82: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
+	36, // 83: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
+	43, // 84: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
+	45, // 85: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
+	46, // 86: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
+	47, // 87: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	52, // 88: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
+	54, // 89: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
+	55, // 90: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
+	56, // 91: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
+	61, // 92: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
+	62, // 93: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
+	65, // 94: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
+	68, // 95: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
+	70, // 96: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	8,  // 97: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
+	10, // 98: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
+	13, // 99: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
+	16, // 100: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
+	19, // 101: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
+	23, // 102: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
+	27, // 103: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	29, // 104: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
+	37, // 105: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
+	38, // 106: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
+	39, // 107: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
+	34, // 108: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
+	40, // 109: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
+	41, // 110: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
+	44, // 111: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
+	48, // 112: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
+	49, // 113: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
+	50, // 114: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	53, // 115: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
+	57, // 116: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
+	58, // 117: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
+	59, // 118: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
+	63, // 119: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
+	64, // 120: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
+	66, // 121: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
+	69, // 122: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
+	71, // 123: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	97, // [97:124] is the sub-list for method output_type
+	70, // [70:97] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_placement_proto_init() }
@@ -6135,7 +6152,7 @@ func file_holdfast_v1_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_placement_proto_rawDesc), len(file_holdfast_v1_placement_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   78,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -820,6 +820,26 @@ class NamespaceCounts(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class EvictionsByCauseEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     READS_FIELD_NUMBER: _builtins.int
     WRITES_FIELD_NUMBER: _builtins.int
     READ_BYTES_FIELD_NUMBER: _builtins.int
@@ -829,6 +849,7 @@ class NamespaceCounts(_message.Message):
     EVICTIONS_FIELD_NUMBER: _builtins.int
     EXPIRIES_FIELD_NUMBER: _builtins.int
     REFUSALS_FIELD_NUMBER: _builtins.int
+    EVICTIONS_BY_CAUSE_FIELD_NUMBER: _builtins.int
     read_bytes: _builtins.int
     """Of the results of reads, and of the requests of writes."""
     write_bytes: _builtins.int
@@ -846,6 +867,12 @@ class NamespaceCounts(_message.Message):
     def writes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamespaceCounts.Refusals]: ...
+    @_builtins.property
+    def evictions_by_cause(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The evictions by what was full: budget, limits.bytes, limits.keys, node_memory or node_disk. Nodes of earlier
+        releases name no causes.
+        """
+
     def __init__(
         self,
         *,
@@ -858,10 +885,11 @@ class NamespaceCounts(_message.Message):
         evictions: _builtins.int = ...,
         expiries: _builtins.int = ...,
         refusals: _abc.Iterable[Global___NamespaceCounts.Refusals] | None = ...,
+        evictions_by_cause: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["evictions", b"evictions", "expiries", b"expiries", "hits", b"hits", "misses", b"misses", "read_bytes", b"read_bytes", "reads", b"reads", "refusals", b"refusals", "write_bytes", b"write_bytes", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["evictions", b"evictions", "evictions_by_cause", b"evictions_by_cause", "expiries", b"expiries", "hits", b"hits", "misses", b"misses", "read_bytes", b"read_bytes", "reads", b"reads", "refusals", b"refusals", "write_bytes", b"write_bytes", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -102,7 +102,7 @@ class UsageCalls:
 
 
 def _has_counts(counts: pb.NamespaceCounts) -> bool:
-    return bool(counts.refusals) or any(counts.reads) or any(counts.writes)
+    return bool(counts.refusals or counts.evictions) or any(counts.reads) or any(counts.writes)
 
 
 def _counts_message(counts: Counts) -> pb.NamespaceCounts:
@@ -114,6 +114,7 @@ def _counts_message(counts: Counts) -> pb.NamespaceCounts:
         hits=counts.hits,
         misses=counts.misses,
         evictions=counts.evictions,
+        evictions_by_cause=counts.evictions_by_cause,
         expiries=counts.expiries,
         refusals=[
             pb.NamespaceCounts.Refusals(reason=reason, limit=limit, count=count)

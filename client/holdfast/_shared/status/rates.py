@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 COUNTS: Final = ("reads", "writes", "read_bytes", "write_bytes", "hits", "misses", "evictions", "expiries")
 
 Sums = Counter[Any]
-"""By name; refusals also by ("refusals", cause), reads and writes also by (name, bucket of latency)."""
+"""By name; refusals and evictions also by (name, cause), reads and writes by (name, bucket of latency)."""
 
 
 def sums_of(counts: NamespaceCounts) -> Sums:
@@ -24,6 +24,9 @@ def sums_of(counts: NamespaceCounts) -> Sums:
     for refusals in counts.refusals:
         sums["refusals"] += refusals.count
         sums["refusals", f"limits.{refusals.limit}" if refusals.limit else refusals.reason] += refusals.count
+    causes = dict(counts.evictions_by_cause)
+    causes["unknown"] = counts.evictions - sum(causes.values())  # on nodes of earlier releases
+    sums.update({("evictions", cause): count for cause, count in causes.items() if count})
     return sums
 
 

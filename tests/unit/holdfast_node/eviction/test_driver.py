@@ -9,11 +9,11 @@ from holdfast_node import limits
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import decode_entry
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.policy import Eviction, Policy, Size
+from holdfast_node.cache.policy import Eviction, MemoryBound, Policy, Size, eviction_cause
 from holdfast_node.cache.state import State
 from holdfast_node.eviction import evictor
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_node.feature_levels import EVICTION_LEVEL, MISSES_LEVEL
 from holdfast_raft.consensus.group import ENTRY_BYTES_MAX
 from holdfast_raft.errors import Busy
 
@@ -84,6 +84,56 @@ def test_replicas_evict_the_same_keys_without_knowing_the_policy(name):
 
     assert follower.digest() == replica.shard.digest()
     assert len(replica.group.log) == entries + 30
+
+
+@pytest.mark.parametrize("told", ["never", "by a read", "by a follower", "after the write"])
+def test_only_keys_that_were_missed_go_on_probation(told):
+    """A scan leaves the earlier keys alone, wherever it reads. Without misses its writes replace them."""
+    replica = leader("adaptive", level=MISSES_LEVEL)
+    store(replica, named(b"a", 110))
+    for step in range(10):
+        keys = named(b"b", 10, step * 10)
+        if told == "by a read":
+            read(replica, keys)
+        elif told == "by a follower":
+            replica.shard.received(2, commands.encode_touch(1, keys))
+        store(replica, keys)
+        if told == "after the write":
+            replica.shard.received(2, commands.encode_touch(1, keys))
+
+    earlier = len(held(replica) & set(named(b"a", 110)))
+    assert earlier == 0 if told == "never" else earlier >= 80
+
+
+@pytest.mark.parametrize(
+    ("bound", "cause"),
+    [
+        (MemoryBound(), "budget"),
+        (MemoryBound(200 * SIZE), "budget"),
+        (MemoryBound(50 * SIZE), "node_memory"),
+        (MemoryBound(50 * SIZE, is_by_disk=True), "node_disk"),
+    ],
+)
+def test_evictions_are_counted_by_what_was_full(bound, cause):
+    """The remedies differ: a larger budget does not help on a full node."""
+    replica = leader("lru")
+    replica.shard.want_memory_bound(bound)
+    settle(replica)
+    store(replica, named(b"a", 120))
+
+    assert replica.shard.traffic.evictions_by_cause == {cause: 120 - len(held(replica))}
+
+
+@pytest.mark.parametrize(
+    ("budget_bytes", "used", "cause"),
+    [(1000, (990, 5), "limits.bytes"), (1000, (500, 10), "limits.keys"), (400, (390, 5), "node_memory")],
+)
+def test_the_limit_that_is_reached_is_the_cause(budget_bytes, used, cause):
+    """Of a namespace that has both limits."""
+    limit = Size(bytes=1000, keys=10)
+    policy = Policy(budget_bytes, limit=limit, slice=limit)
+
+    assert eviction_cause(policy, 1000, MemoryBound(budget_bytes), Size(*used)) == cause
 
 
 def test_entries_under_way_count():

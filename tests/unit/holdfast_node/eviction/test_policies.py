@@ -10,7 +10,8 @@ from itertools import accumulate
 import pytest
 from holdfast_node.eviction.policies import DEFAULT, POLICIES
 
-from bench import textbook
+from bench import textbook, written_first
+from bench.written_first import READ, READ_THROUGH, WRITE
 
 CAPACITY, LENGTH = 400, 10_000
 
@@ -48,6 +49,7 @@ def hit_ratio(name, trace):
     policy, held = POLICIES[name](), set()
 
     def missing_of(keys):
+        policy.miss([key for key in keys if key not in held])
         policy.read([key for key in keys if key in held])
         return [key for key in keys if key not in held]
 
@@ -89,6 +91,36 @@ def test_the_default_beats_lru_unless_only_recency_counts(trace, gain):
     assert hit_ratio(DEFAULT, TRACES[trace]) > textbook.hit_ratio("lru", TRACES[trace], CAPACITY) + gain
 
 
+@pytest.mark.parametrize("load", written_first.LOADS)
+@pytest.mark.parametrize("trace", ["", "recent"])
+def test_the_default_keeps_keys_that_are_written_first_as_lru_does(load, trace):
+    """Within 2 points, alone and beside keys that are loaded after a miss."""
+    batches = list(written_first.batches_of(written_first.LOADS[load], CAPACITY, TRACES.get(trace, ())))
+    ours, lru = (written_first.hit_ratio(name, batches, CAPACITY) for name in (DEFAULT, None))
+
+    assert ours > lru - 2
+
+
+def calls(kind, first, count):
+    return [[(kind, key)] for key in keys_of(range(first, first + count))]
+
+
+@pytest.mark.parametrize("kind", [WRITE, READ_THROUGH])
+def test_a_new_key_outlives_older_ones_that_were_never_read(kind):
+    """At once, and whether the older ones were loaded or only written."""
+    batches = calls(kind, 0, 450) + calls(WRITE, 1000, 380) + calls(READ, 1000, 380)
+    counted = 380 + (450 if kind == READ_THROUGH else 0)
+
+    assert written_first.hit_ratio(DEFAULT, batches, CAPACITY) == pytest.approx(100 * 380 / counted)
+
+
+def test_writes_that_nobody_reads_do_not_displace_keys_in_use():
+    """Under LRU a bulk load empties the cache."""
+    batches = calls(WRITE, 0, 300) + calls(READ, 0, 300) + calls(WRITE, 1000, 4000) + calls(READ, 0, 300)
+
+    assert written_first.hit_ratio(DEFAULT, batches, CAPACITY) == 100
+
+
 @pytest.mark.parametrize("name", POLICIES)
 def test_every_key_is_a_victim_once_unless_it_was_removed(name):
     """In a random series of all calls, with keys that return."""
@@ -99,7 +131,7 @@ def test_every_key_is_a_victim_once_unless_it_was_removed(name):
             held.add(key)
             policy.add(key, chance.choice((70, 5000)))
         elif call == 3:
-            chance.choice((policy.read, policy.overwrite))([key])
+            chance.choice((policy.read, policy.overwrite, policy.miss))([key])
             policy.resize(key, 300)
         elif call < 7:
             held.discard(key)

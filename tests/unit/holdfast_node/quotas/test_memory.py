@@ -8,12 +8,14 @@ from holdfast_node.quotas.memory import (
     HIGH_SHARE,
     Ceiling,
     Footprint,
+    cache_bounds,
     cache_bytes_max,
     capacity,
     fair_bound,
     is_full,
     least_limit,
     long_logs,
+    near_bounds,
 )
 
 GIB = 1024 * MIB
@@ -53,6 +55,25 @@ def test_caches_give_way_but_keep_an_eighth():
 def test_caches_leave_room_for_the_records_that_clock_rewrites():
     """A node died when the hand went round while a snapshot kept the old records."""
     assert cache_bytes_max(800, [Footprint(800, True)]) == 500
+
+
+@pytest.mark.parametrize(("quiet", "bounds"), [(180, (320, 20)), (400, (250, 16))])
+def test_namespaces_share_the_memory_whatever_their_shards(quiet, bounds):
+    """Of 500 bytes, one shard keeps what it has up to a half, beside sixteen that want more."""
+    replicas = [Footprint(quiet, True, "quiet"), *[Footprint(30, True, "wide")] * 16]
+
+    assert cache_bounds(800, replicas) == dict(zip(("quiet", "wide"), bounds, strict=True))
+
+
+def test_a_node_reports_only_the_bounds_that_matter():
+    """Reports leave twenty times a second, and there may be many small namespaces."""
+    replicas = [
+        Footprint(1, True, "tiny"),
+        Footprint(150, True, "quiet"),
+        *[Footprint(30, True, "wide")] * 16,
+    ]
+
+    assert near_bounds(800, replicas).keys() == {"quiet", "wide"}
 
 
 def test_only_shards_with_long_logs_wait_for_snapshots():

@@ -148,12 +148,31 @@ function refusalsOf(counters) {
   ]);
 }
 
+const FULL = {
+  budget: "A shard's budget was full",
+  "limits.bytes": "The limit on bytes was reached",
+  "limits.keys": "The limit on keys was reached",
+  node_memory: "A node's memory was full",
+  node_disk: "A node's disk was full",
+};
+
+/** `[cause, count]`, summed over the nodes. */
+function evictionsOf(counters) {
+  const all = (counters?.nodes ?? []).flatMap((node) => Object.entries(node.total?.evictionsByCause ?? {}));
+  return [...Map.groupBy(all, ([cause]) => FULL[cause] ?? cause)].map(([cause, own]) => [
+    cause,
+    format.count(format.sum(own, ([, count]) => Number(count))),
+  ]);
+}
+
 function Limits({ row }) {
   const query = useCall("Placement/GetNamespaceFigures", { name: row.namespace.name }, { everyMs: COUNTERS_MS });
   const counters = query.isOld ? undefined : query.data;
   const refusals = refusalsOf(counters);
+  const evictions = evictionsOf(counters);
   return html`<${Card} title="Limits" description=${evicts(row) ? "When it is full, it evicts keys" : "When it is full, it refuses writes"}>
     <div class="limits">${limitsOf(row, counters).map(limit)}</div>
+    ${evictions.length > 0 && html`<h3>Evicted since the nodes started</h3><${Facts} items=${evictions} />`}
     ${refusals.length > 0 && html`<h3>Refused since the nodes started</h3><${Facts} items=${refusals} />`}
   <//>`;
 }
