@@ -23,15 +23,17 @@ T = TypeVar("T")
 FORGOTTEN_S: Final = 1.0
 
 
-def _selector(kind: Any, turn: threading.RLock, birth: fork_guard.OwnerProcess) -> selectors.BaseSelector:
-    """A selector of this class that releases a lock while the loop waits."""
+def _selector(turn: threading.RLock, is_green: bool) -> selectors.BaseSelector:
+    """A selector that releases a lock while the loop waits."""
+    kind: Any = green_threads.selector_class() if is_green else selectors.DefaultSelector
+    birth = fork_guard.OwnerProcess()
 
     class Selector(kind):  # type: ignore[misc]  # gevent may patch after this module was imported
         def select(self, timeout: float | None = None) -> Any:
             turn.release()
             try:
                 ready = super().select(timeout)
-                if birth.is_inherited:
+                if is_green and birth.is_inherited:
                     green_threads.rest()
                 return ready
             finally:
@@ -54,8 +56,7 @@ class LoopThread:
         self._is_green = green_threads.are_used()
         self.birth = fork_guard.OwnerProcess()
         self.turn = fork_locks.new_lock()
-        kind = green_threads.selector_class() if self._is_green else selectors.DefaultSelector
-        self._loop = asyncio.SelectorEventLoop(_selector(kind, self.turn, self.birth))
+        self._loop = asyncio.SelectorEventLoop(_selector(self.turn, self._is_green))
         self._is_stopped = False
         self._lock = threading.RLock()  # held while work is submitted, so that none is after `stop`
         self._thread = threading.Thread(target=self._serve, name="holdfast", daemon=True)

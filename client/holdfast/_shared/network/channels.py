@@ -53,10 +53,10 @@ class Channels(ChannelPool):
         token: ApiToken | None = None,
         *,
         direct: bool = True,
-        patience: Patience = PATIENCE,
+        patience: Patience | None = None,
     ) -> None:
         self.may_go_direct = direct
-        super().__init__(patience, credentials)
+        super().__init__(patience or PATIENCE, credentials)
         self._token = token or ApiToken()
         self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
 
