@@ -1,6 +1,6 @@
 """The installed package does its main job outside the checkout: from a git URL and a wheel, with each Python.
 
-Packages come from a cache or the registry. Another Python is used if `python3.X` or pyenv has it.
+Packages come from a cache or the registry. Other Pythons come from .ci/tools, the PATH or pyenv.
 """
 
 from __future__ import annotations
@@ -24,6 +24,22 @@ OWN = f"{sys.version_info.major}.{sys.version_info.minor}"
 OTHERS = sorted({"3.11", "3.12", "3.13", "3.14"} - {OWN})
 INSTALL_WITHIN_S = 300
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+# The tests of SDK, patterns and worker that depend on what Python changes: annotations, the text of values,
+# asyncio, threads and forks, TLS, and sqlite3.
+CAN_DIFFER = (
+    "unit/holdfast/_process",
+    "unit/holdfast/_shared/network/test_channels.py",
+    "unit/holdfast/patterns/_caches/test_decorator.py",
+    "unit/holdfast/patterns/_values/test_arguments.py",
+    "unit/holdfast/patterns/_values/test_codec.py",
+    "unit/holdfast/patterns/test_python_versions.py",
+    "unit/holdfast_worker/mqtt/test_connection.py",
+    "unit/holdfast_worker/test_config.py",
+    "unit/holdfast_worker/test_holder.py",
+    "integration/test_neighbours.py::test_greenlets_share_clients_and_never_see_their_loop",
+)
+FOR_TESTS = "pytest pytest-timeout hypothesis attrs pydantic werkzeug starlette django httpx gevent"
 
 # The SDK's part of the job. Prints where the package is, so that the checkout cannot stand in for it.
 PROGRAM = """
@@ -132,7 +148,8 @@ def pythons(version: str) -> Iterator[str]:
     """The interpreters of a version on this machine."""
     versions = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
     of_pyenv = versions.glob(f"{version}.*/bin/python") if os.access(versions, os.R_OK) else ()
-    for found in (shutil.which(f"python{version}"), *of_pyenv):
+    of_tools = (ROOT / ".cache/pythons").glob(f"{version}/bin/python")
+    for found in (*of_tools, shutil.which(f"python{version}"), *of_pyenv):
         if (
             found
             and subprocess.run([found, "-c", "import venv"], check=False, capture_output=True).returncode == 0
@@ -141,11 +158,20 @@ def pythons(version: str) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("version", OTHERS)
-def test_the_wheel_runs_a_cluster_with_other_pythons(version: str, tmp_path: Path, wheel: str) -> None:
+def test_the_wheel_runs_a_cluster_and_passes_tests_with_other_pythons(
+    version: str, tmp_path: Path, wheel: str
+) -> None:
     """Each version that the package names as supported, if the machine has it."""
     python = next(pythons(version), None)
     if python is None:
-        pytest.skip(f"not tried with Python {version}: neither python{version} nor pyenv has it here")
+        pytest.skip(f"not tried with Python {version}: run .ci/tools, with micromamba on the PATH")
     environment = Environment(tmp_path, python)
     environment.install(f"{wheel}[server]", by_uv=True)
     environment.does_the_job()
+
+    words = ("-m", "uv", "pip", "install", "--python", environment.python, *FOR_TESTS.split())
+    run(sys.executable, *words, cwd=tmp_path)
+    options = ("-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tests'}", "--tb=short")
+    options += ("-o", "pythonpath=. chaos")  # the harness is not in the wheel
+    options += ("-W", "ignore:It looks like `register_random`")  # Hypothesis miscounts references on 3.14
+    run(environment.python, "-m", "pytest", *options, *CAN_DIFFER, cwd=ROOT / "tests")

@@ -98,7 +98,7 @@ class _Calls:
     ) -> None:
         self.cache = cache
         self._function, self._key = function, key
-        self._signature = inspect.signature(function)
+        self._signature = _signature(function)
         self._hides_async = cache._blocks and is_async(inspect.unwrap(function))
 
     def _wanted(self, args: Any, kwargs: Any, *, with_tags: bool = False) -> Wanted:
@@ -158,6 +158,15 @@ def _wrapper(calls: _Calls, function: Callable[..., Any]) -> Any:
     return wrapper
 
 
+def _signature(function: Any) -> inspect.Signature:
+    """From Python 3.14, `inspect` would evaluate annotations, whose names may not be defined yet."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
+
+
 def _default_prefix(function: Any) -> str:
     """A module may use a name again, as for routes. The later functions are numbered."""
     name, inner = f"{_module_of(function)}.{function.__qualname__}", inspect.unwrap(function)
@@ -200,7 +209,7 @@ def _module_of(function: Any) -> str:
 def _with_self(function: Any, args: tuple[Any, ...]) -> tuple[Any, ...]:
     """Checks that the arguments of a method include `self`. Otherwise they would give another key."""
     owner = getattr(function, "__qualname__", "").rpartition(".")[0].rpartition(".")[2]
-    if owner.isidentifier() and next(iter(inspect.signature(function).parameters), "") in {"self", "cls"}:
+    if owner.isidentifier() and next(iter(_signature(function).parameters), "") in {"self", "cls"}:
         first = args[0] if args else None
         classes = (first if isinstance(first, type) else type(first)).__mro__
         if owner not in (each.__name__ for each in classes):

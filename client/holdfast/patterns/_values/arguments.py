@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import inspect
 import json
+import re
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from datetime import date, datetime, time, timedelta
@@ -118,9 +119,16 @@ def _repeated(query: Any) -> dict[Any, Any] | None:
     return lists if any(len(values) != 1 for values in lists.values()) else None
 
 
+def _as_groups(dotted: re.Match[str]) -> str:
+    high, low = divmod(int(IPv4Address(dotted[0])), 1 << 16)
+    return f"{high:x}:{low:x}"
+
+
 def _contents(value: Any) -> str:
     """Whoever may list keys can read them, so what may hold a secret is hashed."""
-    if isinstance(value, PurePath | IPv4Address | IPv6Address | IPv4Network | IPv6Network):
+    if isinstance(value, IPv6Address | IPv6Network):  # newer Pythons write ::ffff:102:304 as ::ffff:1.2.3.4
+        return json.dumps(re.sub(r"(?<=^::ffff:)\d+(\.\d+){3}", _as_groups, str(value)))
+    if isinstance(value, PurePath | IPv4Address | IPv4Network):
         return json.dumps(str(value))
     if is_url(type(value)):
         return _hashed(str(value))
