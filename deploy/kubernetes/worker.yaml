@@ -36,7 +36,7 @@ spec:
           args: [worker, --config, /etc/holdfast-worker/worker.toml, --http, "0.0.0.0:7600", --log-format, json]
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-            - {name: HOLDFAST_ENDPOINTS, value: "holdfast.$(NAMESPACE).svc:7400"}
+            - {name: HOLDFAST_ENDPOINTS, value: "holdfast.$(NAMESPACE).svc:7400,holdfast-nodes.$(NAMESPACE).svc:7400"}
             - {name: HOLDFAST_TLS_CA, value: /etc/holdfast-worker/ca.crt}
             - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast-worker/worker.crt}
             - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast-worker/worker.key}

@@ -343,6 +343,17 @@ def test_binary_and_compressed_requests_are_served(web):
     assert web.key("PUT", "large", value + b"!").error["field"] == "put.value"
 
 
+@pytest.mark.parametrize("parts", [[b"long first", b"last"], [b"a", b"long last"], [b"a", b""], [b"x"] * 256])
+def test_a_gzip_body_may_have_several_members(web, parts):
+    """As `cat a.gz b.gz` and bgzip make them. Their number and their sum have limits."""
+    body = b"".join(map(gzip.compress, parts))
+
+    assert web.key("PUT", "members", body, GZIP).status == 204
+    assert web.key("GET", "members").body == b"".join(parts)
+    assert b"more than 256 members" in web.key("PUT", "members", body + gzip.compress(b"") * 255, GZIP).body
+    assert b"may have" in web.key("PUT", "members", gzip.compress(bytes(9 * MIB), 1) * 2, GZIP).body
+
+
 def test_a_watch_gives_lines_until_its_deadline(cluster, web):
     """Each change arrives at once. An error is the status before the first line, and the last line after."""
     request = json.dumps({"prefixText": "seen/", "text": True})

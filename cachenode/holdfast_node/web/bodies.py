@@ -26,6 +26,7 @@ from holdfast_node.web.exchange import Exchange
 
 SMALL_BYTES: Final = 64 * limits.KIB
 SMALL_VALUES: Final = 500
+MEMBERS_MAX: Final = 256  # of a gzip body; each takes a copy of the rest
 _THREAD: Final = ThreadPoolExecutor(1, "bodies")  # it starts with its first work
 
 
@@ -57,7 +58,12 @@ class Bodies:
         self.check_size(size_bytes)
         self._exchange.hold(size_bytes)
         is_small = max(size_bytes, len(data)) <= SMALL_BYTES
-        return await self._run(partial(_inflated, data, size_bytes), is_small=is_small)
+        plain = await self._run(partial(_inflated, data, size_bytes), is_small=is_small)
+        if len(plain) > size_bytes:  # it has several members, and that was the size of the last
+            self._exchange.hold(limits.MESSAGE_BYTES_MAX)
+            plain = await self._run(partial(_inflated, data, limits.MESSAGE_BYTES_MAX), is_small=False)
+            self.check_size(len(plain))
+        return plain
 
     async def from_json(self, kind: Any, data: bytes) -> bytes:
         """A message of this class, in the binary form that handlers take."""
@@ -77,11 +83,17 @@ class Bodies:
 
 
 def _inflated(data: bytes, size_bytes: int) -> bytes:
-    inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)
-    try:
-        plain = inflater.decompress(data, size_bytes + 1)
-    except zlib.error as damage:
-        raise invalid("", f"the compressed body is damaged: {damage}") from None
-    if not inflater.eof or inflater.unused_data:
-        raise invalid("", "the compressed body is cut off, or has bytes after its end")
-    return plain
+    """All members of gzip data. It stops after one byte more than this size."""
+    plain = bytearray()
+    for _ in range(MEMBERS_MAX):
+        inflater = zlib.decompressobj(16 + zlib.MAX_WBITS)
+        try:
+            plain += inflater.decompress(data, size_bytes + 1 - len(plain))
+        except zlib.error as damage:
+            raise invalid("", f"the compressed body is damaged: {damage}") from None
+        data = inflater.unused_data
+        if len(plain) > size_bytes or (inflater.eof and not data):
+            return bytes(plain)
+        if not (inflater.eof and data.startswith(b"\x1f\x8b")):
+            raise invalid("", "the compressed body is cut off, or has bytes after its end")
+    raise invalid("", f"the compressed body has more than {MEMBERS_MAX} members: compress it in one piece")
