@@ -10,6 +10,7 @@ import holdfast
 import pytest
 from holdfast.errors import OutOfSpaceError
 
+from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually, with_client
 
 pytestmark = pytest.mark.slow
@@ -50,5 +51,30 @@ def test_a_small_follower_bounds_its_shards(tmp_path: Path) -> None:
         cluster.start(init=True)
         with_client(cluster, fill)
         eventually(small.is_ready, "the full node ready")
+    finally:
+        cluster.close()
+
+
+def test_a_namespace_with_many_shards_takes_only_its_share_of_a_follower(tmp_path: Path) -> None:
+    """A neighbour with one shard keeps its 15 of the 50 MiB, and the evictions name the node's memory."""
+    cluster = ProcessCluster(tmp_path)
+    for number, node in cluster.nodes.items():
+        setting = 'memory_limit_bytes = "256MiB"\n' if number == 3 else ""
+        node.config.write_text(f"{setting}{node.config.read_text()}{CACHE}splits = {list('1234567')}\n")
+    keys, command = [f"0/{number}" for number in range(60)], Holdfast(cluster.endpoints)
+
+    async def fill(quiet: holdfast.Client) -> None:
+        await quiet.put_many(dict.fromkeys(keys, VALUE[: 1 << 18]), timeout_s=60)
+        async with holdfast.connect(cluster.endpoints, namespace="cache", timeout_s=60) as wide:
+            for number in range(280):
+                await wide.put(f"{number % 8}/{number}", VALUE[: 1 << 18])
+        assert all(await quiet.get_many(keys, timeout_s=60))
+
+    try:
+        cluster.start(init=True)
+        with_client(cluster, fill)
+        assert command.json("namespace", "show", "cache")["total"]["evictions_by_cause"].keys() == {
+            "node_memory"
+        }
     finally:
         cluster.close()
