@@ -206,7 +206,7 @@ def test_a_lost_connection_loses_no_key(start):
     assert len({key.name for key in (first, *keys)}) == 3000
 
 
-@pytest.mark.parametrize(("comes_back", "said"), [(True, "restarted or replaced"), (False, "is lost")])
+@pytest.mark.parametrize(("comes_back", "said"), [(True, r"^\S+ was restarted"), (False, "is lost")])
 def test_a_server_that_ends_stops_the_load(start, monkeypatch, comes_back, said):
     """A new process would take the cursor, and skip keys."""
     monkeypatch.setattr(connections, "PAUSES_S", (0.0,))
@@ -233,7 +233,7 @@ def test_a_replica_is_read_only_when_it_has_the_keys(start):
     primary.config_set("repl-diskless-sync-delay", 0)
     until(lambda: replica.info()["master_link_status"] == "up")
 
-    assert (early.exit_code, "Nothing was written" in early.stderr) == (1, True)
+    assert (early.exit_code, early.stderr.startswith(f"Error: 127.0.0.1:{replica.port} is ")) == (1, True)
     assert len(load(replica.url)[1]) == 3
 
 

@@ -65,6 +65,8 @@ class Connection:
         """The reply, unless it is an error."""
         if isinstance(reply, Exception):
             advice = f": {_RIGHTS}" if isinstance(reply, self._errors.NoPermissionError) else ""
+            if "SELECT is not allowed" in str(reply):
+                advice = ": a Redis Cluster has only database 0"
             raise FileError(f"{self.address} answers {self._without_secrets(reply)!r}{advice}")
         return reply
 
@@ -77,6 +79,8 @@ class Connection:
                 if must_check:
                     self._check(self.sure(self._exchange([("INFO",)])[0]))
                 return self._exchange(commands)
+            except FileError:  # a ValueError, but no fault of the connection
+                raise
             except self._errors.BusyLoadingError:
                 raise self._still_loading() from None
             except self._errors.AuthenticationError:
