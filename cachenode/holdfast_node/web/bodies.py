@@ -27,6 +27,8 @@ from holdfast_node.web.exchange import Exchange
 SMALL_BYTES: Final = 64 * limits.KIB
 SMALL_VALUES: Final = 500
 MEMBERS_MAX: Final = 256  # of a gzip body; each takes a copy of the rest
+_MEMBER: Final = b"\x1f\x8b\x08"  # how each begins
+_CUT_OFF: Final = "the compressed body is cut off, or has bytes after its end"
 _THREAD: Final = ThreadPoolExecutor(1, "bodies")  # it starts with its first work
 
 
@@ -59,7 +61,9 @@ class Bodies:
         self._exchange.hold(size_bytes)
         is_small = max(size_bytes, len(data)) <= SMALL_BYTES
         plain = await self._run(partial(_inflated, data, size_bytes), is_small=is_small)
-        if len(plain) > size_bytes:  # it has several members, and that was the size of the last
+        if len(plain) > size_bytes:  # of several members, that was the size of the last
+            if data.find(_MEMBER, 1) < 0:
+                raise invalid("", _CUT_OFF)
             self._exchange.hold(limits.MESSAGE_BYTES_MAX)
             plain = await self._run(partial(_inflated, data, limits.MESSAGE_BYTES_MAX), is_small=False)
             self.check_size(len(plain))
@@ -94,6 +98,6 @@ def _inflated(data: bytes, size_bytes: int) -> bytes:
         data = inflater.unused_data
         if len(plain) > size_bytes or (inflater.eof and not data):
             return bytes(plain)
-        if not (inflater.eof and data.startswith(b"\x1f\x8b")):
-            raise invalid("", "the compressed body is cut off, or has bytes after its end")
+        if not (inflater.eof and data.startswith(_MEMBER)):
+            raise invalid("", _CUT_OFF)
     raise invalid("", f"the compressed body has more than {MEMBERS_MAX} members: compress it in one piece")
