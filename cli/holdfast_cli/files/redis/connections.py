@@ -38,13 +38,13 @@ class Connection:
         self._errors = redis.exceptions
         common = {**address.login, "db": address.db, "protocol": 2, "socket_timeout": REPLY_S}
         tcp = {**common, "host": address.host, "port": address.port, "socket_connect_timeout": CONNECT_S}
-        self._socket: Any
+        library: Any = redis  # its connections have no annotations
         if address.port is None:
-            self._socket = redis.UnixDomainSocketConnection(address.host, **common)
+            self._socket = library.UnixDomainSocketConnection(address.host, **common)
         elif address.tls is None:
-            self._socket = redis.Connection(**tcp)
+            self._socket = library.Connection(**tcp)
         else:
-            self._socket = redis.SSLConnection(**tcp, **address.tls, ssl_check_hostname=True)
+            self._socket = library.SSLConnection(**tcp, **address.tls, ssl_check_hostname=True)
 
     def __repr__(self) -> str:
         return f"<Connection to {self.address}>"

@@ -12,7 +12,7 @@ from holdfast_cli.files.problems import FileError
 
 BEGINS: Final = re.compile(r"(?i)(?:(?:redis|valkey)(?:s|[+-]\w+)?|unix)://")
 PASSWORD_VARIABLES: Final = ("REDISCLI_AUTH", "VALKEYCLI_AUTH")
-_TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+_TLS_FILES: Final[tuple[str, ...]] = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 _HOST: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]+))(?::(\d{1,5}))?(?:/(\d{0,9}))?")
 _FORM: Final = "write redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://... for TLS, or unix:///PATH[?db=DB]"
 

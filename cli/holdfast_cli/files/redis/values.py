@@ -34,12 +34,12 @@ class Value(NamedTuple):
 
 
 class _Plan(NamedTuple):
-    """How to fetch a key. size: in bytes, of one reply. count: items in one reply."""
+    """How to fetch a key. size: in bytes, of one reply. items: of one reply."""
 
     name: bytes
     kind: str
     size: int
-    count: int = 0
+    items: int = 0
 
 
 def read(server: Connection, names: list[bytes]) -> Iterator[Value]:
@@ -104,8 +104,8 @@ def _page(plan: _Plan, position: int) -> Command:
     if plan.kind == "string":
         return "GET", plan.name
     if plan.kind == "list":
-        return "LRANGE", plan.name, position, position + plan.count - 1
-    return _SCAN[plan.kind], plan.name, position, "COUNT", plan.count
+        return "LRANGE", plan.name, position, position + plan.items - 1
+    return _SCAN[plan.kind], plan.name, position, "COUNT", plan.items
 
 
 def _fetch(server: Connection, group: list[_Plan]) -> Iterator[Value]:
@@ -140,7 +140,7 @@ def _content(server: Connection, plan: _Plan, reply: Any) -> Any:
         if plan.kind == "string":
             return reply
         if plan.kind == "list":
-            position = len(items) + len(reply) if len(reply) == plan.count else 0
+            position = len(items) + len(reply) if len(reply) == plan.items else 0
             pairs: Any = enumerate(reply, len(items))
         else:
             position, flat = int(reply[0]), reply[1]
