@@ -324,7 +324,8 @@ def _hits_and_misses(
     ops: list[Op], results: Sequence[OpResult | HoldfastError]
 ) -> tuple[list[bytes], list[bytes]]:
     """The keys that Gets have found, and those that they have not."""
-    hits, misses = [], []
+    hits: list[bytes] = []
+    misses: list[bytes] = []
     for op, result in zip(ops, results, strict=True):
         if isinstance(result, OpResult):
             if result.value is not None:
