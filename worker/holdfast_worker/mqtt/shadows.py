@@ -164,7 +164,7 @@ def view_of_message(document: DeviceDocument) -> View:
 
 def view_of(document: Document, before_report: View | None = None) -> View:
     """before_report: its view when only `reported` differed."""
-    record, sections = document.record, {}
+    record, sections = document.record, dict[str, tuple[str, tuple[int, ...]]]()
     created_ms = record.created_ms
     for name in SECTIONS:
         if before_report and name == "desired" and name in before_report.sections:
