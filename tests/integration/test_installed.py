@@ -33,7 +33,7 @@ CAN_DIFFER = (
     "unit/holdfast/patterns/_caches/test_decorator.py",
     "unit/holdfast/patterns/_values/test_arguments.py",
     "unit/holdfast/patterns/_values/test_codec.py",
-    "unit/holdfast/patterns/test_python_versions.py",
+    "unit/holdfast/patterns/_values/test_arguments_on_each_python.py",
     "unit/holdfast_worker/mqtt/test_connection.py",
     "unit/holdfast_worker/test_config.py",
     "unit/holdfast_worker/test_holder.py",
