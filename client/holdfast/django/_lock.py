@@ -7,7 +7,7 @@ import math
 import sys
 import threading
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
 from holdfast._shared.protocol.argument_types import real
 from holdfast.blocking import BlockingClient
@@ -19,19 +19,17 @@ from holdfast.patterns._locks.holds import F, Hold
 from holdfast.patterns._locks.leases import Lease
 from holdfast.patterns._outages.callers import caller_of, finished
 
-if TYPE_CHECKING:
-    _RedisLockError = _RedisNotOwnedError = ValueError
-else:
-    try:  # a program that came from Redis catches these
-        from redis.exceptions import LockError as _RedisLockError
-        from redis.exceptions import LockNotOwnedError as _RedisNotOwnedError
-    except ImportError:
-        _RedisLockError = _RedisNotOwnedError = ValueError
+try:  # a program that came from Redis catches these
+    from redis.exceptions import LockError as RedisLockError
+    from redis.exceptions import LockNotOwnedError as RedisNotOwnedError
+except ImportError:
+    RedisLockError = type("LockError", (ValueError,), {})  # type: ignore[misc, assignment]
+    RedisNotOwnedError = type("LockNotOwnedError", (RedisLockError,), {})  # type: ignore[misc, assignment]
 
 RENEWED_MS: Final = 10_000  # without a `timeout`, a lock is free this long after its holder has died
 
 
-class LockError(PatternError, _RedisLockError):
+class LockError(PatternError, RedisLockError):
     """The call does not fit the state of the lock."""
 
 
@@ -39,7 +37,7 @@ class NotFreeError(LockTimeoutError, LockError):
     """A `with` statement has not got the lock."""
 
 
-class NotOwnedError(LeaseLostError, LockError, *{_RedisNotOwnedError} - {ValueError}):  # type: ignore[misc]
+class NotOwnedError(LeaseLostError, LockError, RedisNotOwnedError):
     """The lock has expired."""
 
 

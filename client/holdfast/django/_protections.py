@@ -68,8 +68,8 @@ class Protections:
     def deleted_range(self, caller: Caller, prefix: bytes, matches: Matches | None = None) -> None:
         for deletes in self._open(caller):
             deletes.ranges.add((prefix, matches))
-            inside = {key for key in deletes.stored if key.startswith(prefix)}
-            deletes.stored -= set(filter(matches, inside))
+            inside = (key for key in deletes.stored if key.startswith(prefix))
+            deletes.stored -= {key for key in inside if matches is None or matches(key)}
 
     def stored(self, caller: Caller, keys: Collection[bytes], *, is_lock: bool = False) -> None:
         for deletes in self._open(caller):

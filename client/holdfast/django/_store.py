@@ -133,12 +133,12 @@ class Store:
             if not await shards.wait(prefix, page, self.limit_s, is_range=True):
                 return None
             try:
-                items, cursor, _ = page.result()
+                listed, cursor, _ = page.result()
             except HoldfastError as problem:
                 if not is_outage(problem):
                     raise
                 return None
-            items = [each for each in items if matches is None or matches(each.key)]
+            items = [each for each in listed if matches is None or matches(each.key)]
             found |= {each.key: not cluster.invalidations.covers(each.key) for each in items}
             doubted = [each.key for each in items if 0 < each.ttl_ms <= self.mark_ms]
             for key, reading in zip(
