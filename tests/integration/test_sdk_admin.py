@@ -256,7 +256,7 @@ def test_a_closed_client_refuses_calls(cluster):
 
 
 def test_a_forked_child_needs_a_client_of_its_own(cluster, dead):
-    """That one speaks gRPC in Python, and its change also passes by an endpoint that is down."""
+    """Its change also passes by an endpoint that is down."""
     assert run_program(cluster, FORKING, DEAD=dead).split() == ["forked", "forked"]
 
 

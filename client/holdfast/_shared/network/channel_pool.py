@@ -42,6 +42,7 @@ class ChannelPool:
         """credentials: returns the present ones; None: plaintext."""
         self.lookups = Lookups()
         self._patience = patience
+        self._is_closed = False
         self._credentials = credentials
         self._open: dict[str, OpenChannel] = {}
         self._draining: dict[asyncio.Task[None], Any] = {}
@@ -64,6 +65,7 @@ class ChannelPool:
     def _create(self, address: str, credentials: Credentials | None, server_name: str | None) -> OpenChannel:
         assert server_name is None, "only nodes ask for another name"
         channel = PythonChannel(address, credentials, self.lookups, self._patience)
+        channel.may_connect = not self._is_closed
         return OpenChannel(channel, credentials, time.monotonic())
 
     def _is_stuck(self, address: str, known: OpenChannel) -> bool:  # noqa: ARG002 - for other kinds of channel
@@ -73,7 +75,7 @@ class ChannelPool:
     async def diagnose(self, address: str, failure: str = "") -> str:
         """Why TLS prevents a connection; '': it does not. failure: what gRPC has reported."""
         known = self._open.get(address)
-        if _NOT_REACHED.search(failure.replace(address, "")) or known is None:
+        if self._is_closed or _NOT_REACHED.search(failure.replace(address, "")) or known is None:
             return ""
         if known.channel.get_state() is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             return ""
@@ -91,7 +93,8 @@ class ChannelPool:
             await known.channel.close()
 
     async def close(self) -> None:
-        """Closes all channels and cancels their calls."""
+        """Closes all channels and cancels their calls. Later calls fail: nobody would close their socket."""
+        self._is_closed = True
         channels = [*(known.channel for known in self._open.values()), *self._draining.values()]
         self._open = {}
         for task in self._draining:

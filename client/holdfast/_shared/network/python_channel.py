@@ -107,13 +107,20 @@ class PythonChannel:
     def __init__(
         self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
     ) -> None:
-        self._connect = partial(_Connection, address, credentials, lookups, patience)
+        self.may_connect = True
+        self._new_connection = partial(_Connection, address, credentials, lookups, patience)
         self._connection: _Connection | None = None
         self._retired: list[_Connection] = []  # they finish their calls
 
     def get_state(self) -> ChannelConnectivity:
         """That of the latest connection."""
         return self._connection.state if self._connection else ChannelConnectivity.IDLE
+
+    def _connect(self) -> _Connection:
+        connection = self._new_connection()
+        if not self.may_connect:
+            connection._end("the client is closed")
+        return connection
 
     def _current(self) -> _Connection:
         if self._connection is None:
@@ -160,6 +167,7 @@ class PythonChannel:
 
     async def close(self, grace: float | None = None) -> None:
         """Closes the connection. Calls that have not ended after `grace` seconds are cancelled."""
+        self.may_connect = False
         if self._connection is not None:
             await asyncio.gather(*(each.close(grace or 0.0) for each in (*self._retired, self._connection)))
 

@@ -70,6 +70,19 @@ def test_a_connection_whose_peer_answers_no_ping_ends():
     assert "ping" in failure.details()
 
 
+def test_a_call_after_the_close_opens_no_connection():
+    """It may have been waiting for a lookup. Nobody would close that connection."""
+
+    async def run():
+        async with ScriptedCluster() as cluster:
+            pool = Channels()
+            await pool.close()
+            with pytest.raises(grpc.aio.AioRpcError, match="the client is closed"):
+                await pool.get_map(cluster.endpoints[0], 15)
+
+    asyncio.run(run())
+
+
 async def retiring(reader, writer):
     """Waits for two calls, says GOAWAY, and then answers the first with its header `echo`, as nginx may."""
     peer, asked = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False)), []
