@@ -305,18 +305,16 @@ class Adaptive(Lru):
         return key
 
     def _next_queue(self) -> int:
-        """The queue that has to give up a key."""
+        """The queue that has to give up a key: the probation if it is full, else that of the oldest key."""
         sizes, first_rank = self._keys.sizes, self._keys.first_rank
         if sizes[_PROBATION] and self._has_room(0):
             return _PROBATION
-        if not sizes[_WAITING]:
-            return _PROTECTED
         # Protected keys from before _START are not known to have been read.
         spares_protected = (
             sizes[_WAITING] > self._waiting_share * self._capacity and first_rank(_PROTECTED) >= _START
         )
         queues = (_PROBATION, _WAITING) if spares_protected else (_PROBATION, _PROTECTED, _WAITING)
-        return min((queue for queue in queues if sizes[queue]), key=first_rank)
+        return min((queue for queue in queues if sizes[queue]), key=first_rank, default=_PROTECTED)
 
     def _add_missed(self, key: bytes, size: int, used: int) -> None:
         """used: the time of its last use before it was evicted; 0: unknown."""

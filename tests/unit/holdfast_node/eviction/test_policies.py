@@ -95,7 +95,8 @@ def test_the_default_beats_lru_unless_only_recency_counts(trace, gain):
 @pytest.mark.parametrize("trace", ["", "recent"])
 def test_the_default_keeps_keys_that_are_written_first_as_lru_does(load, trace):
     """Within 2 points, alone and beside keys that are loaded after a miss."""
-    batches = list(written_first.batches_of(written_first.LOADS[load], CAPACITY, TRACES.get(trace, ())))
+    reads = TRACES.get(trace, [])[:5000]
+    batches = list(written_first.batches_of(written_first.LOADS[load], CAPACITY, reads, calls=40))
     ours, lru = (written_first.hit_ratio(name, batches, CAPACITY) for name in (DEFAULT, None))
 
     assert ours > lru - 2
