@@ -102,6 +102,15 @@ def test_the_default_keeps_keys_that_are_written_first_as_lru_does(load, trace):
     assert ours > lru - 2
 
 
+def test_a_large_probation_does_not_cost_newer_protected_keys():
+    """Sessions that had been read left while older keys waited on probation."""
+    life = written_first.LOADS["checked sessions"]
+    batches = list(written_first.batches_of(life, CAPACITY, TRACES["recent"], calls=40))
+    ours, lru = (written_first.hit_ratio(name, batches, CAPACITY) for name in (DEFAULT, None))
+
+    assert ours > lru - 0.5
+
+
 def calls(kind, first, count):
     return [[(kind, key)] for key in keys_of(range(first, first + count))]
 
