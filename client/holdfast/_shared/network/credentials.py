@@ -17,12 +17,16 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import grpc
+
 from holdfast._shared.network import x509
 from holdfast._shared.network.settings import Tls
 
 log = logging.getLogger("holdfast")
 
 FILE_BYTES_MAX: Final = 4 << 20  # the bundle of a system has about 200 KiB
+# For a Python that finds no CAs: in a small container, or that of python.org on macOS.
+_GRPCIO_ROOTS: Final = Path(grpc.__file__).parent / "_cython" / "_credentials" / "roots.pem"
 _CERTIFICATE, _KEY = b"CERTIFICATE-----", b"PRIVATE KEY-----"
 
 # The encoded OIDs of RSA, P-256 and P-384. `ssl` takes other keys too, but handshakes of gRPC fail with them.
@@ -75,7 +79,7 @@ class CredentialFiles:
         """Reads the files. Raises CredentialsError, as `check` does for credentials that it rejects."""
         if settings.key and not settings.cert:
             raise CredentialsError("cert", "a key is given, but no certificate: give both")
-        ca = settings.ca or ssl.get_default_verify_paths().cafile
+        ca = settings.ca or ssl.get_default_verify_paths().cafile or _roots_of_grpc_variable()
         given = {
             "ca": ca,
             "cert": settings.cert,
@@ -117,6 +121,8 @@ class CredentialFiles:
                     context.load_verify_locations(path)
                 elif field == "ca":
                     context.load_default_certs()
+                    if not context.get_ca_certs() and _GRPCIO_ROOTS.is_file():
+                        context.load_verify_locations(_GRPCIO_ROOTS)
             except OSError:
                 raise CredentialsError(field, f"{path} is damaged: copy the CA certificates again") from None
         try:
@@ -162,6 +168,11 @@ class CredentialFiles:
             self._check(self, found)
         self._loaded, self._load_again_at = pem, load_again_at
         return found
+
+
+def _roots_of_grpc_variable() -> str | None:
+    name = os.environ.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", "")
+    return name if Path(name).is_file() else None
 
 
 def _valid_now(bundle: bytes | None) -> tuple[bytes | None, float]:

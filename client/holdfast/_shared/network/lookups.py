@@ -36,6 +36,11 @@ NAMES_MAX: Final = 1024
 _NAME: Final = re.compile(r"(?!localhost$|unix$|[0-9.]+$)[\w.-]+")
 
 
+def without_localhost(hosts: tuple[str, ...]) -> tuple[str, ...]:
+    """A loop would look it up in its executor, which may be busy, and ends with the main thread."""
+    return ("127.0.0.1", "::1") if hosts == ("localhost",) else hosts
+
+
 class _Name:
     """What is known of one name. Only the thread of its lookup changes the results."""
 

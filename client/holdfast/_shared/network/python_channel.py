@@ -17,6 +17,7 @@ import math
 import os
 import socket
 import ssl
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
@@ -32,8 +33,9 @@ from h2.settings import SettingCodes
 from holdfast._shared.network import direct
 from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.dialling import Dial, Race
 from holdfast._shared.network.endpoints import RESOLVER
-from holdfast._shared.network.lookups import Lookups
+from holdfast._shared.network.lookups import Lookups, without_localhost
 
 RECONNECT_S: Final = 0.2
 """The longest pause between two attempts to connect. So late a client notices a node that has returned."""
@@ -151,19 +153,27 @@ class PythonChannel:
         async def call(request: bytes, *, timeout: float | None, metadata: Metadata) -> bytes:  # noqa: ASYNC109 - grpcio's name
             if timeout is not None and 1000 * timeout <= TIMEOUT_MS_MAX:
                 metadata = (("grpc-timeout", f"{max(1, math.ceil(1000 * timeout))}m"), *metadata)
-            started = self._call(method, request, metadata=metadata)
             try:
                 async with asyncio.timeout(timeout):
-                    responses = [response async for response in started]
+                    responses = await self._responses(method, request, metadata)
             except TimeoutError:
                 raise _failure(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
-            finally:
-                started.cancel()
             if len(responses) != 1:
                 raise _failure(StatusCode.INTERNAL, f"expected one response, got {len(responses)}")
             return responses[0]
 
         return call
+
+    async def _responses(self, method: str, request: bytes, metadata: Metadata) -> list[bytes]:
+        while True:
+            call = self._call(method, request, metadata=metadata)
+            try:
+                return [response async for response in call]
+            except aio.AioRpcError:
+                if not call.may_move:
+                    raise
+            finally:
+                call.cancel()
 
     async def close(self, grace: float | None = None) -> None:
         """Closes the connection. Calls that have not ended after `grace` seconds are cancelled."""
@@ -178,6 +188,7 @@ class _Connection(asyncio.Protocol):
     Attributes:
         calls: all that have not ended.
         streams: those that have begun, by the number of their HTTP/2 stream.
+        waiting: those that wait for a stream, the oldest first.
         failure: why it has ended; empty: it has not.
         replace_at: from then on new calls need another connection.
     """
@@ -188,6 +199,7 @@ class _Connection(asyncio.Protocol):
         self.state = ChannelConnectivity.CONNECTING
         self.calls: set[_Call] = set()
         self.streams: dict[int, _Call] = {}
+        self.waiting: OrderedDict[_Call, None] = OrderedDict()
         self.failure = ""
         self.replace_at = math.inf
         self.h2 = _Http2()
@@ -209,34 +221,33 @@ class _Connection(asyncio.Protocol):
     def origin(self) -> Metadata:
         """The headers that name the node."""
         authority = "localhost" if self._address.startswith("unix:") else self._address
+        if self._credentials and (name := self._credentials.server_name):
+            authority = f"[{name}]" if name.count(":") > 1 else name
         return (":scheme", "https" if self._credentials else "http"), (":authority", authority)
 
     async def _dial(self, lookups: Lookups) -> None:
         try:
-            if self._address.startswith("unix:"):
-                await self._loop.create_unix_connection(lambda: self, self._address.removeprefix("unix:"))
-            else:
-                await self._dial_host(lookups)
-            async with asyncio.timeout(self._patience.connect_s):
+            await Race(self, self.h2.data_to_send(), self._patience.connect_s).run(await self._dials(lookups))
+            async with asyncio.timeout(self._patience.connect_s):  # the answer may be incomplete
                 await self.until(lambda: self.state is not ChannelConnectivity.CONNECTING)
             self._keep_alive()
         except OSError as problem:
             self._end(_cause(problem))
-        except ValueError as problem:  # a server name that TLS cannot carry
+        except NotImplementedError:
+            self._end("this system has no Unix sockets: use HOST:PORT")
+        except (ValueError, RuntimeError) as problem:  # a name that TLS cannot carry; no thread for a lookup
             self._end(str(problem))
 
-    async def _dial_host(self, lookups: Lookups) -> None:
+    async def _dials(self, lookups: Lookups) -> list[Dial]:
+        if self._address.startswith("unix:"):
+            return [partial(self._loop.create_unix_connection, path=self._address.removeprefix("unix:"))]
         host, _, port = self._address.rpartition(":")
         host, tls = host.strip("[]"), self._credentials
         context, name = (tls.client_context, tls.server_name or host.rstrip(".")) if tls else (None, None)
-        addresses = await lookups.addresses(host)
-        for ip in addresses:
-            with contextlib.suppress(*(() if ip == addresses[-1] else (OSError,))):
-                async with asyncio.timeout(self._patience.connect_s):
-                    await self._loop.create_connection(
-                        lambda: self, ip, int(port), ssl=context, server_hostname=name
-                    )
-                return
+        return [
+            partial(self._loop.create_connection, host=ip, port=int(port), ssl=context, server_hostname=name)
+            for ip in without_localhost(await lookups.addresses(host))
+        ]
 
     def _keep_alive(self, pinged_at: float = -math.inf) -> None:
         """Pings a silent peer. Keepalives of TCP are not enough: the kernel of a hung proxy answers them."""
@@ -255,12 +266,19 @@ class _Connection(asyncio.Protocol):
     def _retire(self, last_stream: int) -> None:
         """After a GOAWAY. The peer has not looked at later streams, and finishes the others."""
         self.replace_at = 0.0
-        refused = _failure(StatusCode.UNAVAILABLE, self._not_connected("the node has closed the connection"))
+        refused = self.refusal("the node has closed the connection")
+        has_served = bool(last_stream and self.h2.highest_outbound_stream_id)  # or calls could move for ever
+        self.waiting.clear()
         for call in list(self.calls):
             if not 0 < call.stream <= last_stream:
+                call.may_move = has_served
                 call.end(refused)
         if not self.calls:
             self._end("the node has closed the connection")
+
+    def refusal(self, why: str) -> aio.AioRpcError:
+        """The failure of a call that the peer has not looked at."""
+        return _failure(StatusCode.UNAVAILABLE, self._not_connected(why))
 
     def _not_connected(self, why: str) -> str:
         """In the form of grpcio, which callers recognise."""
@@ -272,10 +290,14 @@ class _Connection(asyncio.Protocol):
             self._changed.clear()
             await self._changed.wait()
 
-    def has_room(self) -> bool:
-        """Whether another call may begin."""
-        is_ready = self.state is ChannelConnectivity.READY
-        return is_ready and len(self.streams) < self.h2.remote_settings.max_concurrent_streams
+    def admit(self) -> None:
+        """Begins waiting calls, as far as the peer allows. Only those are woken."""
+        while (
+            self.waiting
+            and self.state is ChannelConnectivity.READY
+            and len(self.streams) < self.h2.remote_settings.max_concurrent_streams
+        ):
+            self.waiting.popitem(last=False)[0].begin()
 
     def flush(self) -> None:
         """Sends what `h2` has produced."""
@@ -285,10 +307,12 @@ class _Connection(asyncio.Protocol):
     def remove(self, call: _Call) -> None:
         """Forgets a call that has ended. A connection without calls is closed after IDLE_S."""
         self.calls.discard(call)
+        self.waiting.pop(call, None)
         if self.streams.pop(call.stream, None) and not self.failure:
             with contextlib.suppress(ProtocolError):  # both sides have ended it
                 self.h2.reset_stream(call.stream, ErrorCodes.CANCEL)
             self.flush()
+            self._loop.call_soon(self.admit)  # not among events: the next may be a GOAWAY
         if call.stream > STREAM_MAX:
             self.replace_at = 0.0
         if not (self.calls or self.replace_at):
@@ -337,10 +361,8 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        direct.tune(transport.get_extra_info("socket"))
         if self.failure:
             self._transport.abort()
-        self.flush()
 
     def data_received(self, data: bytes) -> None:
         self._heard_at = self._loop.time()
@@ -355,6 +377,7 @@ class _Connection(asyncio.Protocol):
         except ProtocolError as problem:
             self._end(f"not HTTP/2: {problem}")
         self.flush()
+        self.admit()
         self._changed.set()
 
     def connection_lost(self, problem: Exception | None) -> None:
@@ -371,12 +394,18 @@ def _cause(problem: OSError) -> str:
 
 
 class _Call:
-    """A call of any kind. It begins with its first `write`, or with the `read` that sends `request`."""
+    """A call of any kind. It begins with its first `write`, or with the `read` that sends `request`.
+
+    Attributes:
+        may_move: it has failed only because the peer retired the connection before looking at it.
+    """
 
     def __init__(
         self, connection: _Connection, method: str, metadata: Metadata, request: bytes | None
     ) -> None:
         self.stream = 0
+        self.may_move = False
+        self._has_left_queue = asyncio.Event()
         self._connection = connection
         self._headers = (
             (":method", "POST"),
@@ -397,14 +426,20 @@ class _Call:
         if connection.failure:
             self.end(_failure(StatusCode.UNAVAILABLE, connection.failure))
 
+    def begin(self) -> None:
+        """Takes a stream. Its headers leave with the next bytes of the connection."""
+        self.stream = self._connection.h2.get_next_available_stream_id()
+        self._connection.streams[self.stream] = self
+        self._connection.h2.send_headers(self.stream, self._headers)
+        self._has_left_queue.set()
+
     async def write(self, data: bytes, *, is_last: bool = False) -> None:
         """Sends a message, as fast as the node's windows allow."""
         connection, h2 = self._connection, self._connection.h2
-        if not self.stream:
-            await self._until(connection.has_room)
-            self.stream = h2.get_next_available_stream_id()
-            connection.streams[self.stream] = self
-            h2.send_headers(self.stream, self._headers)
+        if not self._has_left_queue.is_set():
+            connection.waiting[self] = None
+            connection.admit()
+            await self._has_left_queue.wait()
         rest = memoryview(_UNCOMPRESSED + direct.framed(data))
         while rest:
             await self._until(lambda: h2.local_flow_control_window(self.stream) > 0)
@@ -461,6 +496,8 @@ class _Call:
                 self._arrived.set()
         elif isinstance(event, events.StreamEnded):
             self.end(_status(self._received_headers))
+        elif isinstance(event, events.StreamReset) and event.error_code == ErrorCodes.REFUSED_STREAM:
+            self.end(self._connection.refusal("the node has refused the call"))
         elif isinstance(event, events.StreamReset):
             self.end(_failure(StatusCode.UNAVAILABLE, f"the node has reset the call: {event.error_code!r}"))
 
@@ -470,6 +507,7 @@ class _Call:
             self._has_ended, self._problem = True, problem
             self._acknowledge()
             self._connection.remove(self)
+            self._has_left_queue.set()
             self._arrived.set()
 
     def cancel(self) -> bool:

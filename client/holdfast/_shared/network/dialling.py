@@ -1,0 +1,101 @@
+"""Connects to the first of several addresses at which a peer answers (RFC 8305).
+
+An accepted connection is not enough: the kernel of a frozen node accepts too, and so does a port forwarder
+whose node is gone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, cast
+
+from holdfast._shared.network import direct
+
+HEAD_START_S: Final = 0.25
+"""After this time without an answer, the next address is tried as well."""
+
+Dial = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
+
+
+class Race:
+    """Sends a greeting on each connection. `protocol` gets the first that is answered, with the answer."""
+
+    def __init__(self, protocol: asyncio.Protocol, greeting: bytes, step_s: float) -> None:
+        """step_s: the time for a dial, and again for the answer."""
+        self.protocol = protocol
+        self.greeting = greeting
+        self.winner: _Attempt | None = None
+        self._step_s = step_s
+
+    async def run(self, dials: Sequence[Dial]) -> None:
+        """Raises the OSError of the first peer that was reached, or else that of the first dial."""
+        tasks: list[asyncio.Task[OSError | None]] = []
+        try:
+            while len(tasks) < len(dials) or not all(task.done() for task in tasks):
+                if len(tasks) < len(dials):
+                    tasks.append(asyncio.create_task(self._try(dials[len(tasks)])))
+                ended, _ = await asyncio.wait(
+                    [task for task in tasks if not task.done()],
+                    timeout=HEAD_START_S if len(tasks) < len(dials) else None,
+                    return_when=asyncio.FIRST_COMPLETED,
+                )
+                if any(task.result() is None for task in ended):
+                    return
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        problems = [problem for task in tasks if (problem := task.result())]
+        raise max(problems, key=lambda problem: isinstance(problem, ssl.SSLError | ConnectionResetError))
+
+    async def _try(self, dial: Dial) -> OSError | None:
+        attempt = _Attempt(self)
+        try:
+            async with asyncio.timeout(self._step_s):
+                await dial(lambda: attempt)
+            async with asyncio.timeout(self._step_s):
+                await attempt.is_decided.wait()
+        except OSError as problem:
+            attempt.problem = problem  # a busy loop may find the answer together with the timeout
+        finally:
+            if self.winner is not attempt:
+                attempt.give_up()
+        return None if self.winner is attempt else attempt.problem
+
+
+class _Attempt(asyncio.Protocol):
+    """One connection. Once it has won, it passes everything on."""
+
+    def __init__(self, race: Race) -> None:
+        self.is_decided = asyncio.Event()
+        self.problem: OSError = ConnectionResetError("Socket closed")
+        self._race = race
+        self._transport: asyncio.Transport | None = None
+
+    def give_up(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+            self._transport = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        direct.tune(transport.get_extra_info("socket"))
+        self._transport.write(self._race.greeting)
+
+    def data_received(self, data: bytes) -> None:
+        if self._race.winner is None and self._transport is not None:
+            self._race.winner = self
+            self._race.protocol.connection_made(self._transport)
+            self.is_decided.set()
+        if self._race.winner is self:
+            self._race.protocol.data_received(data)
+
+    def connection_lost(self, problem: Exception | None) -> None:
+        self._transport = None
+        if self._race.winner is self:
+            self._race.protocol.connection_lost(problem)
+        elif isinstance(problem, OSError):
+            self.problem = problem
+        self.is_decided.set()
