@@ -196,18 +196,18 @@ class _ClientPerProcess(BlockingClient):
         self._locks: dict[int, threading.RLock] = {}
 
     def _in_this_process(self) -> BlockingClient:
-        return self._started.get(fork_guard.count) or self._start_here()
+        return self._started.get(fork_guard.count()) or self._start_here()
 
     def _start_here(self) -> BlockingClient:
         with self._lock():
-            if fork_guard.count not in self._started:
+            if fork_guard.count() not in self._started:
                 if self._is_closed:
                     raise ClientUnusableError(Reason.STOPPED, CLOSED)
-                self._started[fork_guard.count] = self._start()
-            return self._started[fork_guard.count]
+                self._started[fork_guard.count()] = self._start()
+            return self._started[fork_guard.count()]
 
     def _lock(self) -> threading.RLock:
-        return self._locks.setdefault(fork_guard.count, threading.RLock())
+        return self._locks.setdefault(fork_guard.count(), threading.RLock())
 
     def __getattr__(self, name: str) -> Any:
         """The parts that the methods of `BlockingClient` use are those of this process."""
@@ -222,11 +222,11 @@ class _ClientPerProcess(BlockingClient):
     def close(self) -> None:
         with self._lock():
             self._is_closed = True
-        if started := self._started.get(fork_guard.count):
+        if started := self._started.get(fork_guard.count()):
             started.close()
 
     def __repr__(self) -> str:
-        started = self._started.get(fork_guard.count)
+        started = self._started.get(fork_guard.count())
         return repr(started) if started else f"<BlockingClient {self._namespace}, not used in this process>"
 
 

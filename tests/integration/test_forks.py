@@ -20,8 +20,8 @@ def test_only_the_child_counts_a_fork():
     program = (
         "import multiprocessing; from holdfast._process import fork_guard;"
         "fork = multiprocessing.get_context('fork');"
-        "there, here = fork.Pipe(); child = fork.Process(target=lambda: there.send(fork_guard.count));"
-        "child.start(); print(here.recv(), fork_guard.count); child.join()"
+        "there, here = fork.Pipe(); child = fork.Process(target=lambda: there.send(fork_guard.count()));"
+        "child.start(); print(here.recv(), fork_guard.count()); child.join()"
     )
     said = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
     assert said.stdout.split() == ["1", "0"]
@@ -186,3 +186,22 @@ print(dict(ended), os.environ.get("GRPC_ENABLE_FORK_SUPPORT"))
         said = subprocess.run(command, check=True, capture_output=True, text=True, timeout=280)
 
     assert said.stdout.split("\n")[-2] == "{0: 50} None"
+
+
+def test_a_fork_that_runs_no_hooks_is_noticed():
+    """uWSGI forks so by default. Its workers must not wait for a thread that only the master has."""
+    program = """
+import ctypes, os, signal, sys, holdfast
+from holdfast._process import fork_locks
+client = holdfast.connect_blocking(sys.argv[1], wait=False)
+client.put("k", "v")
+fork_locks._acquire_all()  # the test must not fork in a lookup
+if ctypes.PyDLL(None).fork() == 0:
+    signal.alarm(15)
+    client.put("k", "of the child")
+    os._exit(0)
+fork_locks._release_all()
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+    with served() as cluster:
+        subprocess.run([sys.executable, "-c", program, cluster.endpoints[0]], check=True, timeout=60)

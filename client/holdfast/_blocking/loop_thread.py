@@ -55,6 +55,7 @@ class LoopThread:
     def __init__(self) -> None:
         self._is_green = green_threads.are_used()
         self.birth = fork_guard.OwnerProcess()
+        fork_locks.warn_of_uwsgi()
         self.turn = fork_locks.new_lock()
         self._loop = asyncio.SelectorEventLoop(_selector(self.turn, self._is_green))
         self._is_stopped = False

@@ -19,7 +19,7 @@ from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 
 _INSTEAD = "connect after the fork, or use `connect_blocking(wait=False)`, which connects in each process"
 
-count = 0
+_process = os.getpid(), 0  # with its count; one value, as several threads may notice a fork at once
 _loops: Final[weakref.WeakSet[asyncio.AbstractEventLoop]] = weakref.WeakSet()
 _inherited: Final[set[asyncio.AbstractEventLoop]] = set()
 
@@ -30,14 +30,14 @@ class OwnerProcess:
     __slots__ = ("forks",)
 
     def __init__(self) -> None:
-        self.forks: Final = count
+        self.forks: Final = count()
         if (loop := asyncio._get_running_loop()) is not None:
             _loops.add(loop)
 
     @property
     def is_inherited(self) -> bool:
         """Whether this process was forked from the owner's process since."""
-        return self.forks != count
+        return self.forks != count()
 
     def check(self) -> None:
         """Raises ClientUnusableError in a forked process."""
@@ -51,14 +51,21 @@ class OwnerProcess:
         raise InvalidTypeError(Reason.INVALID, message)
 
     def __repr__(self) -> str:
-        return f"<OwnerProcess after {self.forks} forks, now {count}>"
+        return f"<OwnerProcess after {self.forks} forks, now {count()}>"
 
 
-def _forked() -> None:
-    global count  # noqa: PLW0603 - one for the process
-    count += 1
+def count() -> int:
+    """How many forks have led to this process, also those that run no hooks, as uWSGI's by default."""
+    pid, forks = _process
+    return forks if pid == os.getpid() else _forked(forks)
+
+
+def _forked(earlier: int) -> int:
+    global _process  # noqa: PLW0603 - one for the process
     _inherited.update(_loops)
+    _process = os.getpid(), earlier + 1
+    return earlier + 1
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forked)
+    os.register_at_fork(after_in_child=lambda: _forked(_process[1]))

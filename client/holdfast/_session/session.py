@@ -198,7 +198,7 @@ class Session:
         `where` routes it: a key, whose place is computed for each attempt from the current map; or, with
         is_place, the place itself. paced: see `Call.paced`.
         """
-        if self.closed or self.process.forks != fork_guard.count:
+        if self.closed or self.process.forks != fork_guard.count():
             self.check_usable()
         now = self._loop.time()
         if self.token_full and level == SESSION:

@@ -69,11 +69,11 @@ class Alias:
 
     def caller(self, *, blocks: bool) -> Caller:
         """That of this process: for its threads (blocks), or for its tasks."""
-        found = self._callers.get((fork_guard.count, blocks))
+        found = self._callers.get((fork_guard.count(), blocks))
         if found is None:
             found = caller_of(self.client, blocks=blocks)
             found.cluster.invalidations.note_bound(self.options.near_cache_ms)
-            self._callers[fork_guard.count, blocks] = found
+            self._callers[fork_guard.count(), blocks] = found
         return found
 
 

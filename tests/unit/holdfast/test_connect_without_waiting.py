@@ -211,6 +211,6 @@ def test_closing_in_a_forked_process_leaves_the_parents_client_open(monkeypatch)
     ):
         client.put("k", "1")
         with monkeypatch.context() as child:
-            child.setattr(fork_guard, "count", fork_guard.count + 1)
+            child.setattr(fork_guard, "_process", (0, fork_guard.count()))
             client.close()
         client.put("k", "2")

@@ -77,4 +77,4 @@ _slots: Final[weakref.WeakValueDictionary[tuple[int, str], DialSlots]] = weakref
 
 def slots_of(address: str) -> DialSlots:
     """The slots of an address, shared by the whole process. Those of its parent may be held for ever."""
-    return _slots.setdefault((fork_guard.count, address), DialSlots())
+    return _slots.setdefault((fork_guard.count(), address), DialSlots())

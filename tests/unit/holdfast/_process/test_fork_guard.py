@@ -22,7 +22,7 @@ def test_a_forked_process_cannot_use_its_parents_client(monkeypatch):
             await client.put("k", "1")
             watch = client.watch(prefix="k")
             with monkeypatch.context() as child:
-                child.setattr(fork_guard, "count", fork_guard.count + 1)
+                child.setattr(fork_guard, "_process", (0, fork_guard.count()))
                 messages = [await _refused(client.put("k", "2")), await _refused(client.get("k"))]
                 with pytest.raises(RefusedError):
                     async with client.watch(prefix="k"):
@@ -53,7 +53,7 @@ def test_a_forked_process_does_not_wait_for_its_parents_thread(monkeypatch):
     with served() as cluster, holdfast.connect_blocking(cluster.endpoints) as client:
         client.put("k", "1")
         with monkeypatch.context() as child:
-            child.setattr(fork_guard, "count", fork_guard.count + 1)
+            child.setattr(fork_guard, "_process", (0, fork_guard.count()))
             with pytest.raises(RefusedError, match="wait=False"):
                 client.put("k", "2")
             client.close()
