@@ -6,7 +6,6 @@ import json
 import shutil
 import socket
 import subprocess
-import time
 from contextlib import suppress
 
 import pytest
@@ -14,6 +13,7 @@ import redis
 from holdfast_cli.files.problems import FileError
 from holdfast_cli.files.redis import connections, servers, urls, values
 
+from tests.integration.process_cluster import eventually
 from tests.unit.holdfast_cli.console import Console
 
 pytestmark = [
@@ -25,12 +25,11 @@ MIB = 1 << 20
 
 
 def until(condition) -> None:
-    """Polls; the test's timeout ends it."""
-    while True:
+    def holds():
         with suppress(redis.ConnectionError):
-            if condition():
-                return
-        time.sleep(0.02)
+            return condition()
+
+    eventually(holds, "Redis has reached the state")
 
 
 def free_port() -> int:

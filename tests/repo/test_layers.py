@@ -122,6 +122,7 @@ STOPS_AT = {
     "asgiref": ("holdfast.django._values",),
     "rdb": ("holdfast_cli.files.redis.snapshots",),
     "gevent": ("holdfast._process.green_threads",),
+    "dns": ("holdfast._shared.network.lookups",),
     "h2": ("holdfast._shared.network.python_channel",),
     "paho": (
         "holdfast_worker.mqtt.connection",

@@ -40,6 +40,7 @@ NEVER_CALLED = {("time", "sleep"), ("os", "fork"), ("os", "forkpty")}
 # file -> why it may make a forbidden call.
 MAY_CALL = {
     "cli/holdfast_cli/tools/dev/mosquitto.py": "waits for the port of a child process",
+    "cli/holdfast_cli/files/redis/connections.py": "a synchronous reader pauses before it connects again",
     "raft/holdfast_raft/platform/file_removal.py": "gives blocks back at a bounded rate, in its own thread",
     "bench/quiet.py": "a measurement lasts its time",
     "tests/integration/process_cluster.py": "looks at another process until a deadline",

@@ -34,7 +34,8 @@ ENVIRONMENT = {
     "holdfast/_connect.py": "HOLDFAST_ENDPOINTS and HOLDFAST_DIRECT, if the program does not say",
     "holdfast/patterns/_caches/switch.py": "HOLDFAST_CACHE, which turns caching off without a deployment",
     "holdfast/_shared/network/settings.py": "the credentials of a client, if the program gives none",
-    "holdfast/_process/fork_guard.py": "starts gRPC without its fork handlers, by the only means there is",
+    "holdfast/_shared/network/credentials.py": "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH, as grpcio did",
+    "holdfast_cli/files/redis/urls.py": "the password of Redis, under the names that its own tools read",
 }
 # Environment variables that set an option of the command line.
 VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_ENDPOINTS", "VARIABLES[field]"}  # the last: _network/settings.py

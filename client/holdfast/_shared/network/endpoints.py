@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 from collections.abc import Callable, Iterable
@@ -14,8 +13,6 @@ from holdfast._shared.network.credentials import CredentialFiles, Credentials, C
 from holdfast._shared.network.settings import Tls, from_environment, token_from_environment
 from holdfast._shared.protocol.argument_types import invalid, text, wrong_type
 from holdfast.errors import InvalidTypeError, Reason, TlsError
-
-log = logging.getLogger("holdfast")
 
 # A name, an IPv4 address, or an IPv6 address in brackets.
 _HOST: Final = re.compile(r"[^\s\x00-\x1f\x7f:/@?#\[\],]+|\[[0-9a-fA-F:.]+(?:%[\w.-]+)?\]")
@@ -96,6 +93,4 @@ def _address(written: str, source: str) -> str:
     if not _HOST.fullmatch(RESOLVER.sub("", host)):
         brackets = f"; write [{host}]:{port}" if _BARE_IPV6.fullmatch(host) else ""
         raise invalid(source, f"{written!r} is not HOST:PORT{brackets}")
-    if re.match(r"dns://[^/]", address):
-        log.warning("dns.server_ignored endpoint=%s: the system's name servers are asked instead", address)
     return address

@@ -20,6 +20,7 @@ import time
 from collections.abc import Iterable
 from concurrent.futures import Future
 from typing import Final
+from urllib.parse import urlsplit
 
 from holdfast._process import fork_locks
 
@@ -41,14 +42,32 @@ def without_localhost(hosts: tuple[str, ...]) -> tuple[str, ...]:
     return ("127.0.0.1", "::1") if hosts == ("localhost",) else hosts
 
 
+def _ask(server: str, host: str) -> tuple[str, ...]:
+    """Asks the name server at IP or IP:PORT, in place of the system's. Blocks. Raises socket.gaierror."""
+    import dns.exception
+    import dns.resolver
+
+    resolver = dns.resolver.Resolver(configure=False)
+    try:
+        where = urlsplit(f"//{server}")
+        resolver.port, resolver.nameservers = where.port or 53, [where.hostname or ""]
+        return tuple(resolver.resolve_name(host).addresses())
+    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+        raise socket.gaierror(socket.EAI_NONAME, f"the name server {server} does not know it") from None
+    except (dns.exception.DNSException, ValueError) as problem:
+        raise socket.gaierror(
+            socket.EAI_FAIL, f"the name server {server} cannot be asked: {problem}"
+        ) from None
+
+
 class _Name:
     """What is known of one name. Only the thread of its lookup changes the results."""
 
-    def __init__(self, host: str) -> None:
+    def __init__(self, host: str, server: str) -> None:
         self.addresses: tuple[str, ...] = ()
         self.failure = (socket.EAI_AGAIN, "no answer yet")
         self.trouble = ""  # of the latest lookup
-        self._host = host
+        self._host, self._server = host, server
         self._start()
 
     def refresh(self) -> None:
@@ -69,9 +88,12 @@ class _Name:
     def _look_up(self, lookup: Future[None]) -> None:
         trouble = ""
         try:
-            with fork_locks.new_lock():
-                found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
-            self.addresses = tuple(dict.fromkeys(str(info[4][0]) for info in found))
+            if self._server:
+                self.addresses = _ask(self._server, self._host)
+            else:
+                with fork_locks.new_lock():
+                    found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
+                self.addresses = tuple(dict.fromkeys(str(info[4][0]) for info in found))
         except UnicodeError:
             self.failure = socket.EAI_NONAME, "not a valid name"
         except OSError as problem:
@@ -97,9 +119,12 @@ class Lookups:
     def __init__(self) -> None:
         self._names: dict[str, _Name] = {}
 
-    async def addresses(self, host: str) -> tuple[str, ...]:
-        """The IP addresses of a host. Only a name without earlier ones waits long. Raises socket.gaierror."""
-        name = self._refreshed(host)
+    async def addresses(self, host: str, server: str = "") -> tuple[str, ...]:
+        """The IP addresses of a host. Only a name without earlier ones waits long. Raises socket.gaierror.
+
+        server: as in dns://SERVER/HOST. Empty: the system decides.
+        """
+        name = self._refreshed(host, server)
         if name is None:
             return (host,)
         if not (name.lookup.done() or (name.addresses and name.is_unreliable)):
@@ -126,12 +151,12 @@ class Lookups:
         for host in {address.rpartition(":")[0] for address in addresses} - self._names.keys():
             self._refreshed(host)
 
-    def _refreshed(self, host: str) -> _Name | None:
+    def _refreshed(self, host: str, server: str = "") -> _Name | None:
         """None: the host needs no name server."""
-        if host in self._names:
-            self._names[host].refresh()
+        if (key := f"{server}/{host}" if server else host) in self._names:
+            self._names[key].refresh()
         elif _NAME.fullmatch(host):
             if len(self._names) >= NAMES_MAX:
                 del self._names[next(iter(self._names))]
-            self._names[host] = _Name(host)
-        return self._names.get(host)
+            self._names[key] = _Name(host, server)
+        return self._names.get(key)

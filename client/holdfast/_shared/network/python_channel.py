@@ -207,6 +207,7 @@ class _Connection(asyncio.Protocol):
         self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: CALL_WINDOW_BYTES})
         self.h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
         self._address = RESOLVER.sub("", address, count=1)
+        self._name_server = address.split("/")[2] if address.startswith("dns://") else ""
         self._credentials = None if address.startswith("unix:") else credentials
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -246,7 +247,7 @@ class _Connection(asyncio.Protocol):
         context, name = (tls.client_context, tls.server_name or host.rstrip(".")) if tls else (None, None)
         return [
             partial(self._loop.create_connection, host=ip, port=int(port), ssl=context, server_hostname=name)
-            for ip in without_localhost(await lookups.addresses(host))
+            for ip in without_localhost(await lookups.addresses(host, self._name_server))
         ]
 
     def _keep_alive(self, pinged_at: float = -math.inf) -> None:

@@ -7,6 +7,8 @@ import socket
 import ssl
 from datetime import UTC, datetime
 
+import dns.message
+import dns.rrset
 import grpc
 import h2.config
 import h2.connection
@@ -21,7 +23,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from holdfast._admin.connection import Connection
 from holdfast._shared.network.channels import Channels
-from holdfast._shared.network.endpoints import find_credentials, parse_endpoints
+from holdfast._shared.network.endpoints import find_credentials
 from holdfast._shared.network.python_channel import Patience
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
@@ -262,15 +264,6 @@ def test_without_any_other_roots_those_of_grpcio_are_trusted():
     assert len(find_credentials(True, "cache.invalid:7400")().client_context.get_ca_certs()) > 50
 
 
-def test_a_name_server_in_an_endpoint_is_not_ignored_in_silence(caplog):
-    """grpcio asked it. The system's may give another answer."""
-    parse_endpoints("dns:///cache.invalid:7400")
-    assert caplog.text == ""
-
-    parse_endpoints("dns://127.0.0.1:8600/cache.invalid:7400")
-    assert "127.0.0.1:8600" in caplog.text
-
-
 @pytest.mark.parametrize("length", [0, 126, 127, 128, 254, 255, 256, 4000])
 def test_a_header_of_any_length_arrives(length):
     """Its length takes another byte at 127 and at 255."""
@@ -309,3 +302,30 @@ def test_a_connection_that_was_answered_in_time_survives_a_busy_loop():
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         assert runner.run(calls_to(Busy(streams_max=1), "x" * 9, timeout_s=None)) == [b"x"] * 9
+
+
+def test_the_name_server_of_an_endpoint_is_asked():
+    """Releases that used grpcio asked it. The system's does not know the name."""
+
+    class NameServer(asyncio.DatagramProtocol):
+        def connection_made(self, transport):
+            self.transport = transport
+
+        def datagram_received(self, data, sender):
+            answer = dns.message.make_response(dns.message.from_wire(data))
+            if answer.question[0].rdtype == dns.rdatatype.A:
+                answer.answer.append(dns.rrset.from_text("cache.invalid.", 1, "IN", "A", "127.0.0.1"))
+            self.transport.sendto(answer.to_wire(), sender)
+
+    async def count_connections():
+        accepted = []
+        names, _ = await asyncio.get_running_loop().create_datagram_endpoint(NameServer, ("127.0.0.1", 0))
+        node = await asyncio.start_server(lambda _, writer: accepted.append(writer.close()), "127.0.0.1")
+        ports = names.get_extra_info("sockname")[1], node.sockets[0].getsockname()[1]
+        async with node:
+            with pytest.raises(holdfast.HoldfastError):
+                await holdfast.connect("dns://127.0.0.1:{}/cache.invalid:{}".format(*ports), timeout_s=1.5)
+        names.close()
+        return len(accepted)
+
+    assert asyncio.run(count_connections())
