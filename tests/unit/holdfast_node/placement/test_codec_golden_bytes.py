@@ -169,7 +169,8 @@ GOLDEN = json.loads(Path(__file__).with_name("golden_bytes.json").read_text())
 def comparable(value):
     """By its text, which also tells a list from a tuple, and a number from a member of an enum."""
     is_metadata = isinstance(value, m.ClusterMetadata)
-    return repr(value._replace(map=(value.map.epoch, value.map.shards)) if is_metadata else value)
+    text = repr(value._replace(map=(value.map.epoch, value.map.shards)) if is_metadata else value)
+    return text.replace("mappingproxy({})", "{}")  # a default must not be a dict
 
 
 @pytest.mark.parametrize(
