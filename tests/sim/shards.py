@@ -146,7 +146,7 @@ class ShardCluster(Cluster):
 
     def _watch_replies(self, node: SimNode, group: Group) -> None:
         """Checks which replies a group counts in its term."""
-        receive = group.receive
+        receive, take_row_reply = group.receive, group.take_row_reply
 
         def watched(sender: int, message: RaftMessage) -> None:
             if message.term >= group.term or not isinstance(message.body, REPLIES):
@@ -158,7 +158,16 @@ class ShardCluster(Cluster):
                 why = f"node {node.number} in term {group.term} counts {message} from node {sender}"
                 self.oracle.fail(Violation(OLD_REPLY, why))
 
-        group.receive = watched  # type: ignore[method-assign]
+        def watched_row(sender: int, term: int, *rest: Any) -> bool:
+            is_taken = take_row_reply(sender, term, *rest)
+            if is_taken and term < group.term:
+                why = (
+                    f"node {node.number} in term {group.term} counts a row of term {term} from node {sender}"
+                )
+                self.oracle.fail(Violation(OLD_REPLY, why))
+            return is_taken
+
+        group.receive, group.take_row_reply = watched, watched_row
 
     def open_wal(self, node: SimNode) -> Wal:
         wal = WatchedWal.open(node.disk, self.wal_options)

@@ -25,7 +25,8 @@ class Content(QueuedKeyspace, MirroredKeyspace):
 
     def begin_entry(self, stamp_ms: int) -> None:
         """Adopts an entry's stamp (the clock never moves back) and resets what eviction may do."""
-        self.stamp_ms = max(self.stamp_ms, stamp_ms)
+        if stamp_ms > self.stamp_ms:  # noqa: PLR1730 - no call for each entry
+            self.stamp_ms = stamp_ms
         self.evicts_left = EVICT_KEYS_MAX
         self.visits_left = EVICT_VISITS_MAX
         if self.policy.mirror.role:

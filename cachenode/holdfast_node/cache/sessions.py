@@ -233,7 +233,8 @@ class Sessions:
             session.until = until
         if answered_below > session.mark:
             self._drop_below(session, answered_below)
-        self._drop_late(session, stamp_ms)
+        if session.applied:
+            self._drop_late(session, stamp_ms)
         return session
 
     def open_idempotent(self, session_id: bytes, until: int, stamp_ms: int) -> Session:
@@ -366,7 +367,17 @@ class Sessions:
 
     def _drop_below(self, session: Session, mark: int) -> None:
         applied = session.applied
-        if mark - session.mark <= len(applied):
+        count = len(applied)
+        if count == 1 and not (
+            session.values or session.shared or self.step_count
+        ):  # one caller, or many shards
+            (sequence,) = applied
+            if sequence < mark:
+                del applied[sequence]
+                self.byte_count -= REPEAT_RECORD_BYTES
+                self.record_count -= 1
+            gone = []
+        elif mark - session.mark <= count:
             gone = list(filter(applied.__contains__, range(session.mark, mark)))
         else:
             gone = [sequence for sequence in applied if sequence < mark]

@@ -60,6 +60,7 @@ from holdfast_node.cache.sessions import IDEMPOTENT, Session, Sessions, with_ttl
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 
 _BUSY_RETRY_MS = 1000
+_IDEMPOTENT_BYTES = len(IDEMPOTENT)
 _IMAGE_HEAD_BYTES = 4096
 _STEP_DISK_BYTES = 32
 # About the time that a merge takes to decide.
@@ -255,7 +256,7 @@ class State:
 
     def over_budget(self, more_bytes: int = 0, more_keys: int = 0) -> bool:
         """Whether keys must be evicted, now or if so much were added."""
-        if self.sealed is not None:
+        if self._seal_state.sealed is not None:
             return False
         return self._space.over_budget(more_bytes, more_keys) and self._space.policy.eviction.evicts
 
@@ -272,7 +273,8 @@ class State:
 
     def next_deadline(self) -> int | None:
         """The earliest deadline, at which an expire entry is needed."""
-        deadline_ms = self._space.deadlines.earliest() if self.sealed is None else None
+        deadlines = self._space.buckets.deadlines
+        deadline_ms = deadlines.earliest() if deadlines.count and self._seal_state.sealed is None else None
         mirror = self._space.policy.mirror
         return None if mirror.role and mirror.is_copy else deadline_ms  # the role saves most shards the call
 
@@ -355,7 +357,7 @@ class State:
             self._sessions.skip_if_jump(opened.stamp_ms - space.stamp_ms)
         space.begin_entry(opened.stamp_ms)
         self._sessions.forget_late(space.stamp_ms)
-        first_change = len(space.history.events)
+        first_change = 0 if self.on_changes is None else len(space.history.events)
         if opened.kind == commands.BATCH:
             victims = opened.victims
             if victims is not None:
@@ -436,12 +438,12 @@ class State:
             unsigned = self._apply_run(run._replace(author=""), ops)
             self._space.history.sign(first, (run.author, stamp_ms))
             return unsigned
-        if run.session.startswith(IDEMPOTENT) and self._space.level >= IDEMPOTENCY_LEVEL:
+        if run.session[:_IDEMPOTENT_BYTES] == IDEMPOTENT and self._space.level >= IDEMPOTENCY_LEVEL:
             until = stamp_ms + limits.IDEMPOTENCY_RECORD_MS
             session = self._sessions.open_idempotent(run.session, until, stamp_ms)
             each = plain_puts.as_operations(ops) if isinstance(ops, Columns) else ops
             return [self._apply_idempotent(*pair, session) for pair in zip(each, run.operations, strict=True)]
-        if isinstance(ops, Columns):
+        if type(ops) is Columns:
             until = min(max(ops.not_afters), stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX)
             session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
             results = plain_puts.apply(self._space, self._sessions, session, ops, self._apply_once)
@@ -449,10 +451,13 @@ class State:
         if run.session:
             # An operation with a later not_after is refused, so it must not prolong the session.
             latest = stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX
-            until = max([op.not_after for op in ops if isinstance(op, Op)] or [0])
-            session = self._sessions.open(run.session, run.answered_below, min(until, latest), stamp_ms)
-            if len(ops) == 1 and isinstance(ops[0], Op) and ops[0].many is not None:
-                return [self._apply_once(ops[0], session)]
+            until = 0
+            for op in ops:
+                if type(op) is Op and op.not_after > until:
+                    until = op.not_after if op.not_after < latest else latest  # noqa: FURB136 - no call
+            session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
+            if ops and type(first := ops[0]) is Op and first.many is not None and len(ops) == 1:
+                return [self._apply_once(first, session)]
             return overwrites(self._space, self._sessions, session, ops, self._apply_once)
         return [self._apply_operation(op) for op in ops]
 

@@ -213,6 +213,7 @@ class QueueWaits:
             waiters = self._waiters.get(shard) or self._waiters.setdefault(shard, _Waiters(shard))
             looks = waiters.looks_after_confirm if after_confirm else waiters.looks
             looks[look], shard.after_entry = None, waiters.after_entry
+            shard.expect_readers()
             hung.append((shard, waiters, looks, look))
             if after_confirm:  # a Take that gathers changes must go on now
                 waiters.after_entry()

@@ -24,6 +24,7 @@ from holdfast.errors import Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.consensus.group import Group
+from holdfast_raft.consensus.reads.leases import PROMISE_S
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import RECOVERED
@@ -266,6 +267,7 @@ class Survivor:
         # The survey must not name entries or replicas that a crash could take away.
         groups = (*self._driver.groups.values(), *(closed.group for closed in self._closed.values()))
         await self._durable(max((group.journal.appended_lsn for group in groups), default=0))
+        await asyncio.sleep(PROMISE_S)  # a lost leader that still runs may have a lease from a closed replica
 
     def _store(self, attempt: pb.RecoveryAttempt) -> None:
         if self._directory.saved_access() is None and self._gate.is_known.is_set():

@@ -6,7 +6,8 @@ Every read goes through these steps. Only step 2 depends on the level.
    just restarted and may lack acknowledged writes (SESSION and ANY).
 2. It waits until the applied state is fresh enough:
    - LINEARIZABLE: until a majority has confirmed the leader (the reads of a turn share one barrier round),
-     and then until the index of that barrier is applied. If the time of one of its keys is over, also until
+     and then until the index of that barrier is applied. A leader with a lease needs neither.
+     If the time of one of its keys is over, also until
      an entry is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way.
    - SESSION: until the index that the token names is applied. The wait is short, to leave time for another
      replica.
@@ -98,8 +99,8 @@ class Read:
     """The reads of one frame at one level. Once it is ready, its owner takes the values."""
 
     __slots__ = (
-        "_owner", "after", "age_checked_at", "age_ms", "bound_ms", "deadline", "done", "level", "ops",
-        "ready", "settled", "taken", "token",
+        "_owner", "after", "age_checked_at", "age_ms", "bound_ms", "by_lease", "deadline", "done", "level",
+        "ops", "ready", "settled", "taken", "token",
     )  # fmt: skip
 
     def __init__(
@@ -120,7 +121,7 @@ class Read:
         self.age_ms: int | None = None
         self.age_checked_at = 0.0
         self.taken = 0  # how many operations have their results
-        self.settled = False
+        self.settled = self.by_lease = False
 
     def take(self, bytes_max: int, *, within: bool = False) -> ReadAnswer | HoldfastError:
         """Returns the results of the next operations, or why the rest is refused.
@@ -154,7 +155,7 @@ class Reads:
         self._closed: HoldfastError | None = None
         self.hits = 0
         self.misses = 0
-        self.rounds = 0
+        self.rounds = self.lease_reads = 0
 
     def read(
         self,
@@ -188,7 +189,12 @@ class Reads:
                 level = read.level = Level.LINEARIZABLE
             else:
                 read.bound_ms, read.age_ms, read.age_checked_at = bound_ms, age_ms, self._clock.monotonic()
-        if level is Level.LINEARIZABLE:
+        if level is Level.LINEARIZABLE and group.has_lease():
+            read.by_lease = True
+            self.lease_reads += 1
+            self._circuit.close()
+            self._ready_all([read], deadline)
+        elif level is Level.LINEARIZABLE:
             if not group.is_leader and group.leader != self._shard.node and not group.has_quorum():
                 done(self._circuit.refusal())
                 return

@@ -19,6 +19,7 @@ holdfast_raft and holdfast_node.cache, which do not import each other.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -70,6 +71,8 @@ RETRY_AFTER_MS = 20
 MERGE_RETRY_MS = 8
 """The other source of a merge is sealed about 20 ms later. A client that retries late sees a longer pause."""
 SAMPLES = 512
+READERS_S = 10.0
+"""So long after a read without a barrier, a follower still learns each commit at once."""
 PROOF_S = 2.0
 """Longer than an election. Without a proof by then, a snapshot begins, and a point is sent elsewhere."""
 SEAL_COMMANDS = frozenset((SEAL, ABORT, UNSEAL))
@@ -193,6 +196,7 @@ class Shard:
         self._reads = Reads(self, circuit, self._leader_tasks.eviction.note_reads)
         self.want_strict_ttl(self._strict_ttl)
         self._is_bound = True
+        group.want_commits(math.inf if self.state.keep_events else 0)
         if self.state.stamp_ms:  # from a snapshot, or from the shards it continues
             self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.elapsed())
         self._adopt_seal()
@@ -271,6 +275,15 @@ class Shard:
         """The namespace's strict_ttl has changed; see `__init__`."""
         self._reads.strict_ttl = strict_ttl
 
+    def want_leases(self, *, is_wanted: bool) -> None:
+        """Sets whether its leader may serve linearizable reads by a lease."""
+        self.group.want_lease(is_wanted=is_wanted)
+
+    def expect_readers(self) -> None:
+        """Somebody uses the state without a barrier, so it should follow the leader's closely."""
+        if not self.state.keep_events:  # else it does so anyway
+            self.group.want_commits(READERS_S)
+
     def token_entry(self, index: int) -> TokenEntry:
         """What a session has seen after an answer from `index`."""
         return TokenEntry(*self._span, self.entry.group, index)
@@ -348,6 +361,8 @@ class Shard:
         ready: called instead of `done` when the values can be taken, see `Read.take`.
         """
         self._count(ops, self.hot_reads)
+        if level is not Level.LINEARIZABLE:
+            self.expect_readers()
         self._reads.read(level, bound_ms, or_linearizable, ops, token, deadline, done, after, ready)
 
     def count_writes(self, ops: list[Op], outcomes: Outcomes, size_bytes: int) -> None:
@@ -542,6 +557,7 @@ class Shard:
     def keep_events(self, keep: bool) -> None:
         """See watcher.Source.keep_events. While there are watchers, a timer sends them progress marks."""
         self.state.keep_events = keep
+        self.group.want_commits(math.inf if keep else READERS_S)
         if keep and not self._marks_armed:
             self._arm_marks()
 

@@ -78,6 +78,9 @@ RETRY_AFTER_MS_MAX = 1000
 # in the queue can still be refused without effect, proposed ones cannot. In the benchmark a commit took 2 to
 # 20 ms.
 PIPELINE_S = 0.2
+# An entry costs as much as dozens of writes. So few and small writes wait for the outstanding entry, unless
+# entries take longer than NEAR_S.
+WAITING_MAX, WAITING_BYTES_MAX, NEAR_S = 16, 8192, 0.01
 # A frame may wait in the queue for this share of its remaining time. The rest is for replication and the
 # answer.
 WAIT_SHARE = 0.5
@@ -197,6 +200,7 @@ class Writes:
         self._proposed_at: dict[int, float] = {}  # outstanding entries by number, oldest first
         self._latest_times: EntryTimes | None = None
         self._held_by: EntryTimes | None = None  # the latest entry, while the queue waits for slow ones
+        self._is_near = False  # the latest entry took less than NEAR_S
         self.queue_bytes = 0
         self.queue_operations = 0
         self.entries = 0  # proposed since this process started
@@ -274,9 +278,11 @@ class Writes:
                 self.refuse_queue()
         elif may_stamp:
             while self._queue and group.can_propose():
-                if self._is_slow():
+                if self._proposed_at and self._is_slow():
                     self._held_by = self._latest_times
                     return
+                if self._proposed_at and self._is_worth_waiting():
+                    break
                 entry = self._pack()
                 if not entry.parts:
                     break
@@ -284,8 +290,12 @@ class Writes:
         self._held_by = None
 
     def _is_slow(self) -> bool:
-        oldest = next(iter(self._proposed_at.values()), None)
-        return oldest is not None and self._clock.monotonic() - oldest > PIPELINE_S
+        """Call it while an entry is outstanding."""
+        return self._clock.monotonic() - next(iter(self._proposed_at.values())) > PIPELINE_S
+
+    def _is_worth_waiting(self) -> bool:
+        """Whether the queue should become one entry when the outstanding one is applied."""
+        return self._is_near and self.queue_operations < WAITING_MAX and self.queue_bytes < WAITING_BYTES_MAX
 
     def _pack(self) -> _Entry:
         """Takes from the queue what fits one entry: whole frames, or a part of one that is larger."""
@@ -437,7 +447,7 @@ class Writes:
 
     def _proposed(self, number: int, parts: list[_Part], outcome: Applied | RaftError) -> None:
         """Hands the outcome of an entry to each frame that has a part in it."""
-        del self._proposed_at[number]
+        self._is_near = self._clock.monotonic() - self._proposed_at.pop(number) < NEAR_S
         if self._queue:  # it may have waited for this entry, see `_is_slow`
             self._shard.request_turn()
         if isinstance(outcome, RaftError):

@@ -60,11 +60,12 @@ class Applier:
             if proposal is not None:
                 answer(proposal.done, Applied(index, term, result))
             applied_bytes += len(command)
-            if group.stopped or now() >= until:
+            if group.stopped or (index < engine.commit_index and now() >= until):
                 break
         if group.stopped:
             return 0
-        self.waits.reached(engine.applied_index)
+        if self.waits.heap:
+            self.waits.reached(engine.applied_index)
         if engine.commit_index > engine.applied_index:
             self._node.mark_log(group)
         return applied_bytes

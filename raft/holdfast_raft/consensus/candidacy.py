@@ -45,6 +45,11 @@ class Candidacy:
         """Waits for a leader, for the first time in this process."""
         self.election.start(self._clock.monotonic(), patience=self._first_patience())
 
+    def keep_earlier_promise(self) -> None:
+        """After a restart: the process before may have made one."""
+        if self._group.others() and self._engine.term > self._group.created.base_term:
+            self._node.leases.promise((self._group.id,))
+
     def leads_without_delay(self) -> bool:
         """Whether this replica should ask for votes as soon as it can reach other members."""
         return self._first_patience() == 0.0
@@ -102,6 +107,10 @@ class Candidacy:
 
     def ask_for_support(self, now: float) -> None:
         """Sends pre-votes."""
+        if self._has_promised(now):
+            self.election.wait_until(self._node.leases.promised_until(self._group.id))
+            self._node.call_at(self.election.due_at, self._group.tick_now)
+            return
         self._has_asked = True
         next_term = self._engine.term + 1
         if self.election.ask(now, next_term):
@@ -115,7 +124,8 @@ class Candidacy:
     def take_pre_vote_reply(self, sender: int, term: int, reply: PreVoteReply) -> None:
         """The support of a majority starts the campaign; a refusal may bring a later term."""
         if reply.granted:
-            if not self._engine.is_leader and self.election.supported(sender, reply.next_term):
+            may_campaign = not (self._engine.is_leader or self._has_promised(self._clock.monotonic()))
+            if may_campaign and self.election.supported(sender, reply.next_term):
                 self.campaign(transfer=False)
         elif term > self._engine.term:
             self._engine.step_down(term)
@@ -135,7 +145,7 @@ class Candidacy:
         """Answers whether this replica would vote for the sender. Changes nothing."""
         now = self._clock.monotonic()
         journal = self._engine.journal
-        granted = not self._hears_followers(now) and self.election.supports(
+        granted = not (self._hears_followers(now) or self._has_promised(now)) and self.election.supports(
             now,
             next_term=request.next_term,
             current_term=self._engine.term,
@@ -147,12 +157,16 @@ class Candidacy:
     def take_vote_request(self, sender: int, term: int, vote: Vote) -> None:
         """A candidate of a term that is not older than ours."""
         now = self._clock.monotonic()
-        sticky = self.election.hears_leader(now) or self._hears_followers(now)
+        sticky = self.election.hears_leader(now) or self._hears_followers(now) or self._has_promised(now)
         if sticky and not vote.transfer:
             return  # D17, D21: a candidate does not depose a leader that is heard
         if self._engine.take_vote_request(sender, term, vote):
             self.election.campaigned(now)
             self._group.send(sender, VoteReply(granted=True), self._engine.journal.hard_state_lsn)
+
+    def _has_promised(self, now: float) -> bool:
+        """Whether a leader may rely on this replica for its lease. A closed connection does not end that."""
+        return now < self._node.leases.promised_until(self._group.id)
 
     def _hears_followers(self, now: float) -> bool:
         """Whether this replica leads and a majority replies to it."""

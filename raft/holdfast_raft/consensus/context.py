@@ -15,6 +15,7 @@ from holdfast_raft.consensus.engine import Engine
 from holdfast_raft.consensus.leadership import Leadership
 from holdfast_raft.consensus.log import Journal, LogLimits
 from holdfast_raft.consensus.proposals import AppliedDone
+from holdfast_raft.consensus.reads.leases import Leases
 from holdfast_raft.errors import RaftError
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import RunJob
@@ -31,11 +32,29 @@ class Post(Protocol):
     def __call__(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool: ...
 
 
-class Notices(Protocol):
-    """Collects the commit indexes that followers lack; see node/commit_notices.py."""
+class Rows(Protocol):
+    """Collects the entries of a turn for each peer; see node/entry_rows.py."""
 
-    def announce_later(self, group: int, announce: Callable[[], None]) -> None: ...
+    def add(self, peer: int, head: tuple[int, ...], commands: list[bytes], size_bytes: int) -> None: ...
+    def send(self) -> None: ...
+
+
+class Delayed(Protocol):
+    """At most one later call for each group."""
+
+    def add(self, group: int, send: Callable[[], None], now: float) -> None: ...
     def cancel(self, group: int) -> None: ...
+
+
+class Notices(Protocol):
+    """Collects what followers lack, and no commit waits for; see node/commit_notices.py."""
+
+    @property
+    def notices(self) -> Delayed: ...
+    @property
+    def hedges(self) -> Delayed: ...
+    @property
+    def patients(self) -> Delayed: ...
     def tell(self, peer: int, group: int, term: int, commit_index: int) -> None: ...
 
 
@@ -79,6 +98,7 @@ class GroupView(Protocol):
         is_leader: it leads and has applied every entry of earlier terms.
         stopped: why the replica has stopped; empty while it runs.
         asleep: what stands for its heartbeats while it sleeps; None: it is awake.
+        eager_until: from then on it is a patient follower (node/commit_notices.py).
     """
 
     id: int
@@ -92,6 +112,7 @@ class GroupView(Protocol):
     is_vital: bool
     stopped: str
     asleep: Sleep | None
+    eager_until: float
 
     @property
     def term(self) -> int: ...
@@ -119,6 +140,7 @@ class GroupView(Protocol):
         ...
 
     def wake(self) -> None: ...
+    def tick_now(self) -> None: ...
     def turn(self) -> None: ...
     def advance(self) -> None: ...
     def synced(self, durable_lsn: int) -> None: ...
@@ -142,6 +164,7 @@ class GroupContext(Protocol):
     timing: Timing
     rng: random.Random
     committed: CommittedIndexes
+    leases: Leases
     post: Post
     store: SnapshotStore
     files: RunJob
@@ -152,6 +175,8 @@ class GroupContext(Protocol):
 
     @property
     def commits(self) -> Notices: ...
+    @property
+    def rows(self) -> Rows: ...
     @property
     def disk(self) -> DiskState: ...
     @property

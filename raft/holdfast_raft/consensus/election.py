@@ -47,16 +47,22 @@ class Election:
         self._supporters: set[int] = set()
         self.due_at = float("inf")
         self.timeouts = 0  # since a leader was heard
+        self._patience = timing.timeout_max  # the latest random timeout
 
     def start(self, now: float, *, patience: float | None = None) -> None:
         """Starts the timer with `patience` seconds, or with a random timeout."""
-        self.due_at = now + (self._timeout() if patience is None else patience)
+        timeout = self._timeout()
+        self.due_at = now + (timeout if patience is None else patience)
+
+    def wait_until(self, when: float) -> None:
+        """A promise runs until then. The other followers have made theirs at about the same time."""
+        self.due_at = when + (0.25 + self._rng.random()) * self._timing.lost_leader_jitter
 
     def heard_leader(self, now: float) -> None:
         """A message of the current leader arrived."""
         self._heard_at = now
         self._asking_term = self.timeouts = 0
-        self.due_at = now + self._timeout()
+        self.due_at = now + self._patience
 
     def lost_leader(self, now: float) -> None:
         """The leader's process closed its connection: it has ended and is not just slow."""
@@ -112,4 +118,5 @@ class Election:
 
     def _timeout(self) -> float:
         low, high = self._timing.timeout_min, self._timing.timeout_max
-        return low + (high - low) * self._rng.random()
+        self._patience = low + (high - low) * self._rng.random()
+        return self._patience

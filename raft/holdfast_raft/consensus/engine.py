@@ -283,23 +283,24 @@ class Engine:
         self.advance_commit(append.commit_index)
         return AppendReply(matched=True, index=matched)
 
-    def take_next(self, leader: int, term: int, append: Append) -> bool:
-        """The short path of `take_append`, for entries of the known leader that follow the last one here.
+    def take_next(
+        self, leader: int, term: int, index: int, prev_term: int, leader_commit: int, commands: list[bytes]
+    ) -> bool:
+        """As `take_append`, for entries of the known leader's term that follow the last one here.
 
         Returns False, without any effect, for another append. Otherwise the reply confirms the last entry.
         """
         journal = self.journal
-        index, prev_term, leader_commit, entries = append
         if index != journal.last_index or prev_term != journal.last_term:
             return False
         if term != self.term or leader != self.leader:
             return False
-        for entry_term, command in entries:
+        for command in commands:
             index += 1
-            journal.add(command, index, entry_term)
+            journal.add(command, index, term)
         self.verified_index = index
         if leader_commit > self.commit_index:
-            self.advance_commit(leader_commit)
+            self.commit_index = leader_commit if leader_commit < index else index  # noqa: FURB136 - no call
         return True
 
     def _extend(self, leader: int, term: int, leader_commit: int, result: Extend) -> None:
@@ -348,7 +349,8 @@ class Engine:
         missing = self.commit_index - self.applied_index
         if missing <= 0:
             return []
-        return self.journal.from_index(self.applied_index + 1, bytes_max, min(count_max, missing))
+        count = missing if missing < count_max else count_max  # noqa: FURB136 - no call
+        return self.journal.from_index(self.applied_index + 1, bytes_max, count)
 
     def applied(self, index: int) -> None:
         """The state machine has applied the entry at `index` (D16: recorded before any callback runs)."""

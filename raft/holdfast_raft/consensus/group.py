@@ -55,7 +55,7 @@ from holdfast_raft.errors import (
 from holdfast_raft.snapshots.files import SnapshotInfo
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.status import GroupStatus, Role
-from holdfast_raft.transport.messages import GroupPayload, Heartbeat, MessageBody, RaftMessage
+from holdfast_raft.transport.messages import GroupPayload, Heartbeat, IndexRequest, MessageBody, RaftMessage
 from holdfast_raft.wal.wal import Created
 
 logger = logging.getLogger(__name__)
@@ -83,8 +83,9 @@ class Group:
         refusal_of_growth: see `DiskRoom.refusal`. `propose` cannot tell such entries from others.
         stopped: why the replica has stopped; empty while it runs.
         asleep: what stands for its heartbeats while it sleeps (node/sleep.py); None: it is awake.
+        eager_until: see `want_commits`.
         leader_changes: leaders seen since this process started.
-        receive, take_heartbeat, take_commit, take_term: see `MessageHandler`.
+        receive, take_row, take_row_reply, take_heartbeat, take_commit, take_term: see `MessageHandler`.
         barrier, transfer: see `Barriers.barrier` and `LeaderTransfer.start`.
         has_quorum, staleness_ms, age_ms, is_recovering, note_age: see `Freshness`.
     """
@@ -109,6 +110,7 @@ class Group:
         self.is_leader = self.is_vital = False
         self.stopped = ""
         self.asleep: Sleep | None = None
+        self.eager_until = float("inf")
         self.leader_changes = 0
         self._node = node
         self._others = tuple(member for member in created.members if member != node.me)
@@ -141,6 +143,7 @@ class Group:
         self._is_machine_running = False
         # Bound methods: called for every message or read, they cost no second call.
         self.receive = handler.receive
+        self.take_row, self.take_row_reply = handler.take_row, handler.take_row_reply
         self.take_heartbeat = handler.take_heartbeat
         self.take_commit = handler.take_commit
         self.take_term = handler.take_term
@@ -176,6 +179,30 @@ class Group:
     def others(self) -> tuple[int, ...]:
         """The nodes of the other members."""
         return self._others
+
+    def want_lease(self, *, is_wanted: bool) -> None:
+        """Sets whether `has_lease` may be true. Reads then depend on clocks (reads/leases.py)."""
+        (self._node.leases.wanted.add if is_wanted else self._node.leases.wanted.discard)(self.id)
+
+    def has_lease(self) -> bool:
+        """Whether a linearizable read that has arrived may take the state now, without a barrier."""
+        leadership, engine, leases = self.leadership, self.engine, self._node.leases
+        if leadership is None or self.id not in leases.wanted or not leadership.may_lease:
+            return False
+        # A follower may have applied a commit before this replica, and acted on it.
+        is_current = self.is_leader and engine.is_leader and engine.applied_index == engine.commit_index
+        return is_current and leases.holds(self.id, self._others, self._led_since)
+
+    def want_commits(self, for_s: float) -> None:
+        """For so long, somebody waits for the state of this replica, also as a follower. At first: for ever.
+
+        Afterwards it may learn of commits as late as with the next heartbeat. Barriers do not need this.
+        """
+        now = self._node.clock.monotonic()
+        was_patient, self.eager_until = now >= self.eager_until, now + for_s
+        if was_patient and for_s and self.leadership is None and self.engine.leader is not None:
+            self.send(self.engine.leader, IndexRequest(0))
+            self._node.mark_log(self)
 
     def can_propose(self) -> bool:
         """Whether a proposal would be accepted now. If the window is full, a turn follows once it is not."""
@@ -253,6 +280,8 @@ class Group:
         else:
             self.wake()
             self._applier.waits.add(index, deadline, done)
+            if self.engine.commit_index > self.engine.applied_index:  # a patient follower puts that off
+                self._node.mark_log(self)
 
     def send_payload(self, node: int, data: bytes) -> bool:
         """Sends bytes to the group's state machine on another node. They may be lost."""
@@ -352,7 +381,7 @@ class Group:
         elif self._candidacy.leads_without_delay():  # votes requested before the connection were lost
             now = self._node.clock.monotonic()
             self._election.start(now, patience=0.0)
-            self._node.call_at(now, self._tick_now)
+            self._node.call_at(now, self.tick_now)
         self._node.mark(self)
 
     def peer_disconnected(self, peer: int, *, closed_by_peer: bool) -> None:
@@ -364,7 +393,7 @@ class Group:
                 self.engine.step_down(self.term)
                 self.update_role()
                 self._election.lost_leader(self._node.clock.monotonic())
-                self._node.call_at(self._election.due_at, self._tick_now)
+                self._node.call_at(self._election.due_at, self.tick_now)
 
     def loop_was_late(self, now: float) -> None:
         """The node's loop stalled: received messages may be unread, so no peer counts as silent yet."""
@@ -373,7 +402,7 @@ class Group:
         if self.leadership is not None:
             self.leadership.grace(now)
 
-    def _tick_now(self) -> None:
+    def tick_now(self) -> None:
         self.wake()
         self.tick(self._node.clock.monotonic())
 
@@ -383,6 +412,8 @@ class Group:
             return
         if self._owes_apply or self._is_machine_waiting:  # the disk is slow, or there may be room by now
             self._node.mark(self)
+        elif self.engine.commit_index > self.engine.applied_index:  # it is a patient follower
+            self._node.mark_log(self)
         if self._freshness.recall.is_ageless:
             self.note_age()  # the first proof immediately: the process may end before the next second
         for waits in self._with_deadlines:
@@ -436,15 +467,18 @@ class Group:
             self._lead(leadership)
         has_entries = engine.commit_index > engine.applied_index
         # The leader waits for a follower's sync, not for its state. So a follower applies one turn later.
-        self._owes_apply = has_entries and is_unsynced and leadership is None and not self._owes_apply
+        may_wait = leadership is None and is_unsynced and not self._owes_apply
+        self._owes_apply = has_entries and may_wait and not self._applier.waits.heap
         if has_entries and not self._owes_apply:
             self._apply()
-        self._freshness.recall.applied(journal, engine.applied_index)
+        if (recall := self._freshness.recall).noted < engine.applied_index:
+            recall.applied(journal, engine.applied_index)
         self.snapshots.step(self._replication.is_receiving)
 
     def _lead(self, leadership: Leadership) -> None:
         before = self.engine.commit_index
-        has_committed = self.engine.commit(leadership.committed_index(self.journal.durable_index))
+        index = leadership.committed_index(self.journal.durable_index)
+        has_committed = index > before and self.engine.commit(index)
         if has_committed:
             self._proposals.note_committed(before, self.engine.commit_index, self._node.clock.monotonic())
             leadership.committed(self.engine.commit_index)
@@ -497,6 +531,7 @@ class Group:
         known: index up to which the log is known to be committed from another source.
         """
         alone = len(self.members) == 1
+        self._candidacy.keep_earlier_promise()
         self.engine.know_committed(self._freshness.recall.committed(self.journal, known, alone=alone))
 
     def catch_up(self) -> None:
@@ -524,6 +559,7 @@ class Group:
             return
         self.wake()
         self.stopped = why
+        self._node.leases.forget(self.id)
         self.machine.close()  # first: the callbacks below must not read the state any more
         self._replication.close()
         self.snapshots.cancel()

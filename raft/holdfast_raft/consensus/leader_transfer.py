@@ -48,6 +48,7 @@ class LeaderTransfer:
             self._target, self._deadline, self._done, self._asked = target, deadline, done, False
             self.under_way = True
             group.wake()
+            group.leadership.followers[target].hurry(self._node.clock.monotonic())
             self._node.mark(group)
 
     def advance(self) -> None:
@@ -56,6 +57,7 @@ class LeaderTransfer:
         if not self.under_way or self._asked or group.leadership is None:
             return
         if group.leadership.followers[self._target].match == group.journal.last_index:
+            group.leadership.may_lease = False
             self._asked = group.send(self._target, TimeoutNow())
 
     def end(self, outcome: int | RaftError) -> None:

@@ -15,17 +15,28 @@ _MATCH = attrgetter("match")
 
 
 class Leadership:
-    """See the module docstring. `followers` maps node to Progress."""
+    """See the module docstring. `followers` maps node to Progress.
+
+    may_lease: false once it has asked a follower to take over, which may happen at any later time.
+    """
 
     def __init__(self, term: int, others: Iterable[int], next_index: int, now: float) -> None:
         self.term = term
         self.followers = {node: Progress(next_index, now) for node in others}
         self._round_confirmed_at = float("-inf")
         self._majority_of_others = (len(self.followers) + 1) // 2
+        self._each = tuple(self.followers.values())
         self._rank(0)
+        self.may_lease = True
 
     def committed_index(self, own_durable_index: int) -> int:
         """The highest index that is durable on a majority. The leader counts with its own durable index."""
+        if self._majority_of_others == 1:  # the usual case, without a call
+            one, other = self._each[0].match, self._each[-1].match
+            low, high = (one, other) if one < other else (other, one)
+            if own_durable_index < high:
+                return low if own_durable_index < low and len(self._each) > 1 else own_durable_index
+            return high
         return committed_index([own_durable_index, *map(_MATCH, self.followers.values())])
 
     def all_have(self, index: int, is_connected: Callable[[int], bool]) -> bool:
@@ -37,7 +48,7 @@ class Leadership:
 
     def committed(self, index: int) -> None:
         """The commit index has risen. Followers that were needed for it are no spares."""
-        for progress in self.followers.values():
+        for progress in self._each:
             if progress.match < index and not progress.is_spare:
                 self._rank(index)
                 return

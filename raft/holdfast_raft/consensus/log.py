@@ -126,7 +126,7 @@ class Journal:
         offset = index - self.base_index
         assert offset > 0, f"entry {index} is not held: the base is {self.base_index}"
         taken = self._entries[offset : offset + count_max]
-        if len(taken) > 1:
+        if index < self.last_index and count_max > 1:
             size = 0
             for count, entry in enumerate(taken):
                 size += len(entry[0])

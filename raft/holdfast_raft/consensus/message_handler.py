@@ -5,15 +5,13 @@ receives the current term and steps down. A message of a later term ends the cur
 payloads and index requests do not depend on the term.
 
 `Group` handles what follows from a message: it is marked for a turn, and adapts to a new role, term or
-leader. The messages of the steady state change none of these, so they have short paths, which request only
-the work that they cause. tests/property/test_short_paths.py checks that both ways give the same.
+leader. The steady state changes none of these. Its entries and their replies arrive as rows
+(node/entry_rows.py), which request only the work that they cause.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import Any
 
 from holdfast_raft.consensus.candidacy import Candidacy
 from holdfast_raft.consensus.context import GroupContext, GroupView
@@ -47,6 +45,8 @@ from holdfast_raft.transport.messages import (
 
 logger = logging.getLogger(__name__)
 
+APPLY_TOGETHER = 8
+"""A patient follower that gets entries one by one applies so many at once, or all at the next tick."""
 _REPLICATE = Phase.REPLICATE
 
 
@@ -73,13 +73,6 @@ class MessageHandler:
         self._barriers = barriers
         self._contact = contact
         self._transfer = transfer
-        self._now = node.clock.monotonic
-        self._short_paths: dict[type, Callable[[int, int, Any], bool]] = {
-            Append: self._take_next_entries,
-            AppendReply: self._take_confirmation,
-            IndexRequest: self._take_index_request,
-            IndexReply: self._take_index_reply,
-        }
 
     def receive(self, sender: int, message: RaftMessage) -> None:
         """Takes a message that names this group."""
@@ -89,9 +82,15 @@ class MessageHandler:
         if group.asleep is not None:
             group.wake()
         _, term, body = message
-        short_path = self._short_paths.get(type(body))
-        if short_path is not None and short_path(sender, term, body):
-            return
+        if type(body) is IndexRequest:
+            self._barriers.take_request(sender, term, body)
+        elif type(body) is IndexReply:
+            self._barriers.take_reply(body)
+        else:
+            self._take(sender, term, body)
+
+    def _take(self, sender: int, term: int, body: MessageBody) -> None:
+        group = self._group
         self._node.mark(group)
         if isinstance(body, PreVote):
             self._candidacy.take_pre_vote(sender, body)
@@ -108,44 +107,40 @@ class MessageHandler:
             self._take_current(sender, term, body)
         group.update_role()
 
-    # ---- short paths: each returns False, without any effect, for a message that is not its case -----
+    # ---- rows: each returns False, without any effect, for one that is not its case ------------------
 
-    def _take_next_entries(self, sender: int, term: int, append: Append) -> bool:
-        group, engine, node = self._group, self._engine, self._node
-        if node.wal_is_short() or node.disk.refusal or not engine.take_next(sender, term, append):
+    def take_row(
+        self, sender: int, term: int, index: int, prev_term: int, commit_index: int, commands: list[bytes],
+        now: float,
+    ) -> bool:  # fmt: skip
+        """Appends entries that continue the log. The caller confirms them once they are durable."""
+        group, engine = self._group, self._engine
+        if group.asleep is not None:
+            group.wake()
+        if group.stopped or not engine.take_next(sender, term, index, prev_term, commit_index, commands):
             return False
-        self._election.heard_leader(self._now())
-        journal = group.journal
-        confirmation = RaftMessage(group.id, term, AppendReply(True, journal.last_index))
-        node.post(sender, confirmation, journal.appended_lsn)
-        node.await_sync(group)
-        if engine.commit_index > engine.applied_index:
-            node.mark_log(group)
-        return True
-
-    def _take_confirmation(self, sender: int, term: int, reply: AppendReply) -> bool:
-        group = self._group
-        leadership = group.leadership
-        if leadership is None or term != leadership.term or not reply.matched:
-            return False
-        follower = leadership.followers[sender]
-        if follower.phase is not _REPLICATE:
-            return False
-        follower.heard_at = self._now()
-        follower.replied(reply)
-        may_commit = follower.match > self._engine.commit_index
-        if may_commit or follower.next <= group.journal.last_index or self._transfer.under_way:
+        self._election.heard_leader(now)
+        self._node.await_sync(group)
+        behind = engine.commit_index - engine.applied_index
+        is_due = now < group.eager_until or commit_index > index or behind >= APPLY_TOGETHER
+        if behind and is_due:
             self._node.mark_log(group)
         return True
 
-    def _take_index_request(self, sender: int, _: int, request: IndexRequest) -> bool:
-        self._barriers.take_request(sender, request)
-        return True
-
-    def _take_index_reply(self, _: int, __: int, reply: IndexReply) -> bool:
-        self._barriers.take_reply(reply)
-        if self._engine.commit_index > self._engine.applied_index:  # the read must not wait for a sync
-            self._node.mark_log(self._group)
+    def take_row_reply(self, sender: int, term: int, index: int, is_patient: int, now: float) -> bool:
+        """A follower has the entries up to `index` durably."""
+        group = self._group
+        leadership = group.leadership
+        if leadership is None or term != leadership.term or sender not in self._others:
+            return False
+        follower = leadership.followers[sender]
+        if follower.phase is not _REPLICATE or group.asleep is not None:
+            return False
+        follower.heard_at, follower.is_patient = now, bool(is_patient) and now >= follower.hurried_until
+        follower.confirmed(index)
+        may_commit = index > self._engine.commit_index
+        if may_commit or follower.next <= group.journal.last_index or self._transfer.under_way:
+            self._node.mark_log(group)
         return True
 
     # ---- the general path ----------------------------------------------------------------------------
@@ -248,7 +243,7 @@ class MessageHandler:
         else:
             self._follow(sender, beat.term)
             group.update_role()
-        if beat.commit_index > engine.commit_index:
+        if beat.commit_index > engine.applied_index:
             self.take_commit(sender, beat.term, beat.commit_index)
         if echoed_at is not None:
             self._contact.heard(Contact(echoed_at, beat.quorum_age_ms / 1000, beat.commit_index))
@@ -258,9 +253,8 @@ class MessageHandler:
         """Takes a commit index. It counts only from the leader that this replica follows."""
         engine = self._engine
         if term == engine.term and sender == engine.leader and not self._group.stopped:
-            before = engine.commit_index
             engine.advance_commit(commit_index)
-            if engine.commit_index > before:
+            if engine.commit_index > engine.applied_index:
                 self._node.mark_log(self._group)
 
     def take_term(self, sender: int, term: int) -> None:

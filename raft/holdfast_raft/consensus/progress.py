@@ -19,6 +19,7 @@ MESSAGES_IN_FLIGHT_MAX = 64
 BYTES_IN_FLIGHT_MAX = 16 * 1024 * 1024
 
 PROBE_TICKS_MAX = 10
+HURRY_S = 1.0
 
 
 class Phase(Enum):
@@ -51,6 +52,8 @@ class Progress:
         "confirmed_at",
         "fed_at",
         "heard_at",
+        "hurried_until",
+        "is_patient",
         "is_spare",
         "match",
         "next",
@@ -67,6 +70,8 @@ class Progress:
         self.confirmed_at = float("-inf")  # when the leader sent the last message that it confirmed
         self.bulk_until = 0  # appends up to here took the bulk lane; until they match, later ones must too
         self.is_spare = False  # the majority is complete without it
+        self.is_patient = False  # nobody waits for its state
+        self.hurried_until = float("-inf")  # replies that say so are not believed before
         self.fed_at = float("-inf")  # when it was last given entries
         self.commit_sent = 0  # the last commit index sent to it
         self._in_flight: deque[tuple[int, int]] = deque()  # (last index, bytes)
@@ -118,6 +123,20 @@ class Progress:
             self._become(Phase.PROBE)
         return self.match > before
 
+    def confirmed(self, index: int) -> None:
+        """As `replied`, for a success while it replicates."""
+        self._quiet_ticks, in_flight = 0, self._in_flight
+        if index > self.match:
+            self.match = index
+            if index >= self.next:
+                self.next = index + 1
+            while in_flight and in_flight[0][0] <= index:
+                self._in_flight_bytes -= in_flight.popleft()[1]
+
+    def hurry(self, now: float) -> None:
+        """Somebody waits for its state. A reply that it has made before may still arrive."""
+        self.is_patient, self.hurried_until = False, now + HURRY_S
+
     def heard_snapshot(self) -> None:
         self._quiet_ticks = 0
 
@@ -158,7 +177,7 @@ class Progress:
     def _become(self, phase: Phase) -> None:
         self.phase = phase
         self._quiet_ticks = 0
-        self.probe_pending = False
+        self.probe_pending = self.is_patient = False
         self._in_flight.clear()
         self._in_flight_bytes = 0
 

@@ -105,32 +105,32 @@ class AppliedWaits:
     """Callers that wait until an index is applied."""
 
     def __init__(self) -> None:
-        self._heap: list[tuple[int, int, float, AppliedDone]] = []
+        self.heap: list[tuple[int, int, float, AppliedDone]] = []
         self._order: Iterator[int] = itertools.count()
 
     def __len__(self) -> int:
-        return len(self._heap)
+        return len(self.heap)
 
     def add(self, index: int, deadline: float, done: AppliedDone) -> None:
-        heapq.heappush(self._heap, (index, next(self._order), deadline, done))
+        heapq.heappush(self.heap, (index, next(self._order), deadline, done))
 
     def reached(self, applied_index: int) -> None:
         """Answers the callers that waited for `applied_index` or less."""
-        heap = self._heap
+        heap = self.heap
         while heap and heap[0][0] <= applied_index:
             answer(heapq.heappop(heap)[3], None)
 
     def expire(self, now: float) -> None:
         """Fails the waits whose deadline has passed."""
-        late = [wait for wait in self._heap if wait[2] <= now]
+        late = [wait for wait in self.heap if wait[2] <= now]
         if late:
-            self._heap = [wait for wait in self._heap if wait[2] > now]
-            heapq.heapify(self._heap)
+            self.heap = [wait for wait in self.heap if wait[2] > now]
+            heapq.heapify(self.heap)
             for wait in late:
                 answer(wait[3], DeadlinePassed("the deadline passed before the index was applied"))
 
     def fail_all(self, error: RaftError) -> None:
-        taken, self._heap = self._heap, []
+        taken, self.heap = self.heap, []
         for wait in taken:
             answer(wait[3], error)
 

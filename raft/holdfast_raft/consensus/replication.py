@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 from contextlib import closing
-from typing import NamedTuple
 
 from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.guard import snapshot_is_obsolete
@@ -31,16 +30,9 @@ BULK_QUEUED_MAX = 16 * 1024 * 1024
 """For all groups together, on the bulk lane to one peer. The transport ends a connection at 64 MiB."""
 SPARE_EVERY = 0.005
 """Seconds. A follower that the majority does not need gets the entries of a busy group this often."""
+HELD_MAX = 64
+"""Entries that may wait for a patient spare."""
 _PROBE, _REPLICATE, _SNAPSHOT = Phase.PROBE, Phase.REPLICATE, Phase.SNAPSHOT  # an enum is slow to look into
-
-
-class _Prepared(NamedTuple):
-    """An append. Followers at the same position get the same object, which the transport encodes once."""
-
-    message: RaftMessage
-    first: int
-    last: int
-    size_bytes: int
 
 
 class Replication:
@@ -54,31 +46,51 @@ class Replication:
         self._sending: dict[int, SnapshotSender] = {}
         self._receiving: SnapshotReceiver | None = None
         self._room = SnapshotAdmission(node.store.disk.free_bytes, node.clock.monotonic)
-        self._append: _Prepared | None = None  # within one `send`
+        self._append: RaftMessage | None = None  # within one `send`, so that the transport encodes it once
+        commits = node.commits
+        self._notices, self._hedges, self._patients = commits.notices, commits.hedges, commits.patients
+        self._is_noticed = self._is_hedged = False  # it may have a call there
 
     # ---- leader: entries and commit index ------------------------------------------------------------
 
     def send(self, leadership: Leadership, *, has_committed: bool) -> None:
-        """Sends every follower what it may receive now. What has to wait follows when the group pauses."""
+        """Sends every follower what it may receive now. What has to wait: node/commit_notices.py."""
         group, now = self._group, self._node.clock.monotonic()
         last_index, commit_index = group.journal.last_index, group.engine.commit_index
-        is_current, is_holding = True, False
+        is_busy, is_owing, is_holding = has_committed, False, False
         for peer, progress in leadership.followers.items():
             if progress.phase is not _REPLICATE:
                 self._feed(peer, progress)
             elif progress.next <= last_index:
-                if progress.is_spare and now < progress.fed_at + SPARE_EVERY:
-                    is_current, is_holding = False, True
+                if progress.is_spare and progress.is_patient and last_index - progress.next < HELD_MAX:
+                    is_holding = True
+                elif progress.is_spare and not progress.is_patient and now < progress.fed_at + SPARE_EVERY:
+                    is_busy = is_owing = True
                 else:
-                    progress.fed_at = now
+                    is_busy, progress.fed_at = True, now
                     self._feed(peer, progress)
-            if progress.commit_sent < commit_index:
-                is_current = False
-        is_busy, self._append = has_committed or self._append is not None, None
-        if is_current:
-            self._node.commits.cancel(group.id)
-        elif is_busy or is_holding:
-            self._node.commits.announce_later(group.id, self.send_commit_to_all)
+            if progress.commit_sent < commit_index and not progress.is_patient:
+                is_owing = True
+        self._append = None
+        if self._is_noticed or is_owing:
+            self._plan_notice(now, is_owing=is_owing, is_busy=is_busy)
+        if self._is_hedged and has_committed:
+            self._is_hedged = False
+            self._hedges.cancel(group.id)
+        if is_holding and commit_index < last_index:
+            self._is_hedged = True
+            self._hedges.add(group.id, self._feed_spares, now)
+            self._patients.add(group.id, self._feed_spares, now)
+
+    def _plan_notice(self, now: float, *, is_owing: bool, is_busy: bool) -> None:
+        """It is due when the group has paused."""
+        number = self._group.id
+        if self._is_noticed and (is_busy or not is_owing):
+            self._is_noticed = False
+            self._notices.cancel(number)
+        if is_owing and is_busy:
+            self._is_noticed = True
+            self._notices.add(number, self._tell_eager, now)
 
     def _feed(self, peer: int, progress: Progress) -> None:
         journal = self._group.journal
@@ -95,32 +107,56 @@ class Replication:
                 return
 
     def _send_append(self, peer: int, progress: Progress) -> bool:
-        node, append = self._node, self._append
-        if append is None or append.first != progress.next:
-            append = self._append = self._prepare(progress.next)
-        message, _, last, size = append
+        group, node, first = self._group, self._node, progress.next
+        journal, engine = group.journal, group.engine
+        entries = journal.from_index(first, APPEND_BYTES_MAX, node.log_limits.append_entries)
+        commands, size, last, term = [], 0, first - 1, engine.term
+        for command, last, _ in entries:  # noqa: B007 - the last one stays
+            commands += (command,)
+            size += len(command)
         bulk = size >= node.log_limits.bulk_bytes or progress.match < progress.bulk_until
-        if bulk and node.queued_bytes(peer) > BULK_QUEUED_MAX:
+        prev_term = journal.term_at(first - 1) or 0
+        if progress.phase is _REPLICATE and not bulk and entries[0][2] == term:
+            head = group.id, term, first - 1, prev_term, engine.commit_index, last + 1 - first
+            node.rows.add(peer, head, commands, size)
+        elif (bulk and node.queued_bytes(peer) > BULK_QUEUED_MAX) or not self._post(
+            peer,
+            Append(first - 1, prev_term, engine.commit_index, tuple([(it[2], it[0]) for it in entries])),
+            bulk,
+        ):
             return False  # `tick` tries again
-        if not node.post(peer, message, 0, bulk=bulk):
-            return False
         if bulk:
             progress.bulk_until = max(progress.bulk_until, last)
         progress.sent(last, size)
-        progress.commit_sent = self._group.engine.commit_index
+        progress.commit_sent = engine.commit_index
         return True
 
-    def _prepare(self, first: int) -> _Prepared:
+    def _post(self, peer: int, append: Append, bulk: bool) -> bool:
         group = self._group
-        journal, engine = group.journal, group.engine
-        entries, size = [], 0
-        for command, _, term in journal.from_index(
-            first, APPEND_BYTES_MAX, self._node.log_limits.append_entries
-        ):
-            entries.append((term, command))
-            size += len(command)
-        body = Append(first - 1, journal.term_at(first - 1) or 0, engine.commit_index, tuple(entries))
-        return _Prepared(RaftMessage(group.id, engine.term, body), first, first + len(entries) - 1, size)
+        if (message := RaftMessage(group.id, group.engine.term, append)) != self._append:
+            self._append = message
+        assert self._append is not None
+        self._node.rows.send()  # they may have its earlier entries
+        return self._node.post(peer, self._append, 0, bulk=bulk)
+
+    def _feed_spares(self) -> None:
+        if (leadership := self._group.leadership) is not None:
+            for peer, progress in leadership.followers.items():
+                if progress.is_spare and progress.phase is _REPLICATE:
+                    self._feed(peer, progress)
+            self._append = None
+
+    def _tell_eager(self) -> None:
+        if (leadership := self._group.leadership) is not None:
+            for peer, progress in leadership.followers.items():
+                if not progress.is_patient:
+                    self._tell_commit(peer, progress)
+
+    def hurry(self, peer: int) -> None:
+        """A follower is no longer patient."""
+        if (leadership := self._group.leadership) is not None:
+            leadership.followers[peer].hurry(self._node.clock.monotonic())
+            self.send_commit(peer)
 
     def send_commit_to_all(self) -> None:
         """Sends the commit index to the followers that no append has brought it to."""

@@ -1,7 +1,11 @@
-"""Sends new commit indexes to followers, in one message per peer for all groups.
+"""Decides when a leader sends what no commit waits for: commit indexes, and entries for spare followers.
 
 Appends carry the commit index too. So a notice waits COMMIT_DELAY for the group's next append, and steady
-writes need no notices. A follower handles a notice like the commit index in a heartbeat, but does not reply.
+writes need no notices. One message to a peer has the notices of all groups. A follower handles a notice like
+the commit index in a heartbeat, but does not reply.
+
+A *patient* follower has nobody who waits for its state. It gets no notices. If the majority does not need it
+either, it gets the entries of all groups together, in a turn that happens anyway.
 """
 
 from __future__ import annotations
@@ -13,49 +17,79 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_raft.transport.messages import Commits, PeerMessage
 
 COMMIT_DELAY = 0.002
-"""Seconds."""
+HEDGE_DELAY = 0.01
+"""Seconds without a commit, after which a patient spare gets the entries too."""
+PATIENT_DELAY = 0.025
+"""A patient spare gets its entries in the first turn after this time, at the latest with the heartbeats."""
 _NEVER = float("inf")
 
-Announce = Callable[[], None]
-"""Calls `tell` for each follower of one group that lacks its commit index."""
+Send = Callable[[], None]
+
+
+class Delayed:
+    """At most one call for each group. When the oldest is due, all are made. Implements context.Delayed.
+
+    due_at: may be too early, after the oldest was cancelled.
+    """
+
+    def __init__(self, delay: float) -> None:
+        self.waiting: dict[int, tuple[float, Send]] = {}  # by group, the oldest first
+        self.due_at = _NEVER
+        self._delay = delay
+
+    def add(self, group: int, send: Send, now: float) -> None:
+        """Without effect if the group has a call."""
+        if not self.waiting:
+            self.due_at = now + self._delay
+        if group not in self.waiting:
+            self.waiting[group] = now + self._delay, send
+
+    def cancel(self, group: int) -> None:
+        if group in self.waiting:
+            del self.waiting[group]
+            if not self.waiting:
+                self.due_at = _NEVER
+
+    def run(self, now: float) -> None:
+        """Call it from `due_at` on."""
+        self.due_at = next(iter(self.waiting.values()))[0] if self.waiting else _NEVER
+        if now >= self.due_at:
+            self.run_all()
+
+    def run_all(self) -> None:
+        waiting, self.waiting, self.due_at = self.waiting, {}, _NEVER
+        for _, send in waiting.values():
+            send()
 
 
 class CommitNotices:
-    """The pending notices of all groups that this node leads."""
+    """What the groups that this node leads have put off. Implements context.Notices.
+
+    Attributes:
+        notices, hedges, patients: by the delay of their name.
+        told: by peer, the indexes for the next message.
+    """
 
     def __init__(self, clock: Clock, post: Callable[[int, PeerMessage, int], bool]) -> None:
         """post: takes a node, a message, and the LSN that it depends on."""
+        self.notices, self.hedges = Delayed(COMMIT_DELAY), Delayed(HEDGE_DELAY)
+        self.patients = Delayed(PATIENT_DELAY)
+        self.told: defaultdict[int, list[tuple[int, int, int]]] = defaultdict(list)
         self._clock = clock
         self._post = post
-        self._waiting: dict[int, tuple[float, Announce]] = {}  # by group, the oldest first
-        self._told: defaultdict[int, list[tuple[int, int, int]]] = defaultdict(list)  # by peer
-
-    @property
-    def due_at(self) -> float:
-        """The time at which the oldest notice is due."""
-        for when, _ in self._waiting.values():
-            return when
-        return _NEVER
-
-    def announce_later(self, group: int, announce: Announce) -> None:
-        """Schedules a notice for the group. Each call restarts the delay."""
-        self._waiting.pop(group, None)
-        self._waiting[group] = self._clock.monotonic() + COMMIT_DELAY, announce
-
-    def cancel(self, group: int) -> None:
-        """Drops the group's notice, because all followers have its commit index."""
-        self._waiting.pop(group, None)
 
     def tell(self, peer: int, group: int, term: int, commit_index: int) -> None:
         """Adds an index to the next message. Call it within a turn."""
-        self._told[peer].append((group, term, commit_index))
+        self.told[peer].append((group, term, commit_index))
 
-    def send(self, now: float) -> None:
-        """Sends the indexes added by `tell`. If one scheduled notice is due, sends all of them too."""
-        if self._waiting and now >= self.due_at:
-            waiting, self._waiting = self._waiting, {}
-            for _, announce in waiting.values():
-                announce()
-        while self._told:
-            peer, groups = self._told.popitem()
+    def run(self, now: float) -> None:
+        """Makes the calls that are due."""
+        for delayed in (self.notices, self.hedges, self.patients):
+            if now >= delayed.due_at:
+                delayed.run(now)
+
+    def send(self) -> None:
+        """Sends the indexes added by `tell`."""
+        while self.told:
+            peer, groups = self.told.popitem()
             self._post(peer, Commits(self._clock.wall_ms(), tuple(groups)), 0)

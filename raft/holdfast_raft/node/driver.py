@@ -25,6 +25,7 @@ from holdfast_raft.consensus.context import GroupView, Post
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.log import LogLimits
+from holdfast_raft.consensus.reads.leases import Leases
 from holdfast_raft.consensus.reads.read_index import BarrierRounds
 from holdfast_raft.errors import DeadlinePassed
 from holdfast_raft.node.commit_notices import CommitNotices
@@ -32,6 +33,7 @@ from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
 from holdfast_raft.node.disk_room import DiskRoom
 from holdfast_raft.node.disk_supervisor import DiskSupervisor
+from holdfast_raft.node.entry_rows import EntryRows
 from holdfast_raft.node.heartbeats import HeartbeatExchange
 from holdfast_raft.node.log_retention import LogRetention
 from holdfast_raft.node.outbox import Outbox
@@ -45,8 +47,11 @@ from holdfast_raft.snapshots.files import SnapshotStore
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.transport.base import Transport
 from holdfast_raft.transport.messages import (
+    Appends,
+    AppendsReply,
     Commits,
     Confirm,
+    ConfirmReply,
     HeartbeatReplies,
     Heartbeats,
     MessageBody,
@@ -100,6 +105,7 @@ class Driver:
         self.committed = committed or CommittedIndexes()
         self.committed.keep_only({group for group, facts in wal.groups() if not facts.retired})
         self.barriers = BarrierRounds(rng.getrandbits(64), patience=self.timing.timeout_min)
+        self.leases = Leases(clock)
         self._replicas = Replicas(self, wal, self.barriers)
         self.groups, with_closed = self._replicas.groups, self._replicas.all
         self.read_snapshot = self._replicas.read_snapshot
@@ -123,13 +129,14 @@ class Driver:
         self._outbox = Outbox(wal, transport, self.disk)
         self.post: Post = self._outbox.post
         self.commits = CommitNotices(clock, self.post)
+        self.rows = EntryRows(self, wal, self.groups, self._take_addressed)
         self.when_durable = self._outbox.when_durable
         self._marked: dict[int, GroupView] = {}
         self._log_marked: dict[int, GroupView] = {}
         self._unsynced: dict[int, GroupView] = {}
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
-        self._requests = itertools.count(rng.getrandbits(48))
+        self._requests = itertools.count(1 + rng.getrandbits(48))
         self._turn_soon = self._in_turn = self._closed = False
         self._wal_sync = WalSync(
             wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
@@ -137,7 +144,7 @@ class Driver:
         copies = self._copies.table
         self.room = DiskRoom(self, wal, with_closed, copies, lambda: self.call_in_turn(self._retain_log))
         self._retention = LogRetention(wal, self.room, with_closed, copies, clock, self.disk.on_wal_thread)
-        self._heartbeats = HeartbeatExchange(self.groups, clock, self.post, self.is_connected)
+        self._heartbeats = HeartbeatExchange(self.groups, clock, self.post, self.is_connected, self.leases)
         self._plan_first_tick(clock.monotonic())
         transport.attach(self)
 
@@ -279,7 +286,8 @@ class Driver:
         return self.post(peer, RaftMessage(group, term, body), lsn, bulk=bulk)
 
     def flush(self) -> None:
-        self.commits.send(self.clock.monotonic())
+        self.rows.send()
+        self.commits.send()
         self._transport.flush()
 
     def queued_bytes(self, peer: int) -> int:
@@ -416,7 +424,8 @@ class Driver:
             if not self._tick_put_off:  # once: a loop that is always late must send heartbeats too
                 self._tick_put_off = True
                 self._tick_at(max(self._next_tick, now + self.timing.heartbeat / 2))
-        self._drain()
+        if self._inbox or self._events:
+            self._drain()
         timers = self._timers
         while timers and timers[0][0] <= now:
             heapq.heappop(timers)[2]()
@@ -425,9 +434,18 @@ class Driver:
         if self._marked or self._log_marked:
             self._run_groups()
         self._copies.turn()
+        self._send(now)
+
+    def _send(self, now: float) -> None:
+        """Ends the turn."""
         for peer, confirm in self.barriers.requests(now, self._transport.is_connected):
             self.post(peer, confirm, 0)
-        self.commits.send(now)
+        commits = self.commits
+        commits.run(now)
+        if self.rows.waiting:
+            self.rows.send()
+        if commits.told:
+            commits.send()
         self._transport.flush()
         self._wal_sync.start(now)  # last, because its thread competes for the interpreter
         if self.committed.unwritten and self._wal_sync.is_idle:
@@ -436,12 +454,22 @@ class Driver:
     def _drain(self) -> None:
         while self._inbox:
             peer, message = self._inbox.popleft()
-            if isinstance(message, RaftMessage):
+            if type(message) is Appends:
+                self.rows.take(peer, message)
+            elif type(message) is AppendsReply:
+                self.rows.take_reply(peer, message)
+            elif isinstance(message, RaftMessage):
                 self._take_addressed(peer, message)
             else:
                 self._take(peer, message)
         while self._events:
             self._events.popleft()()
+
+    def _take_confirmations(self, peer: int, message: ConfirmReply) -> None:
+        self.barriers.replied(peer, message)
+        for number, term in message.others:
+            if number in self.groups:
+                self.groups[number].take_term(peer, term)
 
     def _take(self, peer: int, message: NodeMessage) -> None:
         if isinstance(message, Commits):
@@ -456,11 +484,8 @@ class Driver:
             self.post(peer, *self._replicas.confirm(peer, message))
         elif isinstance(message, NodePayload):
             self._take_data(peer, message.data)
-        else:
-            self.barriers.replied(peer, message)
-            for number, term in message.others:
-                if number in self.groups:
-                    self.groups[number].take_term(peer, term)
+        elif isinstance(message, ConfirmReply):
+            self._take_confirmations(peer, message)
 
     def _take_addressed(self, peer: int, message: RaftMessage) -> None:
         group = self.groups.get(message.group)
@@ -491,6 +516,8 @@ class Driver:
         for group in self._heartbeats.awake():
             group.tick(now)
         self.barriers.tick(now, lambda: DeadlinePassed("the deadline passed before the read was confirmed"))
+        self.commits.patients.run_all()
+        self.rows.send()  # or the heartbeats would prove nothing to a spare
         self._heartbeats.send(now)
         if now >= self._next_retention:
             self._next_retention = now + RETENTION_EVERY
@@ -506,7 +533,10 @@ class Driver:
 
     def _arm(self) -> None:
         """Sets the timer to the next moment at which something is due."""
-        due = min(self._next_tick, self._wal_sync.mark_at, self.barriers.next_late_at, self.commits.due_at)
+        notices, hedges = self.commits.notices, self.commits.hedges
+        due = min(
+            self._next_tick, self._wal_sync.mark_at, self.barriers.next_late_at, notices.due_at, hedges.due_at
+        )
         if self._timers and self._timers[0][0] < due:
             due = self._timers[0][0]
         if self._marked or self._log_marked or self._events or self.barriers.has_waiting:

@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 
 from holdfast_raft.consensus.group import Group
+from holdfast_raft.consensus.reads.leases import PROMISE_S, Leases
 from holdfast_raft.node.sleep import Nap, SleepingFollowers, SleepingLeaders
 from holdfast_raft.node.wall_clocks import WallClocks
 from holdfast_raft.platform.clock import Clock
@@ -33,11 +34,12 @@ class HeartbeatExchange:
     """One node's heartbeats with all its peers."""
 
     def __init__(
-        self, groups: Mapping[int, Group], clock: Clock, post: Post, is_connected: Callable[[int], bool]
-    ) -> None:
+        self, groups: Mapping[int, Group], clock: Clock, post: Post, is_connected: Callable[[int], bool],
+        leases: Leases,
+    ) -> None:  # fmt: skip
         """groups: the node's replicas; changes to the mapping are seen."""
         self._groups = groups
-        self._clock = clock
+        self._clock, self._leases = clock, leases
         self._post = post
         self._is_connected = is_connected
         self._since_ns = int(clock.monotonic() * 1e9) or 1
@@ -93,9 +95,13 @@ class HeartbeatExchange:
         for peer in self.walls.to_ask(now):
             columns.setdefault(peer, ([], [], [], []))
         now_ns = int(now * 1e9)
+        wanted = self._leases.ask(now_ns, now) if self._leases.wanted else None
         for peer, beats in columns.items():
             echo_ns = self._last_reply_ns.get(peer, 0)
-            self._post(peer, Heartbeats(now_ns, echo_ns, self._clock.wall_ms(), *map(tuple, beats)), 0)
+            leased = filter(wanted.__contains__, beats[0]) if wanted else ()
+            self._post(
+                peer, Heartbeats(now_ns, echo_ns, self._clock.wall_ms(), *map(tuple, (*beats, leased))), 0
+            )
 
     def _put_leaders_to_sleep(self, led: list[Group], now: float) -> None:
         """Keeps a record for each set of followers with an idle group. A new one has to wait for replies."""
@@ -139,10 +145,11 @@ class HeartbeatExchange:
             else:
                 others.append((beat.group, term or 0))
         now_ns = int(self._clock.monotonic() * 1e9)
-        wall_ms = self._clock.wall_ms()
-        self._post(
-            peer, HeartbeatReplies(message.sent_at_ns, now_ns, wall_ms, tuple(accepted), tuple(others)), lsn
-        )
+        times, promise_ms = (message.sent_at_ns, now_ns, self._clock.wall_ms()), 0
+        if message.leased:
+            self._leases.promise(set(message.leased).intersection(accepted))
+            promise_ms = int(1000 * PROMISE_S)
+        self._post(peer, HeartbeatReplies(*times, tuple(accepted), tuple(others), promise_ms), lsn)
 
     def take_replies(self, peer: int, message: HeartbeatReplies) -> None:
         """Takes the reply to this node's heartbeats."""
@@ -150,6 +157,8 @@ class HeartbeatExchange:
         sent_at, now = message.echo_ns / 1e9, self._clock.monotonic()
         self.walls.take(peer, message.wall_ms, sent_at)
         accepted = set(message.accepted)
+        if message.promise_ms:
+            self._leases.take_reply(peer, message.echo_ns, accepted, message.promise_ms)
         for sleepers in self._leaders.values():
             if peer in sleepers.connected:
                 sleepers.take_reply(peer, accepted, sent_at, now)

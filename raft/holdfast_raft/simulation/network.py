@@ -23,6 +23,7 @@ from holdfast_raft.simulation.world import QUICK, Span, World
 from holdfast_raft.transport.base import Receiver
 from holdfast_raft.transport.messages import (
     Append,
+    Appends,
     CopyChunk,
     CopyEntries,
     GroupPayload,
@@ -312,6 +313,8 @@ class SimTransport:
 
 def payload_bytes(message: PeerMessage) -> int:
     """Bytes of the message's payload, without its own fields."""
+    if isinstance(message, Appends):
+        return sum(map(len, message.commands))
     if isinstance(message, RaftMessage):
         body = message.body
         if isinstance(body, Append | CopyEntries):

@@ -95,6 +95,17 @@ def _write_heartbeats(wire: pb.Message, message: m.Heartbeats) -> None:
     beats.terms.extend(message.terms)
     beats.commit_indexes.extend(message.commit_indexes)
     beats.quorum_ages_ms.extend(message.quorum_ages_ms)
+    beats.leased.extend(message.leased)
+
+
+def _write_appends(wire: pb.Message, message: m.Appends) -> None:
+    appends = wire.appends
+    appends.heads.extend(message.heads)
+    appends.commands.extend(message.commands)
+
+
+def _write_appends_reply(wire: pb.Message, message: m.AppendsReply) -> None:
+    wire.appends_reply.rows.extend(message.rows)
 
 
 def _write_commits(wire: pb.Message, message: m.Commits) -> None:
@@ -111,6 +122,7 @@ def _write_commits(wire: pb.Message, message: m.Commits) -> None:
 def _write_heartbeat_replies(wire: pb.Message, message: m.HeartbeatReplies) -> None:
     replies = wire.heartbeat_replies
     replies.echo_ns, replies.sent_at_ns, replies.wall_ms = message[:3]
+    replies.promise_ms = message.promise_ms
     replies.groups.extend(message.accepted)
     for group, term in message.others:
         replies.others.add(group=group, term=term)
@@ -161,6 +173,8 @@ _WRITERS: dict[type, Callable[[pb.Message, Any], None]] = {
     m.IndexRequest: _write_index_request,
     m.IndexReply: _write_index_reply,
     m.CopyEntries: _write_copy_entries,
+    m.Appends: _write_appends,
+    m.AppendsReply: _write_appends_reply,
     m.Heartbeats: _write_heartbeats,
     m.HeartbeatReplies: _write_heartbeat_replies,
     m.Commits: _write_commits,
@@ -216,12 +230,26 @@ def _read_heartbeats(wire: pb.Heartbeats) -> m.Heartbeats | m.Commits:
         raise WireError("heartbeats with columns of different lengths")
     if wire.only_commits:
         return m.Commits(wire.wall_ms, tuple(zip(*columns[:3], strict=True)))
-    return m.Heartbeats(wire.sent_at_ns, wire.echo_ns, wire.wall_ms, *map(tuple, columns))
+    return m.Heartbeats(wire.sent_at_ns, wire.echo_ns, wire.wall_ms, *map(tuple, (*columns, wire.leased[:])))
+
+
+def _read_appends(wire: pb.Appends) -> m.Appends:
+    heads, commands = wire.heads[:], wire.commands[:]
+    if len(heads) % 6 or sum(heads[5::6]) != len(commands):
+        raise WireError("appends whose rows do not fit their entries")
+    return _new(m.Appends, (heads, commands))
+
+
+def _read_appends_reply(wire: pb.AppendsReply) -> m.AppendsReply:
+    if len(rows := wire.rows[:]) % 4:
+        raise WireError("a reply to appends with an incomplete row")
+    return _new(m.AppendsReply, (rows,))
 
 
 def _read_heartbeat_replies(wire: pb.HeartbeatReplies) -> m.HeartbeatReplies:
     others = tuple([(other.group, other.term) for other in wire.others[:]])
-    return m.HeartbeatReplies(wire.echo_ns, wire.sent_at_ns, wire.wall_ms, tuple(wire.groups[:]), others)
+    times = wire.echo_ns, wire.sent_at_ns, wire.wall_ms
+    return m.HeartbeatReplies(*times, tuple(wire.groups[:]), others, wire.promise_ms)
 
 
 def _read_confirm(wire: pb.Confirm) -> m.Confirm:
@@ -238,6 +266,8 @@ def _plain_reader(kind: type[Any]) -> Callable[[Any], Any]:
 
 
 _NODE_READERS: dict[str, Callable[[Any], PeerMessage]] = {
+    "appends": _read_appends,
+    "appends_reply": _read_appends_reply,
     "heartbeats": _read_heartbeats,
     "heartbeat_replies": _read_heartbeat_replies,
     "confirm": _read_confirm,

@@ -6,7 +6,10 @@ without encoding. Indexes and terms are those of Raft, and the name of a time en
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+APPENDS_LEVEL: Final = 5
+"""The feature level that a peer's program must know to read `Appends`. Others get each row by itself."""
 
 
 class Append(NamedTuple):
@@ -92,7 +95,7 @@ class SnapshotReply(NamedTuple):
 
 
 class IndexRequest(NamedTuple):
-    """A follower asks the leader for a read index."""
+    """A follower asks the leader for a read index. Request 0: it only says that it is no longer patient."""
 
     request: int
 
@@ -225,7 +228,10 @@ class Heartbeat(NamedTuple):
 
 
 class Heartbeats(NamedTuple):
-    """One message to a peer for all groups that the sender leads. Each field of Heartbeat is a column."""
+    """One message to a peer for all groups that the sender leads. Each field of Heartbeat is a column.
+
+    leased: those of the groups that ask for a promise (consensus/reads/leases.py).
+    """
 
     sent_at_ns: int
     echo_ns: int
@@ -234,13 +240,14 @@ class Heartbeats(NamedTuple):
     terms: tuple[int, ...] = ()
     commit_indexes: tuple[int, ...] = ()
     quorum_ages_ms: tuple[int, ...] = ()
+    leased: tuple[int, ...] = ()
 
 
 class HeartbeatReplies(NamedTuple):
     """The answer to Heartbeats.
 
     accepted: groups that follow the leader. others: (group, higher term), or term 0 if there is no such
-    replica.
+    replica. promise_ms: for the accepted groups that have asked for it.
     """
 
     echo_ns: int
@@ -248,6 +255,46 @@ class HeartbeatReplies(NamedTuple):
     wall_ms: int
     accepted: tuple[int, ...]
     others: tuple[tuple[int, int], ...]
+    promise_ms: int = 0
+
+
+class Appends(NamedTuple):
+    """An Append for each of several groups; see peer.proto. Nobody changes it once it is sent."""
+
+    heads: list[int]
+    commands: list[bytes]
+
+    def each(self) -> list[RaftMessage]:
+        found, end = [], 0
+        for at in range(0, len(self.heads), 6):
+            group, term, prev_index, prev_term, commit_index, count = self.heads[at : at + 6]
+            start, end = end, end + count
+            found.append(
+                append_of(group, term, prev_index, prev_term, commit_index, self.commands[start:end])
+            )
+        return found
+
+
+class AppendsReply(NamedTuple):
+    """A positive AppendReply for each of several groups; see peer.proto."""
+
+    rows: list[int]
+
+    def each(self) -> list[RaftMessage]:
+        return [append_reply_of(*self.rows[at : at + 3]) for at in range(0, len(self.rows), 4)]
+
+
+def append_of(
+    group: int, term: int, prev_index: int, prev_term: int, commit_index: int, commands: list[bytes]
+) -> RaftMessage:
+    """What a row of Appends means."""
+    entries = tuple([(term, command) for command in commands])
+    return RaftMessage(group, term, Append(prev_index, prev_term, commit_index, entries))
+
+
+def append_reply_of(group: int, term: int, index: int) -> RaftMessage:
+    """What a row of AppendsReply means."""
+    return RaftMessage(group, term, AppendReply(matched=True, index=index))
 
 
 class Commits(NamedTuple):
@@ -288,5 +335,7 @@ class NodePayload(NamedTuple):
     data: bytes
 
 
-NodeMessage = Heartbeats | HeartbeatReplies | Commits | Confirm | ConfirmReply | NodePayload
+NodeMessage = (
+    Appends | AppendsReply | Heartbeats | HeartbeatReplies | Commits | Confirm | ConfirmReply | NodePayload
+)
 PeerMessage = RaftMessage | NodeMessage

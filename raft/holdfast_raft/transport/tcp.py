@@ -27,7 +27,7 @@ from holdfast_raft.transport.dialer import Dialer
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello
 from holdfast_raft.transport.handshake_rules import HANDSHAKE_SECONDS, HandshakeRules, KnownNodes
 from holdfast_raft.transport.link import MESSAGE_BYTES_MAX, Lane, Link
-from holdfast_raft.transport.messages import PeerMessage
+from holdfast_raft.transport.messages import APPENDS_LEVEL, Appends, PeerMessage
 from holdfast_raft.transport.stream import PeerStream, Resolver, unresolved
 from holdfast_raft.transport.tls import Certificate, PeerTls
 
@@ -146,6 +146,8 @@ class TcpTransport:
         link = self._links.get(peer)
         if link is None or not link.is_open:
             return False
+        if link.hello.program_level < APPENDS_LEVEL and isinstance(message, Appends):
+            return all([self.send(peer, each) for each in message.each()])  # noqa: C419 - all are sent
         last, encoded = self._last_encoded
         if message is not last:  # the same object often goes to several peers in a row
             encoded = encode(message)

@@ -239,6 +239,8 @@ class Message(_message.Message):
     COPY_ENTRIES_FIELD_NUMBER: _builtins.int
     COPY_REFUSED_FIELD_NUMBER: _builtins.int
     MATCH_NOTICE_FIELD_NUMBER: _builtins.int
+    APPENDS_FIELD_NUMBER: _builtins.int
+    APPENDS_REPLY_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     """0 in a message of the node."""
     term: _builtins.int
@@ -299,6 +301,12 @@ class Message(_message.Message):
     def copy_refused(self) -> Global___CopyRefused: ...
     @_builtins.property
     def match_notice(self) -> Global___MatchNotice: ...
+    @_builtins.property
+    def appends(self) -> Global___Appends:
+        """Only to a peer whose program knows feature level 5."""
+
+    @_builtins.property
+    def appends_reply(self) -> Global___AppendsReply: ...
     def __init__(
         self,
         *,
@@ -329,12 +337,14 @@ class Message(_message.Message):
         copy_entries: Global___CopyEntries | None = ...,
         copy_refused: Global___CopyRefused | None = ...,
         match_notice: Global___MatchNotice | None = ...,
+        appends: Global___Appends | None = ...,
+        appends_reply: Global___AppendsReply | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group", b"group", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group", b"group", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["append", "append_reply", "vote", "vote_reply", "pre_vote", "pre_vote_reply", "term_notice", "timeout_now", "snapshot_chunk", "snapshot_reply", "index_request", "index_reply", "group_payload", "replica_retired", "heartbeats", "heartbeat_replies", "confirm", "confirm_reply", "replica_created", "node_payload", "copy_pull", "copy_chunk", "copy_entries", "copy_refused", "match_notice"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["append", "append_reply", "vote", "vote_reply", "pre_vote", "pre_vote_reply", "term_notice", "timeout_now", "snapshot_chunk", "snapshot_reply", "index_request", "index_reply", "group_payload", "replica_retired", "heartbeats", "heartbeat_replies", "confirm", "confirm_reply", "replica_created", "node_payload", "copy_pull", "copy_chunk", "copy_entries", "copy_refused", "match_notice", "appends", "appends_reply"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -920,6 +930,7 @@ class Heartbeats(_message.Message):
     COMMIT_INDEXES_FIELD_NUMBER: _builtins.int
     QUORUM_AGES_MS_FIELD_NUMBER: _builtins.int
     ONLY_COMMITS_FIELD_NUMBER: _builtins.int
+    LEASED_FIELD_NUMBER: _builtins.int
     sent_at_ns: _builtins.int
     """The sender's monotonic clock in ns. The reply returns it."""
     echo_ns: _builtins.int
@@ -948,6 +959,10 @@ class Heartbeats(_message.Message):
     def quorum_ages_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Age in ms of the leader's last round that a quorum has confirmed, measured from its send time."""
 
+    @_builtins.property
+    def leased(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Those of `groups` whose leader asks for a promise, to serve reads by a lease."""
+
     def __init__(
         self,
         *,
@@ -959,10 +974,11 @@ class Heartbeats(_message.Message):
         commit_indexes: _abc.Iterable[_builtins.int] | None = ...,
         quorum_ages_ms: _abc.Iterable[_builtins.int] | None = ...,
         only_commits: _builtins.bool = ...,
+        leased: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_indexes", b"commit_indexes", "echo_ns", b"echo_ns", "groups", b"groups", "only_commits", b"only_commits", "quorum_ages_ms", b"quorum_ages_ms", "sent_at_ns", b"sent_at_ns", "terms", b"terms", "wall_ms", b"wall_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_indexes", b"commit_indexes", "echo_ns", b"echo_ns", "groups", b"groups", "leased", b"leased", "only_commits", b"only_commits", "quorum_ages_ms", b"quorum_ages_ms", "sent_at_ns", b"sent_at_ns", "terms", b"terms", "wall_ms", b"wall_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -977,10 +993,13 @@ class HeartbeatReplies(_message.Message):
     WALL_MS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     OTHERS_FIELD_NUMBER: _builtins.int
+    PROMISE_MS_FIELD_NUMBER: _builtins.int
     echo_ns: _builtins.int
     """Heartbeats.sent_at_ns of the answered message."""
     sent_at_ns: _builtins.int
     wall_ms: _builtins.int
+    promise_ms: _builtins.int
+    """For so long the sender helps to elect no other leader of those of `groups` that asked for it."""
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The groups that accept the receiver of this reply as their leader in its term."""
@@ -997,14 +1016,67 @@ class HeartbeatReplies(_message.Message):
         wall_ms: _builtins.int = ...,
         groups: _abc.Iterable[_builtins.int] | None = ...,
         others: _abc.Iterable[Global___HigherTerm] | None = ...,
+        promise_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_ns", b"echo_ns", "groups", b"groups", "others", b"others", "sent_at_ns", b"sent_at_ns", "wall_ms", b"wall_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_ns", b"echo_ns", "groups", b"groups", "others", b"others", "promise_ms", b"promise_ms", "sent_at_ns", b"sent_at_ns", "wall_ms", b"wall_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HeartbeatReplies: _TypeAlias = HeartbeatReplies  # noqa: Y015
+
+@_typing.final
+class Appends(_message.Message):
+    """An Append for each of several groups, whose entries all have the leader's term."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADS_FIELD_NUMBER: _builtins.int
+    COMMANDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def heads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Six numbers for each: group, term, prev_index, prev_term, commit_index, and how many entries it has."""
+
+    @_builtins.property
+    def commands(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        heads: _abc.Iterable[_builtins.int] | None = ...,
+        commands: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "heads", b"heads"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Appends: _TypeAlias = Appends  # noqa: Y015
+
+@_typing.final
+class AppendsReply(_message.Message):
+    """A positive AppendReply for each of several groups."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROWS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Four numbers for each: group, term, index, and 1 if nobody waits for the sender's state."""
+
+    def __init__(
+        self,
+        *,
+        rows: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rows", b"rows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AppendsReply: _TypeAlias = AppendsReply  # noqa: Y015
 
 @_typing.final
 class HigherTerm(_message.Message):

@@ -26,7 +26,6 @@ from __future__ import annotations
 
 import logging
 import struct
-import sys
 from collections.abc import Container
 from functools import partial
 from typing import NamedTuple
@@ -136,14 +135,13 @@ class CommittedIndexes:
         groups, self.unwritten = self.unwritten, set()
         if self._file is None or self._has_failed or not groups:
             return None
-        image, first, last = self._image, sys.maxsize, 0
-        for group in groups:
-            offset = self._slots.get(group) or self._new_slot(group)
+        image, slots = self._image, self._slots
+        offsets = [slots[group] if group in slots else self._new_slot(group) for group in groups]
+        for group, offset in zip(groups, offsets, strict=True):
             fields = _SLOT.pack(group, *self._notes[group])
             image[offset : offset + _USED_BYTES] = fields + _CRC.pack(crc32(fields, self._seed))
-            first, last = min(first, offset), max(last, offset)
         self._unsynced = True
-        return partial(_write, self._file, image, first, last + _USED_BYTES)
+        return partial(_write, self._file, image, min(offsets), max(offsets) + _USED_BYTES)
 
     def _new_slot(self, group: int) -> int:
         if not self._free:

@@ -115,6 +115,18 @@ class Group:
     def commit_index(self) -> int:
         return self.applied_index
 
+    is_leased = False
+    eager_s = float("inf")
+
+    def want_lease(self, *, is_wanted: bool) -> None:
+        self.is_leased = is_wanted
+
+    def has_lease(self) -> bool:
+        return self.is_leased and self.is_leader
+
+    def want_commits(self, for_s: float) -> None:
+        self.eager_s = for_s
+
     def can_propose(self) -> bool:
         return self.is_leader and len(self.proposed) < self.window
 

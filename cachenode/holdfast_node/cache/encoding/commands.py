@@ -34,6 +34,7 @@ from holdfast_node.cache.encoding.operations import (
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import (
     INT64_MAX,
+    PUT,
     Columns,
     Op,
 )
@@ -308,9 +309,12 @@ def _units(parts: int, separator: bytes) -> Units:
 
 def decode_entry(data: bytes) -> Entry:
     """Decodes an entry. Raises UnknownEntryError."""
-    if len(data) < _CONTAINER.size:
-        raise UnknownEntryError(f"an entry of {len(data)} bytes is too short: its header is missing")
-    kind, version, stamp_ms = _CONTAINER.unpack_from(data)
+    try:
+        kind, version, stamp_ms = _CONTAINER.unpack_from(data)
+    except struct.error:
+        raise UnknownEntryError(
+            f"an entry of {len(data)} bytes is too short: its header is missing"
+        ) from None
     reader = _ENTRIES.get((kind, version))
     # No clock reaches a stamp of 2^63, and no deadline could follow it. The entry is damaged.
     if reader is None or stamp_ms > INT64_MAX:
@@ -429,7 +433,7 @@ def read_writes(
     if readable is None:
         return [*decode_writes(entry, runs, units)]
     return [
-        (decode_plain_puts(messages, run.operations, units) if run.session else None)
+        (decode_plain_puts(messages, run.operations, units) if run.session and messages[1:2] else None)
         or _writes(decode_operations(messages, run.operations, units))
         for messages, run in zip(readable, runs, strict=True)
     ]
@@ -448,6 +452,6 @@ def _readable(entry: bytes) -> list[list[cache_pb2.Operation]] | None:
 def _writes(ops: list[Op | DecodeError]) -> list[Op | DecodeError]:
     """Replaces reads by errors."""
     for i, op in enumerate(ops):
-        if isinstance(op, Op) and not op.is_write:
+        if type(op) is Op and op.kind != PUT and not op.is_write:
             ops[i] = DecodeError("kind", "reads do not go through the log")
     return ops

@@ -28,10 +28,18 @@ class Recall:
     """One replica's notes; see the module docstring.
 
     reads_from: until this index is applied, the state may lack entries that it had before the restart.
+    noted: the latest entry that has a note.
     """
 
     __slots__ = (
-        "_clock", "_complete_at", "_complete_ms", "_group", "_noted", "_notes", "_notes_from", "reads_from",
+        "_clock",
+        "_complete_at",
+        "_complete_ms",
+        "_group",
+        "_notes",
+        "_notes_from",
+        "noted",
+        "reads_from",
     )  # fmt: skip
 
     def __init__(self, group: int, notes: CommittedIndexes, clock: Clock) -> None:
@@ -40,7 +48,7 @@ class Recall:
         self._group = group
         self._notes = notes
         self._clock = clock
-        self._noted = 0
+        self.noted = 0
         self._notes_from = 0  # the first entry that may be noted
         # The state has everything that was acknowledged by then: monotonic seconds, and wall clock in ms.
         self._complete_at: float | None = None
@@ -78,14 +86,14 @@ class Recall:
 
     def applied(self, journal: Journal, applied_index: int) -> None:
         """Notes the last entry that is applied and durable. Called for every write."""
-        index = min(journal.durable_index, applied_index)
-        if index > self._noted and index >= self._notes_from:
+        index = journal.durable_index if journal.durable_index < applied_index else applied_index  # noqa: FURB136
+        if index > self.noted and index >= self._notes_from:
             self._note(journal, index)
 
     def _note(self, journal: Journal, index: int) -> None:
         term = journal.term_at(index)
         if term is not None:
-            self._noted = index
+            self.noted = index
             self._notes.record(self._group, index, term, self._complete_ms)
 
     def proven(self, age_ms: int, journal: Journal, applied_index: int) -> None:

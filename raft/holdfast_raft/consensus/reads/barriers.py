@@ -4,8 +4,10 @@
   confirmed the leadership. The barrier's index is the commit index at the start of that round.
 - A new leader holds barriers until it has applied the first entry of its own term. Before that it may not
   know everything that earlier leaders have committed.
-- A follower asks the leader for an index, which the leader finds by a barrier of its own. One whose disk lags
-  sends the caller to the leader instead.
+- A follower asks the leader for an index. One whose disk lags sends the caller to the leader instead.
+- If the two are a majority and have the same term, the request is the confirmation: both had that term after
+  the follower's reads arrived. It may be of any age, so it proves nothing for other reads. Otherwise the
+  leader finds the index by a barrier of its own.
 
 A read is linearizable on a replica that has applied the barrier's index. Every `done` is called exactly once.
 """
@@ -34,6 +36,7 @@ class Barriers:
         self._node = node
         self._rounds = rounds
         self._replication = replication
+        self._is_pair_enough = len(group.members) // 2 < 2
 
     def barrier(self, deadline: float, done: Done) -> None:
         """Calls done(index) once the leadership is confirmed by a majority after this call.
@@ -83,8 +86,12 @@ class Barriers:
 
     # ---- messages between follower and leader --------------------------------------------------------
 
-    def take_request(self, sender: int, asked: IndexRequest) -> None:
-        """A follower asks for an index."""
+    def take_request(self, sender: int, term: int, asked: IndexRequest) -> None:
+        """A follower asks for an index. term: its own, after the reads had arrived for which it asks."""
+        group = self._group
+        if not asked.request:
+            self._replication.hurry(sender)
+            return
 
         def reply(point: int | RaftError) -> None:
             if isinstance(point, RaftError):
@@ -93,7 +100,9 @@ class Barriers:
                 self._replication.send_commit(sender)  # the follower must reach that index
                 self._group.send(sender, IndexReply(asked.request, True, point))
 
-        if self._group.engine.is_leader:
+        if group.is_leader and group.engine.is_leader and term == group.engine.term and self._is_pair_enough:
+            reply(group.engine.commit_index)
+        elif group.engine.is_leader:
             self.barrier(self._node.clock.monotonic() + self._node.timing.timeout_max, reply)
         else:
             reply(NotLeader(None))

@@ -1,0 +1,74 @@
+"""The steady state of replication: one message to a peer has the new entries of all groups, in rows.
+
+The peer writes all rows to its WAL, and confirms them in one message after one sync. A row means the same as
+an Append, and a row of the answer the same as an AppendReply. One that does not simply continue its group's
+log is handled as that message. tests/property/test_entry_rows.py checks that both ways give the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from holdfast_raft.consensus.context import GroupContext
+from holdfast_raft.consensus.group import Group
+from holdfast_raft.transport.messages import Appends, AppendsReply, RaftMessage, append_of, append_reply_of
+from holdfast_raft.wal.wal import Wal
+
+MESSAGE_BYTES: Final = 256 * 1024
+"""With more, a message does not wait for the end of the turn."""
+
+Take = Callable[[int, RaftMessage], None]
+
+
+class EntryRows:
+    """Implements context.Rows. waiting: by peer, the rows of this turn."""
+
+    def __init__(self, node: GroupContext, wal: Wal, groups: Mapping[int, Group], take: Take) -> None:
+        """groups: the node's replicas; changes to the mapping are seen. take: the general way."""
+        self.waiting: dict[int, Appends] = {}
+        self._node, self._wal, self._groups, self._take = node, wal, groups, take
+        self._size_bytes = 0
+
+    def add(self, peer: int, head: tuple[int, ...], commands: list[bytes], size_bytes: int) -> None:
+        """head: as in `Appends.heads`."""
+        if peer in self.waiting:
+            heads, known = self.waiting[peer]
+            heads += head
+            known += commands
+        else:
+            self.waiting[peer] = Appends([*head], commands[:])
+        self._size_bytes += size_bytes
+        if self._size_bytes > MESSAGE_BYTES:
+            self.send()
+
+    def send(self) -> None:
+        waiting, self.waiting, self._size_bytes = self.waiting, {}, 0
+        for peer, message in waiting.items():
+            self._node.post(peer, message, 0)
+
+    def take(self, peer: int, message: Appends) -> None:
+        """As a follower."""
+        node, groups, commands = self._node, self._groups, message.commands
+        now, end, confirmed = node.clock.monotonic(), 0, list[int]()
+        has_room, heads = not (self._wal.is_short or node.disk.refusal), iter(message.heads)
+        for number, term, index, prev_term, commit_index, count in zip(*[heads] * 6, strict=True):
+            start, end = end, end + count
+            own = commands[start:end]
+            if (
+                has_room
+                and number in groups
+                and (group := groups[number]).take_row(peer, term, index, prev_term, commit_index, own, now)
+            ):
+                confirmed += (number, term, index + count, 1 if now >= group.eager_until else 0)
+            else:
+                self._take(peer, append_of(number, term, index, prev_term, commit_index, own))
+        if confirmed:
+            node.post(peer, AppendsReply(confirmed), self._wal.appended_lsn)
+
+    def take_reply(self, peer: int, reply: AppendsReply) -> None:
+        """As a leader."""
+        groups, rows, now = self._groups, iter(reply.rows), self._node.clock.monotonic()
+        for number, term, index, is_patient in zip(*[rows] * 4, strict=True):
+            if number not in groups or not groups[number].take_row_reply(peer, term, index, is_patient, now):
+                self._take(peer, append_reply_of(number, term, index))
