@@ -277,6 +277,7 @@ class Reads:
                 held = {read: None for read in batch if not read.settled and state.is_due(read.ops, due_ms)}
                 if held:
                     batch = [read for read in batch if read not in held]
+                    self._shard.expect_readers()
                     self._wait_for(self._group.applied_index + 1, list(held), deadline, since)
         for read in batch:
             if not read.settled:

@@ -142,7 +142,21 @@ class Candidacy:
     # ---- as a voter ----------------------------------------------------------------------------------
 
     def take_pre_vote(self, sender: int, request: PreVote) -> None:
-        """Answers whether this replica would vote for the sender. Changes nothing."""
+        """Answers whether this replica would vote for the sender. Changes nothing.
+
+        If only a promise is against it, the answer waits for its end. A refusal would cost a timeout.
+        """
+        now = self._clock.monotonic()
+        if self._has_promised(now) and not self.election.hears_leader(now):
+            until = self._node.leases.promised_until(self._group.id)
+            self._node.call_at(until, lambda: self._answer_pre_vote(sender, request))
+        else:
+            self._answer_pre_vote(sender, request)
+
+    def _answer_pre_vote(self, sender: int, request: PreVote) -> None:
+        if self._group.stopped:
+            return
+        self._group.wake()
         now = self._clock.monotonic()
         journal = self._engine.journal
         granted = not (self._hears_followers(now) or self._has_promised(now)) and self.election.supports(

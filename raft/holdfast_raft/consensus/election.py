@@ -55,8 +55,8 @@ class Election:
         self.due_at = now + (timeout if patience is None else patience)
 
     def wait_until(self, when: float) -> None:
-        """A promise runs until then. The other followers have made theirs at about the same time."""
-        self.due_at = when + (0.25 + self._rng.random()) * self._timing.lost_leader_jitter
+        """A promise runs until then, as do those of the other followers."""
+        self.due_at = when + self._rng.random() * self._timing.lost_leader_jitter
 
     def heard_leader(self, now: float) -> None:
         """A message of the current leader arrived."""

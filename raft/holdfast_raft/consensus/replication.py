@@ -57,12 +57,14 @@ class Replication:
         """Sends every follower what it may receive now. What has to wait: node/commit_notices.py."""
         group, now = self._group, self._node.clock.monotonic()
         last_index, commit_index = group.journal.last_index, group.engine.commit_index
+        # If the latest commit has passed the leader's own disk, the next one may need the spare too.
+        held_after = last_index - HELD_MAX if group.journal.durable_index >= commit_index else last_index
         is_busy, is_owing, is_holding = has_committed, False, False
         for peer, progress in leadership.followers.items():
             if progress.phase is not _REPLICATE:
                 self._feed(peer, progress)
             elif progress.next <= last_index:
-                if progress.is_spare and progress.is_patient and last_index - progress.next < HELD_MAX:
+                if progress.is_spare and progress.is_patient and progress.next > held_after:
                     is_holding = True
                 elif progress.is_spare and not progress.is_patient and now < progress.fed_at + SPARE_EVERY:
                     is_busy = is_owing = True
@@ -77,10 +79,15 @@ class Replication:
         if self._is_hedged and has_committed:
             self._is_hedged = False
             self._hedges.cancel(group.id)
-        if is_holding and commit_index < last_index:
+        if is_holding:
+            self._plan_feeding(now, is_urgent=commit_index < last_index)
+
+    def _plan_feeding(self, now: float, *, is_urgent: bool) -> None:
+        """is_urgent: a commit waits for another follower, which may have failed."""
+        self._patients.add(self._group.id, self._feed_spares, now)
+        if is_urgent:
             self._is_hedged = True
-            self._hedges.add(group.id, self._feed_spares, now)
-            self._patients.add(group.id, self._feed_spares, now)
+            self._hedges.add(self._group.id, self._feed_spares, now)
 
     def _plan_notice(self, now: float, *, is_owing: bool, is_busy: bool) -> None:
         """It is due when the group has paused."""
@@ -174,11 +181,14 @@ class Replication:
     def _tell_commit(self, peer: int, progress: Progress) -> None:
         """Not while entries are on the bulk lane: the index would overtake them, and have no effect."""
         engine = self._group.engine
+        is_news = (
+            progress.commit_sent < engine.commit_index
+        )  # a patient follower does not act on that of a row
         if progress.is_spare and progress.phase is _REPLICATE:
             self._feed(peer, progress)
             self._append = None
         is_ready = progress.phase is _REPLICATE and progress.match >= progress.bulk_until
-        if is_ready and progress.commit_sent < engine.commit_index:
+        if is_ready and is_news:
             progress.commit_sent = engine.commit_index
             self._node.commits.tell(peer, self._group.id, engine.term, engine.commit_index)
 
