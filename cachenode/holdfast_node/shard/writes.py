@@ -263,11 +263,12 @@ class Writes:
 
     def _append(self, write: Write) -> None:
         queue = self._queue
+        was_waiting = queue and self._is_worth_waiting()
         queue.append(write)
         self.queue_bytes += write.size
         self.queue_operations += len(write.ops)
         self._under_way.add(write)
-        if len(queue) == 1 or queue[0].is_held:
+        if len(queue) == 1 or queue[0].is_held or (was_waiting and not self._is_worth_waiting()):
             self._shard.request_turn()
 
     def turn(self, *, may_stamp: bool) -> None:
