@@ -53,6 +53,7 @@ FEATURES: Final = {
         "a full queue accepts the repair of a refused change",
         "one reader for each range of a consumer, and the right consume",
         "whether MQTT devices are connected, and why their requests were rejected",
+        "leases, by which a namespace can have faster reads",
     ),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
@@ -85,6 +86,7 @@ MARKS_LEVEL: Final = 5
 MISSES_LEVEL: Final = 5
 READERS_LEVEL: Final = 5
 CONNECTIONS_LEVEL: Final = 5
+LEASES_LEVEL: Final = 5
 
 
 def known(level: int) -> int:

@@ -39,6 +39,9 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceRecord connection": 5,
     "messages holdfast.v1.DeviceRecord.Connection": 5,
     "messages holdfast.v1.DeviceSearch run": 5,
+    "messages holdfast_node.v1.NamespaceMetadata leases": 5,
+    "messages holdfast_node.v1.PlacementNamespace leases": 5,
+    "messages holdfast_node.v1.PlacementSetNamespace leases": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
     "messages holdfast.v1.DeviceRecord hidden_versions": 5,
     "messages holdfast.v1.DeviceRecord.Mark fallbacks": 5,

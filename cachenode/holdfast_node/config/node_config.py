@@ -30,7 +30,7 @@ from holdfast_node.config.names import LISTS, TABLES, is_table, unknown_key
 from holdfast_node.config.problems import ConfigError, Problems
 from holdfast_node.config.settings import settings_of
 from holdfast_node.config.values import checked
-from holdfast_node.feature_levels import ACCESS_LEVEL, LIMITS_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, LEASES_LEVEL, LIMITS_LEVEL
 from holdfast_node.namespace_limits import NO_LIMITS, Limits
 
 NODES_MAX = 64
@@ -61,6 +61,7 @@ class NamespaceConfig:
     strict_ttl: bool
     splits: tuple[bytes, ...]
     limits: Limits = NO_LIMITS
+    leases: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -458,6 +459,8 @@ def _check_namespaces(config: Config) -> None:
             raise ConfigError(
                 f"namespaces[{i}]", f"has limits, which need an initial_level of {LIMITS_LEVEL}"
             )
+        if config.namespaces[i].leases and config.initial_level < LEASES_LEVEL:
+            raise ConfigError(f"namespaces[{i}].leases", f"needs an initial_level of {LEASES_LEVEL}")
     shards = sum(len(entry.splits) + 1 for entry in config.namespaces)
     if shards > SHARDS_MAX:
         raise ConfigError("namespaces", f"make {shards} shards; at most {SHARDS_MAX}")

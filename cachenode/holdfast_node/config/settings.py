@@ -335,6 +335,12 @@ SETTINGS: tuple[Setting, ...] = (
         False,
         "Whether no read returns a key that has expired by the clock of the replica.",
     ),
+    Setting(
+        "namespaces[].leases",
+        bool,
+        False,
+        "Whether leaders serve linearizable reads by a lease, which is faster but depends on clocks.",
+    ),
     *(
         Setting(
             f"namespaces[].max_{name}",

@@ -12,7 +12,7 @@ from holdfast.shardmap import ShardMap
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import REPLICAS_PER_SHARD, Config, first_map, placement_nodes
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL, VERSIONS_LEVEL
+from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL, LEASES_LEVEL, VERSIONS_LEVEL
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
@@ -60,6 +60,7 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
             limits=entry.limits,
             eviction_policy=entry.eviction if entry.eviction in POLICIES and level >= EVICTION_LEVEL else "",
             home=int(level >= VERSIONS_LEVEL),  # the incarnation tells it from that of another cluster
+            leases=entry.leases and level >= LEASES_LEVEL,
         )
         for entry in config.namespaces
     )

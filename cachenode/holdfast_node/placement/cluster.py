@@ -105,6 +105,7 @@ class Namespace(NamedTuple):
             its creation.
         limits: over all its shards and nodes. Need feature level 4.
         eviction_policy: a name of eviction/policies.py, which needs feature level 4; '': CLOCK.
+        leases: whether leaders may serve linearizable reads by a lease. Needs feature level 5.
     """
 
     name: str
@@ -120,6 +121,7 @@ class Namespace(NamedTuple):
     consumers: tuple[Consumer, ...] = ()
     mirror: Mirror = NO_MIRROR
     home: int = 0
+    leases: bool = False
 
     @property
     def eviction_name(self) -> str:

@@ -119,6 +119,7 @@ class SetNamespace(NamedTuple):
     mirror: Mirror | None = None
     if_mirror: Mirror | None = None
     home: int | None = None
+    leases: bool | None = None
 
 
 class DeleteNamespace(NamedTuple):
@@ -216,13 +217,15 @@ def _version_of(command: Command) -> int:
 def level_needed(command: Command) -> int:
     """The feature level that a command for a namespace needs: older programs would stop at its entry."""
     if isinstance(command, CreateNamespace):
-        if any(command.namespace.limits):
-            return feature_levels.LIMITS_LEVEL
-        if command.namespace.home or command.namespace.mirror.role:
-            return feature_levels.MIRRORS_LEVEL
-        if command.namespace.eviction_policy or command.namespace.consumers:
-            return max(feature_levels.EVICTION_LEVEL, feature_levels.QUEUES_LEVEL)
-        return feature_levels.ACCESS_LEVEL if command.replace else 0
+        space = command.namespace
+        return max(
+            feature_levels.LEASES_LEVEL if space.leases else 0,
+            feature_levels.LIMITS_LEVEL if any(space.limits) else 0,
+            feature_levels.MIRRORS_LEVEL if space.home or space.mirror.role else 0,
+            feature_levels.EVICTION_LEVEL if space.eviction_policy else 0,
+            feature_levels.QUEUES_LEVEL if space.consumers else 0,
+            feature_levels.ACCESS_LEVEL if command.replace else 0,
+        )
     if not isinstance(command, SetNamespace):
         return 0
     return max(
@@ -230,6 +233,7 @@ def level_needed(command: Command) -> int:
         feature_levels.MIRRORS_LEVEL if command.mirror is not None else 0,
         feature_levels.LIMITS_LEVEL if command.limits else 0,
         feature_levels.EVICTION_LEVEL if command.eviction_policy is not None else 0,
+        feature_levels.LEASES_LEVEL if command.leases is not None else 0,
     )
 
 

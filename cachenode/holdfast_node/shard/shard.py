@@ -179,6 +179,7 @@ class Shard:
         self.eviction_policy = ""
         """The name of the policy by which the leader chooses victims; '': CLOCK."""
         self._strict_ttl = strict_ttl
+        self._wants_leases = False
         self._marks_armed = False
         self._is_bound = False
         self.after_entry: Callable[[], None] | None = None
@@ -196,6 +197,7 @@ class Shard:
         self._reads = Reads(self, circuit, self._leader_tasks.eviction.note_reads)
         self.want_strict_ttl(self._strict_ttl)
         self._is_bound = True
+        self.want_leases(is_wanted=self._wants_leases)
         group.want_commits(math.inf if self.state.keep_events else 0)
         if self.state.stamp_ms:  # from a snapshot, or from the shards it continues
             self._leader_tasks.stamps.seen(self.state.stamp_ms, self.clock.elapsed())
@@ -277,7 +279,9 @@ class Shard:
 
     def want_leases(self, *, is_wanted: bool) -> None:
         """Sets whether its leader may serve linearizable reads by a lease."""
-        self.group.want_lease(is_wanted=is_wanted)
+        self._wants_leases = is_wanted
+        if self._is_bound:
+            self.group.want_lease(is_wanted=is_wanted)
 
     def expect_readers(self) -> None:
         """Somebody uses the state without a barrier, so it should follow the leader's closely."""

@@ -137,6 +137,7 @@ class PlacementNamespace(_message.Message):
     CONSUMERS_FIELD_NUMBER: _builtins.int
     MIRROR_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -149,6 +150,8 @@ class PlacementNamespace(_message.Message):
     eviction_policy: _builtins.str
     """Level 4. As in holdfast.v1.Namespace."""
     home: _builtins.int
+    leases: _builtins.bool
+    """Level 5. As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. Absent: none."""
@@ -177,10 +180,11 @@ class PlacementNamespace(_message.Message):
         consumers: _abc.Iterable[_types_pb2.Consumer] | None = ...,
         mirror: _types_pb2.Mirror | None = ...,
         home: _builtins.int = ...,
+        leases: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["limits", b"limits", "mirror", b"mirror"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["budget_bytes", b"budget_bytes", "consumers", b"consumers", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "hashed", b"hashed", "home", b"home", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "strict_ttl", b"strict_ttl", "unit_parts", b"unit_parts", "unit_separator", b"unit_separator"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -696,6 +700,7 @@ class PlacementSetNamespace(_message.Message):
     MIRROR_FIELD_NUMBER: _builtins.int
     IF_MIRROR_FIELD_NUMBER: _builtins.int
     HOME_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     budget_bytes: _builtins.int
     eviction: _builtins.int
@@ -705,6 +710,8 @@ class PlacementSetNamespace(_message.Message):
     """Level 4. Empty: CLOCK."""
     drop_consumer: _builtins.str
     home: _builtins.int
+    leases: _builtins.bool
+    """Level 5. As in holdfast.v1.Namespace."""
     @_builtins.property
     def limits(self) -> _types_pb2.NamespaceLimits:
         """Level 4. The limits that are present are set; 0 removes one."""
@@ -734,10 +741,11 @@ class PlacementSetNamespace(_message.Message):
         mirror: _types_pb2.Mirror | None = ...,
         if_mirror: _types_pb2.Mirror | None = ...,
         home: _builtins.int | None = ...,
+        leases: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "limits", b"limits", "mirror", b"mirror", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes", "_drop_consumer", b"_drop_consumer", "_eviction", b"_eviction", "_eviction_policy", b"_eviction_policy", "_home", b"_home", "_leases", b"_leases", "_replicas", b"_replicas", "_strict_ttl", b"_strict_ttl", "budget_bytes", b"budget_bytes", "drop_consumer", b"drop_consumer", "eviction", b"eviction", "eviction_policy", b"eviction_policy", "home", b"home", "if_mirror", b"if_mirror", "leases", b"leases", "limits", b"limits", "mirror", b"mirror", "name", b"name", "replicas", b"replicas", "set_consumer", b"set_consumer", "strict_ttl", b"strict_ttl"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__budget_bytes: _TypeAlias = _typing.Literal["budget_bytes"]  # noqa: Y015
     _WhichOneofArgType__budget_bytes: _TypeAlias = _typing.Literal["_budget_bytes", b"_budget_bytes"]  # noqa: Y015
@@ -749,6 +757,8 @@ class PlacementSetNamespace(_message.Message):
     _WhichOneofArgType__eviction_policy: _TypeAlias = _typing.Literal["_eviction_policy", b"_eviction_policy"]  # noqa: Y015
     _WhichOneofReturnType__home: _TypeAlias = _typing.Literal["home"]  # noqa: Y015
     _WhichOneofArgType__home: _TypeAlias = _typing.Literal["_home", b"_home"]  # noqa: Y015
+    _WhichOneofReturnType__leases: _TypeAlias = _typing.Literal["leases"]  # noqa: Y015
+    _WhichOneofArgType__leases: _TypeAlias = _typing.Literal["_leases", b"_leases"]  # noqa: Y015
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
     _WhichOneofReturnType__strict_ttl: _TypeAlias = _typing.Literal["strict_ttl"]  # noqa: Y015
@@ -763,6 +773,8 @@ class PlacementSetNamespace(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__eviction_policy) -> _WhichOneofReturnType__eviction_policy | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__home) -> _WhichOneofReturnType__home | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leases) -> _WhichOneofReturnType__leases | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replicas) -> _WhichOneofReturnType__replicas | None: ...
     @_typing.overload

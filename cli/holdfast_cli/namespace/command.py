@@ -131,7 +131,7 @@ def namespace_fields(namespace: Namespace) -> Fields:
     return {
         **json_fields(namespace, "name budget_bytes?"),
         "eviction": eviction_name(namespace),
-        **json_fields(namespace, "strict_ttl replicas unit_parts unit_separator"),
+        **json_fields(namespace, "strict_ttl leases replicas unit_parts unit_separator"),
         **json_fields(namespace, "hashed shards"),
         "keys": None if namespace.uncounted_shards else namespace.keys,
         "bytes": None if namespace.uncounted_shards else namespace.bytes,
@@ -168,6 +168,7 @@ def _policy_text(namespace: Namespace) -> str:
     if namespace.unit_parts:
         words.append(f"unit of {namespace.unit_parts} key parts")
     words += ["hashed"] * namespace.hashed + ["strict ttl"] * namespace.strict_ttl
+    words += ["leases"] * namespace.leases
     return ", ".join(words + limit_texts(namespace) + _mirror_texts(namespace))
 
 
@@ -248,6 +249,11 @@ BUDGET = click.option(
     help="Maximum size of the keys in one shard, such as 256MiB. --max-bytes takes its place.",
 )
 
+LEASES = click.option(
+    "--leases/--no-leases", default=None,
+    help="Whether leaders serve linearizable reads by a lease. That is faster, but depends on the clocks of"
+    " the nodes, and a failover takes about 0.3 s. A new namespace has none.",
+)  # fmt: skip
 EVICTION = click.option(
     "--eviction", metavar="POLICY",
     help="Which keys a full shard evicts: adaptive, lru, lfu, slru, lru-k, fifo, random or clock."
@@ -266,6 +272,7 @@ EVICTION = click.option(
     "--strict-ttl", is_flag=True,
     help="Never return an expired key, by the clock of the replica that answers.",
 )  # fmt: skip
+@LEASES
 @click.option(
     "--replicas", type=click.IntRange(1, 7), default=3, show_default=True, help="Replicas of each shard."
 )
@@ -290,7 +297,7 @@ EVICTION = click.option(
 def create(
     options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool,
     strict_ttl: bool, replicas: int, unit_parts: int, unit_separator: bytes, hashed: bool, shards: int | None,
-    cuts: tuple[str, ...], dry_run: bool, **limits: int | None,
+    cuts: tuple[str, ...], leases: bool | None, dry_run: bool, **limits: int | None,
 ) -> None:  # fmt: skip
     """Creates a namespace.
 
@@ -309,7 +316,7 @@ def create(
     with sendable():
         wanted = pb.Namespace(
             name=name, budget_bytes=budget_bytes or 0, strict_ttl=strict_ttl, replicas=replicas,
-            unit_parts=unit_parts, unit_separator=unit_separator, hashed=hashed,
+            unit_parts=unit_parts, unit_separator=unit_separator, hashed=hashed, leases=bool(leases),
         )  # fmt: skip
         set_limits(wanted, limits)
         _set_eviction(wanted, "default" if eviction is None and not noevict else eviction, noevict or None)
@@ -328,6 +335,7 @@ def create(
     "--noevict/--evict", default=None, help="When the budget is full, refuse writes, or evict keys."
 )
 @click.option("--strict-ttl/--no-strict-ttl", default=None, help="Whether to never return an expired key.")
+@LEASES
 @click.option(
     "--replicas", type=click.IntRange(1, 7), help="Replicas of each shard. The planner adds or removes them."
 )
@@ -335,18 +343,19 @@ def create(
 @cluster_options
 def set_policy(
     options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool | None,
-    strict_ttl: bool | None, replicas: int | None, dry_run: bool, **limits: int | None,
+    strict_ttl: bool | None, leases: bool | None, replicas: int | None, dry_run: bool, **limits: int | None,
 ) -> None:  # fmt: skip
     """Changes the policy of a namespace.
 
     Settings without an option stay as they are. --unit and --hashed of `namespace create` cannot be changed.
     """
-    if {budget_bytes, eviction, noevict, strict_ttl, replicas, *limits.values()} == {None}:
+    if {budget_bytes, eviction, noevict, strict_ttl, leases, replicas, *limits.values()} == {None}:
         raise click.UsageError("nothing to change: give an option, such as --max-bytes or --replicas")
     with sendable():
         request = pb.SetNamespaceRequest(
-            name=name, budget_bytes=budget_bytes, strict_ttl=strict_ttl, replicas=replicas, dry_run=dry_run
-        )
+            name=name, budget_bytes=budget_bytes, strict_ttl=strict_ttl, leases=leases, replicas=replicas,
+            dry_run=dry_run,
+        )  # fmt: skip
         request.drop_limits.extend(set_limits(request, limits))
         _set_eviction(request, eviction, noevict)
     text = f"namespace {name} is changed"

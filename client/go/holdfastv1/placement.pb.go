@@ -3729,7 +3729,11 @@ type Namespace struct {
 	// Only in answers and backups: tells its device documents from copies that were written elsewhere, and its jobs
 	// from those of an earlier namespace of its name. It changes when it becomes a mirror. 0: it was created with its
 	// cluster, or before feature level 4.
-	Home          uint32 `protobuf:"fixed32,26,opt,name=home,proto3" json:"home,omitempty"`
+	Home uint32 `protobuf:"fixed32,26,opt,name=home,proto3" json:"home,omitempty"`
+	// A shard's leader serves linearizable reads by a lease, without asking a majority each time. They are faster, but
+	// depend on the clocks of the nodes, and the shard needs about 0.3 s to replace a leader that was killed. Needs
+	// feature level 5.
+	Leases        bool `protobuf:"varint,27,opt,name=leases,proto3" json:"leases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3881,6 +3885,13 @@ func (x *Namespace) GetHome() uint32 {
 		return x.Home
 	}
 	return 0
+}
+
+func (x *Namespace) GetLeases() bool {
+	if x != nil {
+		return x.Leases
+	}
+	return false
 }
 
 type ListNamespacesRequest struct {
@@ -4082,8 +4093,10 @@ type SetNamespaceRequest struct {
 	// The caller must check that no job or mirror still needs it: that one would stop, and lack all later changes.
 	DropConsumer   string `protobuf:"bytes,11,opt,name=drop_consumer,json=dropConsumer,proto3" json:"drop_consumer,omitempty"`
 	DiscardChanges bool   `protobuf:"varint,12,opt,name=discard_changes,json=discardChanges,proto3" json:"discard_changes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// As in Namespace. Absent: it stays.
+	Leases        *bool `protobuf:"varint,13,opt,name=leases,proto3,oneof" json:"leases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetNamespaceRequest) Reset() {
@@ -4196,6 +4209,13 @@ func (x *SetNamespaceRequest) GetDropConsumer() string {
 func (x *SetNamespaceRequest) GetDiscardChanges() bool {
 	if x != nil {
 		return x.DiscardChanges
+	}
+	return false
+}
+
+func (x *SetNamespaceRequest) GetLeases() bool {
+	if x != nil && x.Leases != nil {
+		return *x.Leases
 	}
 	return false
 }
@@ -5713,7 +5733,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"]\n" +
 	"\x12RemoveNodeResponse\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.holdfast.v1.NodeR\x04node\x12 \n" +
-	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xaa\x05\n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\xc2\x05\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04R\vbudgetBytes\x12;\n" +
@@ -5734,7 +5754,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x0feviction_policy\x18\x14 \x01(\tR\x0eevictionPolicy\x123\n" +
 	"\tconsumers\x18\x15 \x03(\v2\x15.holdfast.v1.ConsumerR\tconsumers\x12+\n" +
 	"\x06mirror\x18\x19 \x01(\v2\x13.holdfast.v1.MirrorR\x06mirror\x12\x12\n" +
-	"\x04home\x18\x1a \x01(\aR\x04home\"N\n" +
+	"\x04home\x18\x1a \x01(\aR\x04home\x12\x16\n" +
+	"\x06leases\x18\x1b \x01(\bR\x06leases\"N\n" +
 	"\bEviction\x12\x18\n" +
 	"\x14EVICTION_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eEVICTION_CLOCK\x10\x01\x12\x14\n" +
@@ -5751,7 +5772,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x12\n" +
 	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1b\n" +
-	"\tcuts_text\x18\x05 \x03(\tR\bcutsText\"\xa1\x04\n" +
+	"\tcuts_text\x18\x05 \x03(\tR\bcutsText\"\xc9\x04\n" +
 	"\x13SetNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04H\x00R\vbudgetBytes\x88\x01\x01\x12;\n" +
@@ -5767,10 +5788,12 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\fset_consumer\x18\n" +
 	" \x01(\v2\x15.holdfast.v1.ConsumerR\vsetConsumer\x12#\n" +
 	"\rdrop_consumer\x18\v \x01(\tR\fdropConsumer\x12'\n" +
-	"\x0fdiscard_changes\x18\f \x01(\bR\x0ediscardChangesB\x0f\n" +
+	"\x0fdiscard_changes\x18\f \x01(\bR\x0ediscardChanges\x12\x1b\n" +
+	"\x06leases\x18\r \x01(\bH\x03R\x06leases\x88\x01\x01B\x0f\n" +
 	"\r_budget_bytesB\r\n" +
 	"\v_strict_ttlB\v\n" +
-	"\t_replicas\"_\n" +
+	"\t_replicasB\t\n" +
+	"\a_leases\"_\n" +
 	"\x16DeleteNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aconfirm\x18\x02 \x01(\tR\aconfirm\x12\x17\n" +

@@ -18,6 +18,8 @@ def ignored(asked: pb.Namespace | pb.SetNamespaceRequest, answered: pb.Namespace
         return "has ignored the limits"
     if asked.eviction_policy not in ("", "default", "clock", answered.eviction_policy):
         return f"evicts by clock and not by {asked.eviction_policy}"
+    if asked.leases and not answered.leases:
+        return "has no leases"
     return ""
 
 

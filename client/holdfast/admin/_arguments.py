@@ -42,7 +42,7 @@ def seconds(given: object, field: str) -> float | None:
 
 def set_settings(
     message: pb.Namespace | pb.SetNamespaceRequest, eviction: str | None, limits: Limits | None,
-    budget_bytes: int | None, replicas: int | None, strict_ttl: bool | None,
+    budget_bytes: int | None, replicas: int | None, strict_ttl: bool | None, leases: bool | None,
 ) -> None:  # fmt: skip
     """Sets the fields that the two messages share. None leaves one out."""
     if eviction == NOEVICT:
@@ -59,6 +59,8 @@ def set_settings(
         message.replicas = number(replicas, "replicas")
     if strict_ttl is not None:
         message.strict_ttl = flag(strict_ttl, "strict_ttl")
+    if leases is not None:
+        message.leases = flag(leases, "leases")
 
 
 def _set_limits(message: NamespaceLimits, limits: object) -> None:

@@ -64,6 +64,7 @@ class AdminClient:
         budget_bytes: int | None = None,
         replicas: int | None = None,
         strict_ttl: bool = False,
+        leases: bool = False,
         hashed: bool = False,
         shards: int | None = None,
         cuts: Iterable[str | bytes] = (),
@@ -82,6 +83,7 @@ class AdminClient:
             budget_bytes: the memory for the keys of each shard. Default: the cluster's.
             replicas: of each shard, as far as there are nodes. Default: 3.
             strict_ttl: never return a key that has expired.
+            leases: serve linearizable reads by a lease: faster, but dependent on the nodes' clocks.
             hashed: spread the keys by the hash of their unit, instead of keeping them in order.
             shards: how many a hashed namespace starts with. Default: 1.
             cuts: the keys at which further shards begin, if it is not hashed.
@@ -100,7 +102,7 @@ class AdminClient:
         if len(wanted.unit_separator) != 1:
             raise invalid("unit_separator", f"must be one byte, not {unit_separator!r}")
         policy = "default" if eviction is None else eviction
-        set_settings(wanted, policy, limits, budget_bytes, replicas, strict_ttl)
+        set_settings(wanted, policy, limits, budget_bytes, replicas, strict_ttl, leases)
         starts = sorted(key_bytes(cut, "cuts") for cut in several(cuts, "cuts", "keys"))
         if hashed and starts:
             raise invalid("cuts", "a hashed namespace is split by hash: pass shards= instead")
@@ -141,10 +143,11 @@ class AdminClient:
         budget_bytes: int | None = None,
         replicas: int | None = None,
         strict_ttl: bool | None = None,
+        leases: bool | None = None,
     ) -> Namespace:
         """Changes the settings that are given; see `create_namespace`. `limits` replaces all limits."""
         request = pb.SetNamespaceRequest(name=checked_namespace(name))
-        set_settings(request, eviction, limits, budget_bytes, replicas, strict_ttl)
+        set_settings(request, eviction, limits, budget_bytes, replicas, strict_ttl, leases)
         if limits is not None:
             request.drop_limits.extend(limit for limit, value in asdict(limits).items() if value is None)
         if request == pb.SetNamespaceRequest(name=name):

@@ -53,6 +53,7 @@ class Namespace:
     shards: int
     keys: int | None
     bytes: int | None
+    leases: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -108,6 +109,7 @@ def namespace_of(found: pb.Namespace) -> Namespace:
         budget_bytes=found.budget_bytes,
         replicas=found.replicas or 3,
         strict_ttl=found.strict_ttl,
+        leases=found.leases,
         hashed=found.hashed,
         unit_parts=found.unit_parts,
         unit_separator=found.unit_separator or b"/",

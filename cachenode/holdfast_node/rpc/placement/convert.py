@@ -22,7 +22,7 @@ from holdfast_node.cache.policy import Consumer, Eviction
 from holdfast_node.cache.results import QueueFigures
 from holdfast_node.config import ConfigError, check_grpc_address
 from holdfast_node.eviction.policies import DEFAULT, POLICIES
-from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_node.feature_levels import EVICTION_LEVEL, LEASES_LEVEL
 from holdfast_node.namespace_limits import Limits, present_limits
 from holdfast_node.placement.admin_plans import AdminPlanner
 from holdfast_node.placement.cluster import (
@@ -195,6 +195,7 @@ def namespace_asked(message: pb.Namespace, level: int = 0) -> Namespace:
         message.hashed,
         Limits(**_limits_set(message.limits, "namespace.limits")),
         eviction_policy_asked(message.eviction_policy, "namespace.eviction_policy", level) or "",
+        leases=message.leases,
     )
 
 
@@ -227,6 +228,12 @@ def eviction_policy_asked(name: str, field: str, level: int) -> str | None:
     if not name or level < EVICTION_LEVEL:  # below it there is only CLOCK
         return None
     return DEFAULT if name == "default" else ""
+
+
+def leases_asked(request: pb.SetNamespaceRequest, level: int) -> bool | None:
+    """None: no change. Below their feature level there are no leases to switch off."""
+    is_asked = request.HasField("leases") and (request.leases or level >= LEASES_LEVEL)
+    return request.leases if is_asked else None
 
 
 def eviction_asked(number: int, field: str) -> Eviction | None:

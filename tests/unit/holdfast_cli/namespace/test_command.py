@@ -11,8 +11,8 @@ from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
 
 FIELDS = {
-    "name", "budget_bytes", "eviction", "strict_ttl", "replicas", "unit_parts", "unit_separator", "hashed",
-    "shards", "keys", "bytes", "uncounted_shards",
+    "name", "budget_bytes", "eviction", "strict_ttl", "leases", "replicas", "unit_parts", "unit_separator",
+    "hashed", "shards", "keys", "bytes", "uncounted_shards",
     "max_bytes", "max_keys", "max_operations_per_s", "max_bytes_per_s", "max_watches",
 }  # fmt: skip
 FLEET = pb.Namespace(name="fleet", replicas=3, shards=2, keys=9, bytes=900)

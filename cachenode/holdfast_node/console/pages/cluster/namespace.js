@@ -185,6 +185,7 @@ function settingsOf(row) {
     budgetBytes,
     evictionPolicy,
     strictTtl,
+    leases,
     hashed,
     unitParts,
     unitSeparator,
@@ -198,6 +199,7 @@ function settingsOf(row) {
     !row.namespace.limits?.bytes && ["Budget of a shard", format.bytes(budgetBytes)],
     ["Eviction", evicts(row) ? evictionPolicy || "clock" : "Never"],
     ["Strict TTL", strictTtl ? "Yes" : "No"],
+    ["Leases", leases ? "Yes" : "No"],
     ["Keys are placed", hashed ? "By hash" : "In order"],
     unitParts && ["Unit", html`${format.plural(unitParts, "part")}, split at ${separator}`],
     mirror?.role && [
