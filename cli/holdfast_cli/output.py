@@ -79,12 +79,13 @@ def bytes_field(name: str, data: bytes | None) -> Fields:
 def served_fields(served: Served | None) -> Fields:
     """The JSON fields that every read has: its level, the node that answered, and how fresh the answer is."""
     if served is None:
-        return {"level": None, "served_by": None, "applied_index": None, "age_ms": None}
+        return {"level": None, "served_by": None, "applied_index": None, "age_ms": None, "by_lease": None}
     return {
         "level": served.level.name,
         "served_by": served.node,
         "applied_index": served.applied_index,
         "age_ms": served.age_ms,
+        "by_lease": served.by_lease,
     }
 
 
@@ -93,7 +94,8 @@ def served_text(served: Served | None) -> str:
     if served is None:
         return "node not known"
     age = "age not known" if served.age_ms is None else f"age {served.age_ms} ms"
-    return f"{served.level.name} from node {served.node}, index {served.applied_index}, {age}"
+    proof = " by a lease" if served.by_lease else ""
+    return f"{served.level.name}{proof} from node {served.node}, index {served.applied_index}, {age}"
 
 
 def shard_fields(shard: Shard) -> Fields:

@@ -73,12 +73,30 @@ class Served(NamedTuple):
         """How the answer came: "grpc", "direct", or "memory" from a near cache."""
         return "grpc"
 
+    @property
+    def by_lease(self) -> bool:
+        """Whether the leader's lease has proven the answer fresh, instead of a majority."""
+        return False
+
 
 class ServedDirectly(Served):
     """The path is no field, because programs may unpack the four that there are."""
 
     __slots__ = ()
     path = "direct"
+
+
+class ServedByLease(Served):
+    """No field either."""
+
+    __slots__ = ()
+    by_lease = True
+
+
+class ServedDirectlyByLease(ServedDirectly, ServedByLease):
+    """Both."""
+
+    __slots__ = ()
 
 
 class ServedFromMemory(Served):

@@ -46,7 +46,7 @@ def test_get_as_json_has_the_documented_fields(holdfast: Holdfast) -> None:
     put = holdfast.json("put", "shape", "v", "--ttl", "1h")
     found = holdfast.json("get", "shape")
     fields = {"key", "value", "revision", "ttl_ms", "level", "served_by", "applied_index", "age_ms"}
-    assert set(found) == fields
+    assert set(found) == fields | {"by_lease"}
     assert (found["key"], found["value"], found["revision"]) == ("shape", "v", put["revision"])
     assert found["level"] == "LINEARIZABLE"
     assert found["served_by"] in {1, 2, 3}

@@ -82,6 +82,12 @@ METRICS: tuple[Described, ...] = (
     Described("holdfast_namespace_hits", "counter", ("namespace",), "Gets that found their key."),
     Described("holdfast_namespace_misses", "counter", ("namespace",), "Gets that found no key."),
     Described(
+        "holdfast_namespace_lease_reads",
+        "counter",
+        ("namespace",),
+        "Reads that this node served by a lease, without asking a majority.",
+    ),
+    Described(
         "holdfast_namespace_evictions",
         "counter",
         ("namespace",),
@@ -494,11 +500,12 @@ class Metrics(Collector):
         yield _histogram("holdfast_call_seconds", {(m,): h for m, h in sorted(traffic.calls.items())})
 
     def _namespaces(self) -> Iterator[Metric]:
-        names = ("operations", "traffic_bytes", "hits", "misses", "evictions", "expiries", "refusals")
+        plain = ("hits", "misses", "lease_reads", "evictions", "expiries")
+        names = ("operations", "traffic_bytes", *plain, "refusals")
         families = {name: _family(f"holdfast_namespace_{name}") for name in names}
         latencies: dict[tuple[str, ...], Histogram] = {}
         for namespace, traffic in sorted(self._traffic.namespaces.by_name.items()):
-            for name in ("hits", "misses", "evictions", "expiries"):
+            for name in plain:
                 families[name].add_metric([namespace], getattr(traffic, name))
             for labels, count in sorted(traffic.refusals.items()):
                 families["refusals"].add_metric([namespace, *labels], count)

@@ -46,6 +46,7 @@ class Counts:
         read_bytes, write_bytes: of the results of reads, and of the requests of writes.
         refusals: operations by reason and limit. The limit is '' if none of the namespace was the cause.
         evictions_by_cause: see `cache.policy.eviction_cause`.
+        lease_reads: those of `reads` that a lease has served.
     """
 
     reads: Histogram = field(default_factory=Histogram)
@@ -58,12 +59,14 @@ class Counts:
     expiries: int = 0
     refusals: dict[tuple[str, str], int] = field(default_factory=dict)
     evictions_by_cause: dict[str, int] = field(default_factory=dict)
+    lease_reads: int = 0
 
     def copy(self) -> Counts:
         """The present values."""
         return Counts(
             self.reads.copy(), self.writes.copy(), self.read_bytes, self.write_bytes, self.hits, self.misses,
             self.evictions, self.expiries, self.refusals.copy(), self.evictions_by_cause.copy(),
+            self.lease_reads,
         )  # fmt: skip
 
 

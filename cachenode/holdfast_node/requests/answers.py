@@ -168,6 +168,9 @@ class Answers:
             context.traffic.reads += rows
             shard.traffic.reads.add(seconds, rows - unserved)
             shard.traffic.read_bytes += size
+            if outcome.by_lease:
+                answers.by_lease = True
+                shard.traffic.lease_reads += rows - unserved
         else:
             context.traffic.writes += rows
             shard.traffic.writes.add(seconds, rows - unserved)

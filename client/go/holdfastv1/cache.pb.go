@@ -1651,7 +1651,10 @@ type Header struct {
 	Token *Token `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
 	// The current time of the key's group, ms since 1970, to compute RequestId.not_after_ms. 0: not known, or the
 	// node is too old for request ids.
-	StampMs       uint64 `protobuf:"varint,6,opt,name=stamp_ms,json=stampMs,proto3" json:"stamp_ms,omitempty"`
+	StampMs uint64 `protobuf:"varint,6,opt,name=stamp_ms,json=stampMs,proto3" json:"stamp_ms,omitempty"`
+	// A leader's lease has proven this read fresh, instead of a majority: see Namespace.leases. With several shards: in
+	// at least one of them.
+	ByLease       bool `protobuf:"varint,7,opt,name=by_lease,json=byLease,proto3" json:"by_lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1726,6 +1729,13 @@ func (x *Header) GetStampMs() uint64 {
 		return x.StampMs
 	}
 	return 0
+}
+
+func (x *Header) GetByLease() bool {
+	if x != nil {
+		return x.ByLease
+	}
+	return false
 }
 
 type ScanRequest struct {
@@ -5865,7 +5875,9 @@ type Answers struct {
 	// Those of the keys just read that this replica is asked for very often. A near cache keeps them briefly.
 	HotKeys [][]byte `protobuf:"bytes,9,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`
 	// StreamRequest.tag of the frame that had these operations.
-	Tag           uint64 `protobuf:"varint,10,opt,name=tag,proto3" json:"tag,omitempty"`
+	Tag uint64 `protobuf:"varint,10,opt,name=tag,proto3" json:"tag,omitempty"`
+	// As in Header.
+	ByLease       bool `protobuf:"varint,11,opt,name=by_lease,json=byLease,proto3" json:"by_lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5968,6 +5980,13 @@ func (x *Answers) GetTag() uint64 {
 		return x.Tag
 	}
 	return 0
+}
+
+func (x *Answers) GetByLease() bool {
+	if x != nil {
+		return x.ByLease
+	}
+	return false
 }
 
 // The result of a GetMany or PutMany, row by row.
@@ -7225,14 +7244,15 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\n" +
 	"value_text\x18\x06 \x01(\tH\x01R\tvalueText\x88\x01\x01B\v\n" +
 	"\t_key_textB\r\n" +
-	"\v_value_text\"\xd7\x01\n" +
+	"\v_value_text\"\xf2\x01\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12(\n" +
 	"\x05level\x18\x02 \x01(\x0e2\x12.holdfast.v1.LevelR\x05level\x12#\n" +
 	"\rapplied_index\x18\x03 \x01(\x04R\fappliedIndex\x12\x1a\n" +
 	"\x06age_ms\x18\x04 \x01(\rH\x00R\x05ageMs\x88\x01\x01\x12(\n" +
 	"\x05token\x18\x05 \x01(\v2\x12.holdfast.v1.TokenR\x05token\x12\x19\n" +
-	"\bstamp_ms\x18\x06 \x01(\x04R\astampMsB\t\n" +
+	"\bstamp_ms\x18\x06 \x01(\x04R\astampMs\x12\x19\n" +
+	"\bby_lease\x18\a \x01(\bR\abyLeaseB\t\n" +
 	"\a_age_ms\"\xa6\x02\n" +
 	"\vScanRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
@@ -7579,7 +7599,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\bprefixes\x18\x02 \x03(\v2\x19.holdfast.v1.StoredPrefixR\bprefixes\"D\n" +
 	"\fStoredPrefix\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
-	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\xd1\x02\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\xec\x02\n" +
 	"\aAnswers\x12-\n" +
 	"\aresults\x18\x01 \x03(\v2\x13.holdfast.v1.ResultR\aresults\x12-\n" +
 	"\x05token\x18\x02 \x01(\v2\x17.holdfast.v1.TokenEntryR\x05token\x12(\n" +
@@ -7591,7 +7611,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06leader\x18\b \x01(\rR\x06leader\x12\x19\n" +
 	"\bhot_keys\x18\t \x03(\fR\ahotKeys\x12\x10\n" +
 	"\x03tag\x18\n" +
-	" \x01(\x04R\x03tagB\t\n" +
+	" \x01(\x04R\x03tag\x12\x19\n" +
+	"\bby_lease\x18\v \x01(\bR\abyLeaseB\t\n" +
 	"\a_age_ms\"\x86\x01\n" +
 	"\vManyResults\x12\x1c\n" +
 	"\trevisions\x18\x01 \x03(\x04R\trevisions\x12\x16\n" +

@@ -45,7 +45,7 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.token import BadTokenError, Token
-from holdfast.types import Level, Outcome, Served, ServedDirectly
+from holdfast.types import Level, Outcome, Served, ServedByLease, ServedDirectly, ServedDirectlyByLease
 
 if TYPE_CHECKING:
     from holdfast._session.tracing import Tracer
@@ -63,6 +63,7 @@ PACED_SHARE: Final = 0.2
 
 If all of them kept trying, the node would answer ever more slowly, and writes would end as unknown.
 """
+_SERVED: Final = ((Served, ServedByLease), (ServedDirectly, ServedDirectlyByLease))
 _LEVELS: Final = {0: Level.LINEARIZABLE} | {int(level): level for level in Level}
 
 
@@ -638,7 +639,7 @@ class Session:
                 if leader := answers.leader:
                     self.router.learn_leader(group, leader, node)
         age = answers.age_ms if answers.HasField("age_ms") else None
-        kind = ServedDirectly if stream.is_direct else Served
+        kind = _SERVED[stream.is_direct][answers.by_lease]
         return tuple.__new__(kind, (_LEVELS[answers.level], node or stream.node, answers.applied_index, age))
 
     def on_rows(self, answered: int, left: list[Call | HedgedRead]) -> None:

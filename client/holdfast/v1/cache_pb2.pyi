@@ -784,6 +784,7 @@ class Header(_message.Message):
     AGE_MS_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
     STAMP_MS_FIELD_NUMBER: _builtins.int
+    BY_LEASE_FIELD_NUMBER: _builtins.int
     node: _builtins.int
     level: _types_pb2.Level.ValueType
     applied_index: _builtins.int
@@ -792,6 +793,10 @@ class Header(_message.Message):
     stamp_ms: _builtins.int
     """The current time of the key's group, ms since 1970, to compute RequestId.not_after_ms. 0: not known, or the
     node is too old for request ids.
+    """
+    by_lease: _builtins.bool
+    """A leader's lease has proven this read fresh, instead of a majority: see Namespace.leases. With several shards: in
+    at least one of them.
     """
     @_builtins.property
     def token(self) -> _types_pb2.Token:
@@ -806,10 +811,11 @@ class Header(_message.Message):
         age_ms: _builtins.int | None = ...,
         token: _types_pb2.Token | None = ...,
         stamp_ms: _builtins.int = ...,
+        by_lease: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "level", b"level", "node", b"node", "stamp_ms", b"stamp_ms", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "by_lease", b"by_lease", "level", b"level", "node", b"node", "stamp_ms", b"stamp_ms", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
     _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
@@ -2841,6 +2847,7 @@ class Answers(_message.Message):
     LEADER_FIELD_NUMBER: _builtins.int
     HOT_KEYS_FIELD_NUMBER: _builtins.int
     TAG_FIELD_NUMBER: _builtins.int
+    BY_LEASE_FIELD_NUMBER: _builtins.int
     level: _types_pb2.Level.ValueType
     """The level at which the reads were served. UNSPECIFIED: there are none."""
     node: _builtins.int
@@ -2857,6 +2864,8 @@ class Answers(_message.Message):
     """The group's leader, as far as this node knows. 0: not known."""
     tag: _builtins.int
     """StreamRequest.tag of the frame that had these operations."""
+    by_lease: _builtins.bool
+    """As in Header."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]: ...
     @_builtins.property
@@ -2882,10 +2891,11 @@ class Answers(_message.Message):
         leader: _builtins.int = ...,
         hot_keys: _abc.Iterable[_builtins.bytes] | None = ...,
         tag: _builtins.int = ...,
+        by_lease: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "hot_keys", b"hot_keys", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "tag", b"tag", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "by_lease", b"by_lease", "hot_keys", b"hot_keys", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "tag", b"tag", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
     _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015

@@ -122,6 +122,7 @@ class Runner:
         merged.stamp_ms = min((header.stamp_ms for header in headers), default=context.wall_ms())
         if headers:
             merged.level = max(header.level for header in headers)
+            merged.by_lease = any(header.by_lease for header in headers)
             if all(header.HasField("age_ms") for header in headers):
                 merged.age_ms = max(header.age_ms for header in headers)
         entries = [entry for header in headers for entry in header.token.entries]

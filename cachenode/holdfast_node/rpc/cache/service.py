@@ -173,6 +173,8 @@ class CacheService:
         header.stamp_ms = answers.stamp_ms or context.wall_ms()
         if answers.HasField("age_ms"):
             header.age_ms = answers.age_ms
+        if answers.by_lease:
+            header.by_lease = True
         token = header.token
         token.cluster_id, token.incarnation = context.cluster_id, context.incarnation
         token.entries.append(answers.token)

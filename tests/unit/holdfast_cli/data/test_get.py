@@ -27,7 +27,7 @@ def test_get_prints_the_value_and_nothing_else_on_stdout(console):
 
 
 def test_get_as_json_has_the_promised_fields(console):
-    """`get -o json` gives key value revision ttl_ms level served_by applied_index age_ms."""
+    """`get -o json` gives key value revision ttl_ms level served_by applied_index age_ms by_lease."""
     console.run("put", "k", "80", "--ttl", "1m")
 
     assert console.json("get", "k") == {
@@ -37,6 +37,7 @@ def test_get_as_json_has_the_promised_fields(console):
         "ttl_ms": 60_000,
         "level": "LINEARIZABLE",
         "served_by": 1,
+        "by_lease": False,
         "applied_index": 1,
         "age_ms": 0,
     }
