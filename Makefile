@@ -88,7 +88,7 @@ chaos-hosts: setup #: three hosts, TLS, 1000 operations/s: a kill, new certifica
 	  $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-upgrade: setup #: the latest release, or RELEASE=0.2.0, to this checkout, back, forward, finalized, under load; no call may fail
 	$(PY) -m holdfast_chaos run --release $(or $(RELEASE),latest) --nemesis upgrade,downgrade,upgrade,finalize \
-	  --in-order --no-errors --deadline 5 --workload counter --rate 300 $(if $(OUT),--out $(OUT)) $(ARGS)
+	  --in-order --no-errors --deadline 5 --workload counter --rate 300 --leases $(if $(OUT),--out $(OUT)) $(ARGS)
 chaos-cache: setup #: Cached and near caches under kills, partitions, pauses, splits and merges: CHAOS_SECONDS=90
 	$(PY) -m holdfast_chaos run --workload cache $(SERVICE_CHAOS)
 chaos-fleet: setup #: device documents under the same faults and moves, on four nodes: CHAOS_SECONDS=90
@@ -122,7 +122,7 @@ example-regions: setup #: two regions 50 ms apart, of which one is lost: the run
 	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
 outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 11 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
-bench: setup #: measure beside etcd and Redis, about 25 min (needs Go), or BEFORE=a version or commit (ROWS=unary,put-256,...; ARGS=--help)
+bench: setup #: measure beside etcd and Redis, about 40 min (needs Go), or BEFORE=a version or commit (ROWS=unary,put-256,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)

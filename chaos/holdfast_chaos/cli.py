@@ -58,6 +58,9 @@ CHECK_S: Final = 300.0
 _SEVERITY: Final = (0, 3, 1)
 """Exit statuses, best first: of several runs the worst counts."""
 _LIMITS: Final = regions_judge.Limits()
+_LEASES: Final = click.option(
+    "--leases", is_flag=True, help="The namespace has leases. A run in which they serve no read is void."
+)
 
 
 class NoRunError(click.ClickException):
@@ -167,6 +170,7 @@ def root() -> None:
     type=click.IntRange(1),
     help="Run under the default eviction policy and this limit on bytes. An evicted key counts as lost.",
 )
+@_LEASES
 @click.option(
     "--hosts",
     type=click.Choice(host_network.ADDRESSING),
@@ -224,6 +228,8 @@ def _check_needs(options: RunOptions) -> None:
             raise click.UsageError(f"{min(unfit)} needs {need}")
     if options.release and options.max_mib:
         raise click.UsageError("--max-mib needs today's feature level: leave out --release")
+    if options.release and options.leases and "finalize" not in options.nemeses:
+        raise click.UsageError("--leases needs today's feature level: add the nemesis finalize")
     if options.release and not releases.exists(options.release):
         raise click.UsageError(releases.why_missing(options.release))
     if options.hosts and (obstacle := host_network.obstacle()):
@@ -275,6 +281,7 @@ def _run_and_report(options: RunOptions, folder: Path) -> Outcome:
     help="Answered operations per second; a run with fewer is void.",
 )
 @_availability_options
+@_LEASES
 @click.option("--commit", default="", help="Recorded in each line. [default: from git]")
 @click.option("--keep", type=click.Path(path_type=Path), help="Keeps runs that are not valid in this folder.")
 def campaign_command(

@@ -21,6 +21,7 @@ from holdfast_chaos.checkers import (
     counter,
     guarantees,
     labels,
+    leases,
     replicas,
     sets,
     ttl,
@@ -121,6 +122,7 @@ _CHECKERS: Final[dict[str, Callable[[Case], CheckResult]]] = {
     "fleet": lambda case: fleet.check(case.notes),
     "cache": lambda case: cache.check(case.notes),
     "calls": lambda case: calls.check(case.operations),
+    "leases": lambda case: leases.check(case.operations),
     "labels": lambda case: labels.check(case.notes),
     "completion": lambda case: completion.check(case.notes, has_end=case.setting("has_end", False)),
 }
@@ -152,6 +154,8 @@ def check_record(record: Record, budget: Budget | None = None) -> tuple[CheckRes
     every = [*names, "availability"]
     if case.setting("no_errors", False):
         every.append("calls")
+    if case.setting("leases", False):
+        every.append("leases")
     if case.setting("has_end", False):
         every.append("completion")
     if any(note.f in replicas.NOTES for note in noted):

@@ -92,6 +92,7 @@ class RunOptions(NamedTuple):
         unary: the clients make unary calls through any node. A stub waits for a paused node until its
             deadline, so p99_ms is not demanded.
         max_mib: the namespace gets the default policy and this limit on its bytes; None: CLOCK, no limit.
+        leases: the namespace has leases; with `release`, once the upgrade is finalized.
     """
 
     workload: str = "register"
@@ -117,6 +118,7 @@ class RunOptions(NamedTuple):
     no_errors: bool = False
     unary: bool = False
     max_mib: int | None = None
+    leases: bool = False
 
 
 class Outcome(NamedTuple):
@@ -160,6 +162,7 @@ def header_of(options: RunOptions, plan: Sequence[schedule.Planned]) -> Header:
         "balance": workload_generators.BALANCE,
         "has_end": True,
         "no_errors": options.no_errors,
+        "leases": options.leases,
     }
     begun = {fault.name for fault in plan}
     # A nemesis for which the plan has no time is not demanded; the command line reports it.
@@ -203,6 +206,9 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
         await cluster.admin.pause_planner()
         if options.max_mib:
             await cluster.admin.limit_bytes(options.max_mib << 20)
+        cluster.wants_leases = options.leases
+        if options.leases and not options.release:
+            await cluster.admin.use_leases()
         if options.workload in ("fleet", "ttl"):
             await cluster.admin.stop_eviction()
         say(f"{options.nodes} nodes are ready; {len(plan)} faults in {options.seconds:g} s")

@@ -13,10 +13,13 @@ from tests.release import released
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("release", "level"), [("0.1.0", 0), ("0.2.0", 3), ("0.3.0", 4)])
 def test_callers_notice_no_upgrade_downgrade_or_finalization(tmp_path, release, level):
-    """No call fails, every increment counts exactly once, and all replicas have equal digests."""
+    """No call fails, every increment counts exactly once, and all replicas have equal digests.
+
+    After the finalization, leases serve reads.
+    """
     released.require(release)
     has_new_level = level < LEVEL_MAX
-    steps = "upgrade,downgrade" + ",upgrade,finalize" * has_new_level
+    steps = "upgrade,downgrade" + ",upgrade,finalize --leases" * has_new_level
     proofs = proofs_of_valid_run(
         tmp_path / "run", f"--release {release} --workload counter --no-errors --nemesis {steps}"
     )

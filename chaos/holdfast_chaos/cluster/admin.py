@@ -188,6 +188,10 @@ class Admin:
         request.limits.bytes = most
         await self.call_until_answered(Rpc.set_namespace, request)
 
+    async def use_leases(self) -> None:
+        """In the default namespace."""
+        await self.call_until_answered(Rpc.set_namespace, pb.SetNamespaceRequest(name="default", leases=True))
+
     async def stop_eviction(self) -> None:
         """Of the default namespace, so that it may hold device documents and locks."""
         request = pb.SetNamespaceRequest(name="default", eviction=pb.Namespace.EVICTION_NOEVICT)

@@ -93,6 +93,7 @@ class Event(NamedTuple):
         ttl_ms: invoke: the time to live; ok: what is left of it.
         want_previous: invoke: the write returns the previous value.
         node, group, applied_index, age_ms: which node answered, from which state, and its maximum age.
+        by_lease: ok: a lease has served the read.
         revision: ok: the revision of the write (0: nothing changed) or of the key that was read (0: it does
             not exist); fail with CONDITION_FAILED: the key's current revision.
         error: fail, info: the reason. ok: PREVIOUS_NOT_KEPT, the write took effect but its result is lost.
@@ -117,6 +118,7 @@ class Event(NamedTuple):
     revision: int | None = None
     applied_index: int | None = None
     age_ms: int | None = None
+    by_lease: bool | None = None
     error: str | None = None
     session: str | None = None
     line: int = 0
@@ -149,6 +151,7 @@ _FIELDS: Final[dict[str, tuple[type, ...]]] = {
     "revision": _NUMBER,
     "applied_index": _NUMBER,
     "age_ms": _NUMBER,
+    "by_lease": (bool,),
     "error": _TEXT,
     "session": _TEXT,
 }

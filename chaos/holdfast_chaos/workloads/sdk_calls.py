@@ -173,6 +173,7 @@ class Calls:
             "node": served.node,
             "applied_index": served.applied_index,
             "age_ms": served.age_ms,
+            "by_lease": served.by_lease or None,
         }
         shard = shard_of(self._client, request.key or "") if self._groups_are_fixed else None
         if isinstance(answer, holdfast.Reading) and answer.ttl_ms:

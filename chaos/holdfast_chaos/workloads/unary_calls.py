@@ -27,7 +27,7 @@ from holdfast._shared.retry import may_pass
 from holdfast.errors import Reason, error
 from holdfast.shardmap import ShardMap
 from holdfast.token import Token
-from holdfast.types import Level, Outcome, Served
+from holdfast.types import Level, Outcome, Served, ServedByLease
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 
@@ -114,7 +114,8 @@ class UnaryBackend:
         self.token.merge(wire.token_from_bytes(header.token.SerializeToString()))
         self._ahead_ms = header.stamp_ms - 1000 * time.time()
         age_ms = header.age_ms if header.HasField("age_ms") else None
-        return Served(Level(header.level or Level.LINEARIZABLE), header.node, header.applied_index, age_ms)
+        kind = ServedByLease if header.by_lease else Served
+        return kind(Level(header.level or Level.LINEARIZABLE), header.node, header.applied_index, age_ms)
 
     async def close(self) -> None:
         """Closes the connections."""

@@ -73,6 +73,8 @@ async def finalize(fault: FaultContext) -> None:
         fault.prove("the upgrade is finalized in all groups")
     elif not any(each.release for each in fault.cluster.nodes.values()):
         fault.prove("all nodes run this checkout, which has no higher level to finalize")
+    if fault.cluster.wants_leases:
+        await fault.cluster.admin.use_leases()
 
 
 async def _until_none(node: NodeProcess, field: str) -> None:
