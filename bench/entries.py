@@ -32,7 +32,8 @@ from holdfast_node.shard.shard import Shard
 from tests.one_node import one_node
 
 SHARDS, VALUE, SESSION = 64, bytes(256), bytes(16)
-SAMPLES, ENTRIES_A_SAMPLE = 7, 256
+SAMPLES, ENTRIES_A_SAMPLE = 5, 2048
+"""Followers apply late. A sample leaves a few entries, and has those that the one before has left."""
 SEQUENCES = itertools.count(1)
 Start = Callable[[Callable[..., None]], None]
 
