@@ -69,8 +69,9 @@ class Replication:
                 elif progress.is_spare and not progress.is_patient and now < progress.fed_at + SPARE_EVERY:
                     is_busy = is_owing = True
                 else:
-                    is_busy, progress.fed_at = True, now
+                    first, progress.fed_at = progress.next, now
                     self._feed(peer, progress)
+                    is_busy = is_busy or progress.next > first
             if progress.commit_sent < commit_index and not progress.is_patient:
                 is_owing = True
         self._append = None
@@ -157,6 +158,8 @@ class Replication:
         if (leadership := self._group.leadership) is not None:
             for peer, progress in leadership.followers.items():
                 if not progress.is_patient:
+                    if progress.is_spare and progress.phase is _REPLICATE:
+                        self._feed(peer, progress)  # first, because it acts on the index in a row
                     self._tell_commit(peer, progress)
 
     def hurry(self, peer: int) -> None:
