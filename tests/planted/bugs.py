@@ -14,6 +14,7 @@ from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.found_bugs import FOUND_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
 from tests.planted.job_bugs import MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
+from tests.planted.lease_bugs import LEASE_BUGS, REQUEST_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS, READER_BUGS
 from tests.planted.raft_bugs import RAFT_BUGS
 from tests.planted.read_bugs import READ_BUGS
@@ -24,7 +25,10 @@ from tests.planted.time_bugs import TIME_BUGS
 BUGS = {
     bug.name: bug
     for bug in (*RAFT_BUGS, *DISK_BUGS, *READ_BUGS, *CACHE_BUGS, *FOUND_BUGS, *RESHAPE_BUGS, *EVICTION_BUGS)
-} | {bug.name: bug for bug in (*QUEUE_BUGS, *READER_BUGS, *TIME_BUGS, *IDEMPOTENCY_BUGS)}
+} | {
+    bug.name: bug
+    for bug in (*QUEUE_BUGS, *READER_BUGS, *TIME_BUGS, *IDEMPOTENCY_BUGS, *LEASE_BUGS, *REQUEST_BUGS)
+}
 EVERY_BUG = BUGS | {
     bug.name: bug for bug in (*BATCH_BUGS, *MIRROR_BUGS, *WRITE_BEHIND_BUGS, *ROLLOUT_BUGS, *MQTT_BUGS)
 }

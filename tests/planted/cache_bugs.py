@@ -38,8 +38,8 @@ CACHE_BUGS = (
             ),
             Edit(  # replicas that receive the entry make the same mistake
                 "holdfast_node.cache.encoding.commands",
-                "        (decode_plain_puts(messages, run.operations, units) if run.session else None)\n",
-                "        None\n",
+                "decode_plain_puts(messages, run.operations, units) if",
+                "None if",
             ),
         ),
     ),

@@ -26,6 +26,7 @@ from holdfast_chaos.campaign import lines
 from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
+from tests.planted.lease_bugs import LEASE_BUGS, REQUEST_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 
@@ -111,6 +112,7 @@ MEET: list[tuple[Mix, str]] = [
     (SNAPSHOTS, "base-before-snapshot-durable snapshot-off-by-one"),
     (BEHIND, "d6"),
     (READS, "read-without-barrier"),
+    (READS, " ".join(bug.name for bug in REQUEST_BUGS)),
     (ROUNDS, "nonce-reused"),
     (FOLLOWERS, "read-joins-running-round"),
     (AGES, "bounded-age-from-arrival"),
@@ -146,6 +148,7 @@ INVISIBLE = {
     **{bug.name: "the workloads stay below the budget and the limits" for bug in EVICTION_BUGS},
     **{bug.name: "these workloads have no consumers" for bug in QUEUE_BUGS},
     **{bug.name: "the workloads send request ids" for bug in IDEMPOTENCY_BUGS},
+    **{bug.name: "these runs use no leases" for bug in LEASE_BUGS},
     "late-behind-other-keys": "one entry removes all keys of the workload that expire together",
     "empty-replica-votes": "nodes without a replica get no vote requests; one that lost its disk is new",
     "tail-acked-unsynced": "in the harness, every end of a process that can lose power is a loss of power",

@@ -168,21 +168,41 @@ RAFT_BUGS = (
         ),
     ),
     Bug(
-        "short-ack-before-sync",
-        "On the short path, a follower confirms entries before their records are durable.",
+        "row-ack-before-sync",
+        "A follower confirms rows of entries before their records are durable.",
         "docs/design/replication.md#the-steady-state",
         "A follower loses power during the sync of these records.",
         (
             Edit(
-                "holdfast_raft.consensus.message_handler",
-                "node.post(sender, confirmation, journal.appended_lsn)",
-                "node.post(sender, confirmation, 0)",
+                "holdfast_raft.node.entry_rows",
+                "AppendsReply(confirmed), self._wal.appended_lsn)",
+                "AppendsReply(confirmed), 0)",
             ),
         ),
     ),
     Bug(
-        "short-append-any-term",
-        "The short path for appends compares only the index of the last entry, not its term.",
+        "row-commit-beyond-log",
+        "A follower takes the commit index of a row as it is, also if it lacks some of these entries.",
+        "docs/design/replication.md#the-steady-state",
+        "A follower that is behind gets the entries in several rows.",
+        (
+            Edit(
+                "holdfast_raft.consensus.engine",
+                "leader_commit if leader_commit < index else index",
+                "leader_commit",
+            ),
+        ),
+    ),
+    Bug(
+        "row-of-earlier-term",
+        "A leader sends entries of earlier terms in a row, which gives them its own term.",
+        "docs/design/replication.md#the-steady-state",
+        "A follower is behind when the leader changes.",
+        (Edit("holdfast_raft.consensus.replication", " and entries[0][2] == term:", ":"),),
+    ),
+    Bug(
+        "row-after-any-term",
+        "For a row, a follower compares only the index of its last entry, not the term.",
         "docs/design/replication.md#the-steady-state",
         "A leader that was cut off with entries of its own returns, and its log is as long as the new one's.",
         (
@@ -194,21 +214,21 @@ RAFT_BUGS = (
         ),
     ),
     Bug(
-        "short-reply-any-term",
-        "The short path for confirmations counts those of an earlier term.",
+        "row-reply-any-term",
+        "A leader counts the confirmation of a row of an earlier term.",
         "docs/design/replication.md#the-steady-state",
         "A delayed link delivers a confirmation when its receiver leads again.",
         (
             Edit(
                 "holdfast_raft.consensus.message_handler",
-                "term != leadership.term or not reply.matched:",
-                "term > leadership.term or not reply.matched:",
+                "term != leadership.term or sender",
+                "term > leadership.term or sender",
             ),
             # Otherwise the new leader's probe would have to overtake the old confirmation.
             Edit(
                 "holdfast_raft.consensus.message_handler",
-                "        if follower.phase is not _REPLICATE:\n",
-                "        if follower.phase is Phase.SNAPSHOT:\n",
+                "if follower.phase is not _REPLICATE or",
+                "if follower.phase is Phase.SNAPSHOT or",
             ),
         ),
     ),
@@ -233,8 +253,8 @@ RAFT_BUGS = (
         (
             Edit(
                 "holdfast_raft.consensus.group",
-                "commit(leadership.committed_index(self.journal.durable_index))",
-                "commit(leadership.committed_index(self.journal.last_index))",
+                "index = leadership.committed_index(self.journal.durable_index)",
+                "index = leadership.committed_index(self.journal.last_index)",
             ),
         ),
     ),

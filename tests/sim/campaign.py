@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from tests.sim.crash_points import crash_points
 from tests.sim.evictions import EVICTIONS_SEEN
 from tests.sim.idempotency import KEYS_SEEN
+from tests.sim.leases import LEASES_SEEN
 from tests.sim.ledger import QUEUES_SEEN
 from tests.sim.plan import PROFILES, SPREAD, Profile, make_plan
 from tests.sim.reshape_schedule import schedule_of
@@ -176,7 +177,9 @@ def problems(total: Result, profile: str | None) -> list[str]:
         found.append(f"{len(total.void)} schedules in which too little happened: {total.void[:10]}")
     profiles = [PROFILES[profile]] if profile else [PROFILES[name] for name in SPREAD]
     kinds = {
-        kind for each in profiles for kind in (*each.faults, *each.reshapes, *each.settings, *each.consumers)
+        kind
+        for each in profiles
+        for kind in (*each.faults, *each.reshapes, *each.settings, *each.consumers, *each.scenes)
     }
     never = sorted(kind for kind in kinds if not total.faults[kind])
     if never:
@@ -192,6 +195,8 @@ def _events_of(profile: Profile) -> tuple[str, ...]:
     """What a campaign of this profile must have counted."""
     if profile is PROFILES["idempotency"]:
         return KEYS_SEEN
+    if profile.scenes:
+        return LEASES_SEEN
     if profile.consumers:
         return QUEUES_SEEN
     if profile.settings:

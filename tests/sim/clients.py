@@ -83,12 +83,15 @@ class Request:
 
     def _wait(self, seconds: float) -> None:
         world = self._cluster.world
-        due = world.now + seconds
+        due, machine = world.now + seconds, world.machines[self._node]
+        lost = machine.lost
 
         def check() -> None:  # runs on the node's loop, so it ends with the process
             if self._answered:
                 return
-            if world.resumed_at(self._node) > world.now - LATE_SECONDS:
+            if machine.lost > lost:  # deadlines stand still in a suspension
+                self._wait(machine.lost - lost + LATE_SECONDS)
+            elif world.resumed_at(self._node) > world.now - LATE_SECONDS:
                 self._wait(LATE_SECONDS)  # the process was paused and needs some time
             else:
                 self._cluster.oracle.fail(Violation(ANSWERED, f"{self._what} got no answer"))

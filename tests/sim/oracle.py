@@ -76,6 +76,8 @@ class Oracle:
         self.found: Violation | None = None
         self.disk_faulty: set[int] = set()
         """Nodes with a failing disk. Their processes may end because of it."""
+        self.judges_ages = True
+        """False once a monotonic clock is wrong, because replicas measure ages by it."""
         self.ages = self.ages_asleep = 0
         self.leader_changes = 0
         self._watched: dict[int, _Watched] = {}
@@ -190,7 +192,7 @@ class Oracle:
 
     def _check_age(self, node: int, group: Group, book: GroupBook) -> None:
         """A state of a reported age must include everything that was acknowledged before."""
-        if self._cluster.world.is_paused(node):
+        if self._cluster.world.is_paused(node) or not self.judges_ages:
             return
         age_ms = group.staleness_ms()
         if age_ms is None:
@@ -252,7 +254,7 @@ class Oracle:
 
     def check_bounded(self, where: str, group: int, bound_ms: int, index: int) -> None:
         least = self.books[group].acknowledged_before(self._cluster.world.now - bound_ms / 1000)
-        if index < least:
+        if index < least and self.judges_ages:
             self.fail(
                 Violation(
                     rule.BOUNDED,

@@ -7,6 +7,7 @@ can omit any of them.
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import NamedTuple
 
 from holdfast_node.cache.policy import Policy
@@ -75,6 +76,8 @@ class Profile(NamedTuple):
         placement_moves: kinds of reshapes.ACTS, with weights. Every second seed has some of them, too.
         settings: kinds of evictions.ACTS, with weights. Empty: the namespace keeps CLOCK and has no limits.
         consumers: kinds of consumers.ACTS, with weights. Empty: the namespace has no consumers.
+        scenes: kinds of leases.SCENES, with weights. A schedule has one, and only one in RESHAPES_EVERY has
+            reshapes.
     """
 
     faults: dict[str, int]
@@ -92,6 +95,7 @@ class Profile(NamedTuple):
     placement_moves: dict[str, int] = {}  # noqa: RUF012 - never changed
     settings: dict[str, int] = {}  # noqa: RUF012 - never changed
     consumers: dict[str, int] = {}  # noqa: RUF012 - never changed
+    scenes: dict[str, int] = {}  # noqa: RUF012 - never changed
 
 
 OFTEN = LogLimits(snapshot_after_bytes=700, trailing_bytes=0)
@@ -234,6 +238,20 @@ PROFILES["hangs"] = Profile(
     seconds=12.0,
     log_limits=LogLimits(snapshot_after_bytes=4000, trailing_bytes=0),
 )
+PROFILES["leases"] = Profile(
+    {"switch-leases": 6, "wall-jump": 3, "quick-restart": 2, "suspend": 1, "pause": 1, "no-promises": 2,
+     "slow-link": 4, "slow-disk": 1, "transfer": 1, "reset": 1},
+    Workload(clients=1, reads=0.75, levels=(1, 0, 0, 0), think_seconds=0.04, again=0.0, read_backs=0.3,
+             attempt_seconds=0.12),
+    acts=(2, 3),
+    seconds=0.4,
+    groups=(1, 1, 2),
+    reshapes={"split": 3, "merge": 3, "move": 2},
+    reshape_acts=(2, 3),
+    scenes={"desert": 2, "proxy": 4, "last-followers": 3, "freeze-leader": 1, "suspend-leader": 1,
+            "turn-back": 1, "late-timeout-now": 2, "late-request": 2, "slow-heir": 1, "freeze-midway": 1},
+)  # fmt: skip
+RESHAPES_EVERY = 11
 
 # Replicas of the schedules in a campaign that selects no number.
 REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)
@@ -261,6 +279,11 @@ class Plan(NamedTuple):
     pieces: int
 
 
+def has_reshapes(profile: Profile, seed: int) -> bool:
+    """Whether the schedule runs whole nodes, whose shards change."""
+    return bool(profile.reshapes) and not (profile.scenes and seed % RESHAPES_EVERY)
+
+
 def make_plan(seed: int, profile: str | None = None, replicas: int | None = None) -> Plan:
     """The plan of a seed. The seed also chooses the profile and the number of replicas, unless they are
     given.
@@ -268,6 +291,8 @@ def make_plan(seed: int, profile: str | None = None, replicas: int | None = None
     replicas = replicas or REPLICAS[seed // (len(SPREAD) if profile is None else 1) % len(REPLICAS)]
     profile = profile or SPREAD[seed % len(SPREAD)]
     what = PROFILES[profile]
+    if what.scenes:
+        replicas = max(replicas, 3)
     rng = random.Random(f"{seed}/plan/{profile}/{replicas}")
     kinds = {kind: w for kind, w in what.faults.items() if replicas > 1 or kind not in NEEDS_PEERS}
     sure = {kind: weight for kind, weight in kinds.items() if kind in SURE} or kinds
@@ -281,6 +306,8 @@ def make_plan(seed: int, profile: str | None = None, replicas: int | None = None
             how=rng.getrandbits(30),
         )
 
+    if what.scenes:
+        return _plan_of_scene(seed, profile, replicas, act, rng)
     acts = [act(sure) for _ in range(3)] + [act(kinds) for _ in range(rng.randint(*what.acts) - 3)]
     if what.reshapes:
         acts += [act(what.reshapes) for _ in range(rng.randint(*what.reshape_acts))]
@@ -295,6 +322,24 @@ def make_plan(seed: int, profile: str | None = None, replicas: int | None = None
     return Plan(
         seed, profile, replicas, tuple(sorted(acts)), what.workload.clients, what.seconds, groups, pieces
     )
+
+
+def _plan_of_scene(
+    seed: int, profile: str, replicas: int, act: Callable[[dict[str, int]], Act], rng: random.Random
+) -> Plan:
+    """The other acts begin around the scene, and end with it at the latest."""
+    what, groups = PROFILES[profile], rng.choice(PROFILES[profile].groups)
+    others = [act(what.faults) for _ in range(rng.randint(*what.acts))]
+    at = rng.choice((0.16, 0.16, 0.16, 0.62 if groups > 1 else 0.25))  # late: the idle group sleeps
+    if has_reshapes(what, seed):
+        at, groups = 0.62, 2  # a move needs the nodes' first reports
+        others += [act(what.reshapes) for _ in range(rng.randint(*what.reshape_acts))]
+    at, lasts = round(at + rng.uniform(0, 0.075), 4), round(rng.uniform(0.4, 0.6), 4)
+    acts = [act(what.scenes)._replace(at=at, lasts=lasts)]
+    for other in others:
+        begin = round(at + rng.uniform(-0.15, 0.1), 4)
+        acts.append(other._replace(at=begin, lasts=round(min(other.lasts, at + lasts - begin), 4)))
+    return Plan(seed, profile, replicas, tuple(sorted(acts)), 1, what.seconds, groups, rng.randrange(3))
 
 
 def as_words(plan: Plan) -> str:

@@ -28,8 +28,9 @@ from holdfast_node.placement.commands import SetNamespace, SetPlanning
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.shard import leader_tasks
+from holdfast_raft.consensus import applier
 
-from tests.sim import consumers, evictions, idempotency, readers
+from tests.sim import consumers, evictions, idempotency, leases, readers
 from tests.sim import violation as rule
 from tests.sim.clients import Client
 from tests.sim.cluster import SimNode
@@ -37,10 +38,10 @@ from tests.sim.core_cluster import NAMESPACE, CoreCluster, CoreNode
 from tests.sim.faults import FAULTS, Fault
 from tests.sim.ledger import Ledger, Table
 from tests.sim.lineage import LineageBook
-from tests.sim.plan import PROFILES, Act, Plan, Profile
+from tests.sim.plan import PROFILES, Act, Plan, Profile, has_reshapes
 from tests.sim.reshapes import ACTS
 from tests.sim.roaming import Roamer
-from tests.sim.schedule import PATIENCE, PIECES, Report, Schedule
+from tests.sim.schedule import PATIENCE, PIECES, Least, Report, Schedule
 from tests.sim.violation import Violation
 
 NODES = {1: 3, 3: 4, 5: 5}
@@ -382,9 +383,60 @@ class ReaderSchedule(QueueSchedule):
         return [worker.number for worker in self.workers if worker.table not in done]
 
 
+class LeaseSchedule(Schedule):
+    """See leases.py. Two of three have clocks of different rates, and half apply one entry in a turn."""
+
+    least = Least(acknowledged=2, steps=100, faults=1, after_healing=1)
+
+    def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
+        super().__init__(plan, trace)
+        cluster, rng = self.cluster, random.Random(f"{plan.seed}/leases")
+        self.rules = leases.LeaseRules(cluster)
+        cluster.world.after = self.rules.check
+        cluster.unleased = set()
+        leases.tell_wishes(cluster)
+        self._entries_a_turn = rng.choice((1, applier.APPLY_ENTRIES_A_TURN))
+        if rng.random() < 2 / 3:
+            leases.set_rates(cluster, rng)
+
+    def run(self) -> Report:
+        """Raises Violation."""
+        with patch.object(applier, "APPLY_ENTRIES_A_TURN", self._entries_a_turn):
+            return super().run()
+
+    def _make_client(self, number: int, profile: Profile) -> Client:
+        kind = leases.LeaseRoamer if isinstance(self.cluster, CoreCluster) else leases.LeaseClient
+        return kind(self.cluster, number, f"{self.plan.seed}", profile.workload)
+
+    def _fault(self, kind: str) -> Fault:
+        return leases.ACTS.get(kind) or super()._fault(kind)
+
+    def _heal(self) -> None:
+        super()._heal()
+        self.clients[0]._write()  # the schedule ends when it is acknowledged
+
+    def _check_expiry(self) -> None:
+        """No key has a time to live."""
+
+    def _report(self) -> Report:
+        report = super()._report()
+        report.counts.update(self.rules.counts)
+        report.counts["reads by a lease"] = sum(reads.lease_reads for reads in self.cluster.reads)
+        return report
+
+
+class LeaseReshapeSchedule(LeaseSchedule, ReshapeSchedule):
+    """The same while shards split, merge and move."""
+
+    def _settings(self, rng: random.Random) -> dict[str, Any]:
+        return {"policy": Policy(), "level": REAL_TIME_LEVEL}
+
+
 def schedule_of(plan: Plan, trace: Callable[[str], None] | None = None) -> Schedule:
     """Creates the schedule for a plan's profile."""
     profile = PROFILES[plan.profile]
+    if profile.scenes:
+        return (LeaseReshapeSchedule if has_reshapes(profile, plan.seed) else LeaseSchedule)(plan, trace)
     if profile.consumers:
         return (ReaderSchedule if plan.profile == "readers" else QueueSchedule)(plan, trace)
     if plan.profile == "time":

@@ -358,7 +358,7 @@ class Roamer(Client):
             )
         for bound_ms in bounds:
             needed = oracle.acknowledged_before(NAMESPACE, key, self._world.now - bound_ms / 1000)
-            if point < needed:
+            if point < needed and oracle.judges_ages:
                 why = f"{where}: it read {point}, but {needed} was acknowledged {bound_ms} ms before"
                 oracle.fail(Violation(rule.BOUNDED, why))
 

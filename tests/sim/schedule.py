@@ -6,6 +6,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from holdfast_node import limits
 from holdfast_raft.simulation import MachineGone, usual_seconds
@@ -20,10 +21,20 @@ from tests.sim.plan import PROFILES, Act, Plan, Profile
 from tests.sim.shards import ShardCluster
 from tests.sim.violation import Violation
 
-ACKNOWLEDGED_MIN = 50
-STEPS_MIN = 500
-FAULTS_MIN = 3
-"""A schedule with smaller numbers does not count, because it proves nothing."""
+
+class Least(NamedTuple):
+    """A schedule with smaller numbers does not count, because it proves nothing.
+
+    after_healing: writes that it must acknowledge then.
+    """
+
+    acknowledged: int = 50
+    steps: int = 500
+    faults: int = 3
+    after_healing: int = 5
+
+
+LEAST = Least()
 PATIENCE = 12.0
 """Without faults, writes must succeed and all replicas must agree within so many seconds."""
 EXPIRY_SECONDS = 0.2
@@ -42,14 +53,15 @@ class Report:
     faults: Counter[str] = field(default_factory=Counter)
     counts: Counter[str] = field(default_factory=Counter)
     crash_points: set[tuple[str, str]] = field(default_factory=set)
+    least: Least = LEAST
 
     @property
     def counted(self) -> bool:
         """Whether enough happened to prove something."""
         return (
-            self.steps >= STEPS_MIN
-            and self.acknowledged >= ACKNOWLEDGED_MIN
-            and sum(self.faults.values()) >= FAULTS_MIN
+            self.steps >= self.least.steps
+            and self.acknowledged >= self.least.acknowledged
+            and sum(self.faults.values()) >= self.least.faults
         )
 
 
@@ -62,6 +74,8 @@ PRODUCT = (logging.getLogger("holdfast_raft"), logging.getLogger("holdfast_node"
 
 class Schedule:
     """See the module docstring."""
+
+    least = LEAST
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         """trace: called with each line of the trace. None: there is no trace."""
@@ -131,14 +145,14 @@ class Schedule:
         self._heal()
         before = self._acknowledged()
         within = self.cluster.world.now + PATIENCE
-        while self._acknowledged() < max(ACKNOWLEDGED_MIN, before + 5):
+        while self._acknowledged() < max(self.least.acknowledged, before + self.least.after_healing):
             if self.cluster.world.now > within:
                 raise Violation(
                     rule.LIVENESS,
                     f"only {self._acknowledged() - before} writes were acknowledged within {PATIENCE} s after"
                     " all faults were healed",
                 )
-            self._run_for(0.1)
+            self._run_for(self.least.after_healing * 0.02)
         for client in self.clients:
             client.writing = False
         within = self.cluster.world.now + PATIENCE
@@ -147,7 +161,6 @@ class Schedule:
                 raise Violation(rule.CONVERGENCE, self._describe_state())
             self._run_for(0.05)
         self._compare()
-        self._run_for(EXPIRY_SECONDS)
         self._check_expiry()
 
     def _run_for(self, seconds: float) -> None:
@@ -278,6 +291,7 @@ class Schedule:
 
     def _check_expiry(self) -> None:
         """With a leader, no key may be overdue."""
+        self._run_for(EXPIRY_SECONDS)
         for number in self._numbers():
             leader = self.cluster.leader(number)
             if leader is None:
@@ -291,7 +305,7 @@ class Schedule:
                 )
 
     def _report(self) -> Report:
-        cluster, report = self.cluster, Report()
+        cluster, report = self.cluster, Report(least=self.least)
         oracle, network = cluster.oracle, cluster.network
         report.steps = cluster.world.steps
         report.acknowledged = self._acknowledged()

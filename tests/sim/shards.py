@@ -23,6 +23,7 @@ from tests.sim.oracle import Oracle
 from tests.sim.violation import OLD_REPLY, Violation
 
 if TYPE_CHECKING:
+    from holdfast_node.shard.reads import Reads
     from holdfast_raft.consensus.group import Group
 
 
@@ -80,6 +81,12 @@ class SimShard(Shard):
             raise AssertionError from defect
         return results
 
+    def want_leases(self, *, is_wanted: bool) -> None:
+        unleased = self._cluster.unleased
+        super().want_leases(
+            is_wanted=is_wanted if unleased is None else (self.node, self.entry.group) not in unleased
+        )
+
     def freeze(self) -> Image:
         self._cluster.taken += 1
         return super().freeze()
@@ -92,6 +99,7 @@ class SimShard(Shard):
     def bind(self, group: Any, driver: Any) -> None:
         super().bind(group, driver)
         self.bound = True
+        self._cluster.reads.append(self._reads)
 
 
 class WatchedWal(Wal):
@@ -127,6 +135,10 @@ class ShardCluster(Cluster):
         """Nodes that lost their disks, with the lost disks."""
         self.taken = self.installed = 0
         """Number of snapshots of running replicas."""
+        self.unleased: set[tuple[int, int]] | None = None
+        """All shards want leases, but for these pairs of node and group. None: the namespace decides."""
+        self.reads: list[Reads] = []
+        """Those of every replica that has run."""
         self.trace: Callable[[str], None] | None = None
         super().__init__(seed, nodes=nodes, groups=groups, own_monotonics=True, **limits)
         self.world.wall_offset_ms = self.oracle.wall_offsets_ms

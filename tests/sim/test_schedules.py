@@ -12,7 +12,7 @@ import pytest
 from tests.sim.campaign import Campaign, Chunk, Result, median, problems
 from tests.sim.crash_points import crash_points
 from tests.sim.plan import Plan, as_words, from_words, make_plan
-from tests.sim.schedule import ACKNOWLEDGED_MIN, FAULTS_MIN, STEPS_MIN
+from tests.sim.schedule import LEAST
 from tests.sim.shrink import shrink
 from tests.sim.test_first_seeds import FIRST_SEEDS
 
@@ -39,9 +39,9 @@ def test_no_schedule_breaks_a_rule(total: Result) -> None:
 def test_every_schedule_does_enough_and_every_fault_takes_effect(total: Result) -> None:
     """A run in which little happens proves nothing."""
     assert problems(total, None) == []
-    assert median(total.steps) >= STEPS_MIN
-    assert median(total.acknowledged) >= ACKNOWLEDGED_MIN
-    assert median(total.faults_each) >= FAULTS_MIN
+    assert median(total.steps) >= LEAST.steps
+    assert median(total.acknowledged) >= LEAST.acknowledged
+    assert median(total.faults_each) >= LEAST.faults
 
 
 def test_everything_that_the_rules_check_occurs(total: Result) -> None:

@@ -35,6 +35,8 @@ LEADER_COMPLETE = "every leader has all applied entries"
 SAME_STATE = "same index, same state"
 ANSWERS = "answers match the log"
 LINEARIZABLE = "linearizable reads"
+# No replica has a lease when the leader of a later term is elected.
+LEASE_ENDS = "a lease ends before the next election"
 SESSION = "session reads"
 BOUNDED = "bounded reads"
 ANSWERED = "each request gets one answer in time"

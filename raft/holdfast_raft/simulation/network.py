@@ -128,10 +128,13 @@ class SimNetwork:
         for pair in [p for p in self._connections if node in p]:
             self._disconnect(pair, closed_by=node)
 
-    def cut(self, a: int, b: int) -> None:
-        """Breaks the connection between a and b and prevents a new one."""
+    def cut(self, a: int, b: int, *, closed_by: int | None = None) -> None:
+        """Breaks the connection between a and b and prevents a new one.
+
+        closed_by: a proxy closes it, so the other node concludes that this one's process has ended.
+        """
         self._cut.add(self.pair(a, b))
-        self._disconnect(self.pair(a, b))
+        self._disconnect(self.pair(a, b), closed_by)
 
     def heal(self, a: int, b: int) -> None:
         """Ends a cut. A stall remains."""

@@ -41,6 +41,19 @@ class _Event:
         self.act = None
 
 
+class _Machine:
+    """The clocks of one node. They have counted `now * rate + shift`.
+
+    lost: what `monotonic` has missed in suspensions. stands_at: its value in the current one.
+    """
+
+    __slots__ = ("lost", "rate", "shift", "stands_at")
+
+    def __init__(self) -> None:
+        self.rate, self.shift, self.lost = 1.0, 0.0, 0.0
+        self.stands_at: float | None = None
+
+
 class World:
     """The clock, the event queue and the processes of all nodes."""
 
@@ -57,6 +70,7 @@ class World:
         """By node and thread: no job ends before this time."""
         self.own_monotonics = False
         """Whether each process's monotonic clock starts at another value, as on real machines."""
+        self.machines: defaultdict[int, _Machine] = defaultdict(_Machine)
         self._events: list[tuple[float, int, _Event]] = []
         self._order = itertools.count()
         self._boots: defaultdict[int, int] = defaultdict(int)
@@ -119,6 +133,7 @@ class World:
         """The node's process starts. Events of an earlier process never run."""
         self._boots[node] += 1
         self._paused.pop(node, None)
+        self._wake_machine(node)
 
     def boots(self, node: int) -> int:
         """The number of processes that the node has had."""
@@ -132,8 +147,28 @@ class World:
         """SIGSTOP."""
         self._paused.setdefault(node, [])
 
+    def set_rate(self, node: int, rate: float) -> None:
+        """From now on all clocks of the node count so many seconds in one."""
+        machine = self.machines[node]
+        machine.shift += self.now * (machine.rate - rate)
+        machine.rate = rate
+
+    def suspend(self, node: int) -> None:
+        """As `pause`, and its monotonic clock stands still. The others go on."""
+        self.pause(node)
+        machine = self.machines[node]
+        if machine.stands_at is None:
+            machine.stands_at = self.now * machine.rate + machine.shift - machine.lost
+
+    def _wake_machine(self, node: int) -> None:
+        machine = self.machines[node]
+        if machine.stands_at is not None:
+            machine.lost = self.now * machine.rate + machine.shift - machine.stands_at
+            machine.stands_at = None
+
     def resume(self, node: int) -> None:
         """SIGCONT: the events that waited run now, in order."""
+        self._wake_machine(node)
         if node in self._paused:
             self._resumed_at[node] = self.now
         for item in self._paused.pop(node, []):
@@ -154,14 +189,20 @@ class SimClock:
         self._world = world
         self._node = node
         self._offset = world.monotonic_offset(node)
+        self._machine = world.machines[node]
 
     def monotonic(self) -> float:
-        return self._world.now + self._offset
+        machine = self._machine
+        if machine.stands_at is not None:
+            return machine.stands_at + self._offset
+        return self._world.now * machine.rate + machine.shift - machine.lost + self._offset
 
-    elapsed = monotonic
+    def elapsed(self) -> float:
+        return self._world.now * self._machine.rate + self._machine.shift + self._offset
 
     def wall_ms(self) -> int:
-        return 1_790_000_000_000 + int(self._world.now * 1000) + self._world.wall_offset_ms.get(self._node, 0)
+        counted = self._world.now * self._machine.rate + self._machine.shift
+        return 1_790_000_000_000 + int(counted * 1000) + self._world.wall_offset_ms.get(self._node, 0)
 
 
 def usual_seconds() -> dict[str, Span]:
@@ -190,6 +231,8 @@ class SimRunner:
         self._overdue = 0 if delay > 0 else self._overdue + 1
         if self._overdue > 100:  # a loop that spins on its timer must not stop the clock
             delay = 0.00001
+        if (rate := self._world.machines[self._node].rate) != 1:
+            delay = delay / rate + 1e-9  # not early by rounding
         return self._world.at(self._world.now + delay, act, self._node)
 
     def on_wal_thread(self, job: Job, done: Done) -> None:

@@ -470,3 +470,28 @@ def test_a_follower_that_cannot_reach_its_leader_refuses() -> None:
     done(NotLeader(None))
 
     assert error_of(told).reason is Reason.NOT_LEADER
+
+
+@pytest.mark.parametrize("is_wanted", [True, False])
+def test_a_lease_replaces_the_barrier_of_a_linearizable_read(is_wanted: bool) -> None:
+    """Only where leases are wanted."""
+    replica = Replica1()
+    replica.put(b"a")
+    replica.shard.want_leases(is_wanted=is_wanted)
+
+    told = read(replica, Level.LINEARIZABLE, get(b"a"))
+    replica.turn()
+
+    assert [answer.results[0].value for answer in told] == [b"v"] * is_wanted
+    assert bool(replica.group.barriers) != is_wanted
+
+
+@pytest.mark.parametrize("level", [Level.LINEARIZABLE, Level.SESSION, Level.BOUNDED, Level.ANY])
+def test_a_follower_is_patient_until_it_is_read_without_a_barrier(level: Level) -> None:
+    """A barrier brings its commit index along."""
+    replica = follower(b"a")
+    assert replica.group.eager_s == 0
+
+    read(replica, level, get(b"a"), bound_ms=100)
+
+    assert (replica.group.eager_s > 0) == (level is not Level.LINEARIZABLE)

@@ -42,6 +42,57 @@ def test_the_frames_of_a_turn_share_an_entry() -> None:
     assert [run.session[0] for run in decode_entry(replica.group.proposed[0][0]).runs] == [0, 1, 2]
 
 
+def with_outstanding_entry(latest_took_s: float) -> Replica1:
+    """A leader whose first entry took that long, and whose second is not committed."""
+    replica = Replica1()
+    replica.write(put(b"first"))
+    replica.turn()
+    replica.clock.now += latest_took_s
+    replica.group.committed()
+    replica.write(put(b"second"))
+    replica.turn()
+    return replica
+
+
+def test_few_small_writes_wait_for_the_outstanding_entry_and_share_the_next() -> None:
+    """Its apply requests their turn."""
+    replica = with_outstanding_entry(writes.NEAR_S / 2)
+    for key in (b"a", b"b"):
+        replica.write(put(key))
+        replica.turn()
+    assert sum(map(sum, proposed(replica))) == 1
+
+    replica.group.committed()
+    assert replica.driver.marked
+    replica.turn()
+
+    assert [sum(entry) for entry in proposed(replica)] == [2]
+
+
+@pytest.mark.parametrize(("count", "size"), [(writes.WAITING_MAX - 1, 1), (1, writes.WAITING_BYTES_MAX)])
+def test_waiting_writes_are_proposed_once_they_are_many_or_large(count: int, size: int) -> None:
+    """The write that makes them so requests a turn."""
+    replica = with_outstanding_entry(writes.NEAR_S / 2)
+    replica.write(put(b"waits"))
+    replica.turn()
+
+    replica.write(*[put(b"k%d" % i, b"v" * size) for i in range(count)])
+    assert replica.driver.marked
+    replica.turn()
+
+    assert [sum(entry) for entry in proposed(replica)] == [1, 1 + count]
+
+
+def test_writes_do_not_wait_for_distant_followers() -> None:
+    """That would add a long round trip to each."""
+    replica = with_outstanding_entry(writes.NEAR_S * 2)
+
+    replica.write(put(b"a"))
+    replica.turn()
+
+    assert len(proposed(replica)) == 2
+
+
 def test_a_write_requests_a_turn() -> None:
     """The first frame in the queue does."""
     replica = Replica1()

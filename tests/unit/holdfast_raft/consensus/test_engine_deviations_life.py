@@ -8,7 +8,8 @@ from holdfast_raft.errors import Busy, DeadlinePassed, NotLeader, StoppedMidway,
 from holdfast_raft.status import Role
 from holdfast_raft.transport.messages import (
     Append,
-    AppendReply,
+    Appends,
+    AppendsReply,
     PeerMessage,
     PreVote,
     RaftMessage,
@@ -162,9 +163,7 @@ def test_d22_every_proposal_ends_by_its_deadline() -> None:
     """D22: without an outcome it ends as unknown."""
     cluster = Cluster(seed=22)
     leader = cluster.elect()
-    cluster.network.tamper = lambda _, __, message: (
-        None if isinstance(message, RaftMessage) and isinstance(message.body, AppendReply) else message
-    )
+    cluster.network.tamper = lambda _, __, message: None if isinstance(message, AppendsReply) else message
 
     outcome = cluster.propose(leader, b"v", timeout=0.3)
     cluster.world.run_for(0.5)
@@ -183,7 +182,9 @@ def test_d2_d23_pipelined_entries_are_sent_once() -> None:
     carried: list[int] = []
 
     def count(_: int, __: int, message: PeerMessage) -> PeerMessage:
-        if isinstance(message, RaftMessage) and isinstance(message.body, Append):
+        if isinstance(message, Appends):
+            carried.append(len(message.commands))
+        elif isinstance(message, RaftMessage) and isinstance(message.body, Append):
             carried.append(len(message.body.entries))
         return message
 

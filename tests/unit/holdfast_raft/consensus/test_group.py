@@ -10,7 +10,7 @@ from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.proposals import Applied
 from holdfast_raft.errors import DiskFull, NotLeader, RaftError, Stopped, StoppedMidway
 from holdfast_raft.simulation import SimDisk
-from holdfast_raft.transport.messages import Append, PeerMessage, RaftMessage, SnapshotChunk
+from holdfast_raft.transport.messages import Append, Heartbeats, PeerMessage, RaftMessage, SnapshotChunk
 from holdfast_raft.wal.wal import WalOptions
 
 from tests.sim.cluster import Cluster, SimNode
@@ -403,14 +403,14 @@ def test_a_follower_syncs_before_it_applies_unless_its_disk_is_slow() -> None:
 
 
 def test_both_followers_get_the_same_append_object() -> None:
-    """The transport encodes an object once."""
+    """The transport encodes an object once. Entries for the bulk lane travel in no row."""
     cluster = Cluster(seed=60)
     cluster.elect()
     cluster.world.run_for(0.3)
     sent: list[PeerMessage] = []
     cluster.network.observe = lambda _source, _target, message: sent.append(message)
 
-    cluster.write(b"v")
+    cluster.write(b"v" * cluster.log_limits.bulk_bytes)
 
     first, second = (m for m in sent if isinstance(m, RaftMessage) and isinstance(m.body, Append))
     assert first is second
@@ -451,11 +451,13 @@ def test_a_read_on_a_follower_waits_neither_for_its_disk_nor_for_a_tick() -> Non
     slow.seconds["wal"] = (5.0, 5.0)
     group = slow.group()
     group.tick = lambda _now: None
+    cluster.network.tamper = lambda _, __, message: None if isinstance(message, Heartbeats) else message
     cluster.write(b"v")
     cluster.world.run_for(0.1)
     assert group.commit_index > group.applied_index
+    deadline, out = slow.monotonic() + 1, []
 
-    out = barrier(cluster, slow)
+    group.barrier(deadline, lambda index: group.wait_applied(index, deadline, out.append))
 
-    assert cluster.world.run_until(lambda: bool(out), 1)
-    assert group.applied_index == out[0]
+    assert cluster.world.run_until(lambda: bool(out), 0.05)
+    assert (out, slow.tape()) == ([None], [b"v"])

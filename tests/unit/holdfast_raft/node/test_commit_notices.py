@@ -60,16 +60,20 @@ def test_all_waiting_groups_share_one_message_to_a_peer_when_the_first_is_due() 
     notices = CommitNotices(clock, lambda peer, message, lsn: sent.append((peer, message.groups, lsn)))
     due_at = clock.monotonic() + COMMIT_DELAY
     for group in (5, 6, 7):
-        notices.announce_later(group, lambda g=group: [notices.tell(peer, g, 1, 10 * g) for peer in (2, 3)])
+        notices.notices.add(
+            group, lambda g=group: [notices.tell(peer, g, 1, 10 * g) for peer in (2, 3)], clock.monotonic()
+        )
         world.run_for(COMMIT_DELAY / 5)
-    notices.cancel(6)
-    notices.send(clock.monotonic())
-    assert (sent, notices.due_at) == ([], due_at)
+    notices.notices.cancel(6)
+    notices.run(clock.monotonic())
+    notices.send()
+    assert (sent, notices.notices.due_at) == ([], due_at)
 
-    notices.send(due_at)
+    notices.run(due_at)
+    notices.send()
 
     assert sorted(sent) == [(peer, ((5, 1, 50), (7, 1, 70)), 0) for peer in (2, 3)]
-    assert notices.due_at == float("inf")
+    assert notices.notices.due_at == float("inf")
 
 
 @pytest.mark.parametrize(

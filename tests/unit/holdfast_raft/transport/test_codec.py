@@ -56,14 +56,25 @@ BODIES = {
 BEATS = st.lists(st.builds(m.Heartbeat, U64, U64, U64, U32), max_size=3)
 
 
-def heartbeats(sent_at_ns: int, echo_ns: int, wall_ms: int, beats: list[m.Heartbeat]) -> m.Heartbeats:
-    return m.Heartbeats(sent_at_ns, echo_ns, wall_ms, *(zip(*beats, strict=True) if beats else [()]))
+def heartbeats(
+    times: tuple[int, int, int], beats: list[m.Heartbeat], leased: tuple[int, ...]
+) -> m.Heartbeats:
+    return m.Heartbeats(*times, *(zip(*beats, strict=True) if beats else [()]), leased=leased)
+
+
+def appends(rows: list[tuple[tuple[int, ...], list[bytes]]]) -> m.Appends:
+    heads = [number for head, commands in rows for number in (*head, len(commands))]
+    return m.Appends(heads, [command for _, commands in rows for command in commands])
 
 
 NODE_MESSAGES = {
     m.RaftMessage: st.builds(m.RaftMessage, U64, U64, st.one_of(*BODIES.values())),
-    m.Heartbeats: st.builds(heartbeats, U64, U64, U64, BEATS),
-    m.HeartbeatReplies: st.builds(m.HeartbeatReplies, U64, U64, U64, NUMBERS, PAIRS),
+    m.Heartbeats: st.builds(heartbeats, st.tuples(U64, U64, U64), BEATS, NUMBERS),
+    m.Appends: st.lists(st.tuples(st.tuples(*[U64] * 5), st.lists(DATA, max_size=3)), max_size=3).map(
+        appends
+    ),
+    m.AppendsReply: st.builds(m.AppendsReply, st.lists(U64, min_size=8, max_size=8)),
+    m.HeartbeatReplies: st.builds(m.HeartbeatReplies, U64, U64, U64, NUMBERS, PAIRS, U32),
     m.Commits: st.builds(m.Commits, U64, st.lists(st.tuples(U64, U64, U64), max_size=3).map(tuple)),
     m.Confirm: st.builds(m.Confirm, NONCE, PAIRS),
     m.ConfirmReply: st.builds(m.ConfirmReply, NONCE, NUMBERS, PAIRS),
@@ -74,7 +85,7 @@ HELLO = Hello("blue", 2, 2**63 + 7, "127.0.0.1:8101", "0.1.0", 4711, "a", 99)
 
 def zero(kind: type) -> object:
     """A value of this type whose fields are all empty."""
-    empty = {int: 0, bool: False, bytes: b"", str: "", m.Nonce: m.Nonce(0, 0)}
+    empty = {int: 0, bool: False, bytes: b"", str: "", m.Nonce: m.Nonce(0, 0), list[int]: [], list[bytes]: []}
     return kind(*(empty.get(note, ()) for note in get_type_hints(kind).values()))
 
 
@@ -126,6 +137,21 @@ def test_heartbeats_with_columns_of_different_lengths_are_an_error():
     beats = pb.Heartbeats(groups=[1, 2], terms=[1, 1], commit_indexes=[5, 5], quorum_ages_ms=[3])
     with pytest.raises(WireError, match="columns"):
         decode(pb.Envelope(messages=[pb.Message(heartbeats=beats)]).SerializeToString())
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        m.Appends([2, 1, 5, 1, 5], []),
+        m.Appends([2, 1, 5, 1, 5, 2], [b"a"]),
+        m.Appends([2, 1, 5, 1, 5, 1], [b"a", b"b"]),
+        m.AppendsReply([2, 1, 5]),
+    ],
+)
+def test_rows_that_are_incomplete_or_do_not_fit_their_entries_are_an_error(message):
+    """Otherwise groups would get the entries of other groups."""
+    with pytest.raises(WireError, match="row"):
+        decode(encode(message))
 
 
 def test_a_hello_in_the_middle_is_an_error():

@@ -9,7 +9,7 @@ import uvloop
 from holdfast_raft.transport import tcp
 from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.handshake_codec import encode_hello
-from holdfast_raft.transport.messages import Append, Heartbeats, RaftMessage
+from holdfast_raft.transport.messages import APPENDS_LEVEL, Append, Appends, Heartbeats, RaftMessage
 
 from tests.unit.holdfast_raft.peers import Caller, Node, acceptor, number, pair, running, say
 
@@ -32,6 +32,27 @@ def test_messages_of_a_lane_arrive_once_and_in_order():
             await one.seen.until_told("received", 3000)
             await two.seen.until_told("received", 3000)
             assert one.seen.numbers() == two.seen.numbers() == list(range(3000))
+
+    uvloop.run(run())
+
+
+@pytest.mark.parametrize("level", [APPENDS_LEVEL - 1, APPENDS_LEVEL])
+def test_a_peer_of_an_earlier_release_gets_each_row_as_a_message(level):
+    """In order, and before what was sent after the rows."""
+    rows = Appends([2, 3, 10, 2, 9, 2, 4, 1, 5, 1, 5, 1], [b"a", b"b", b"c"])
+    singly = [
+        RaftMessage(2, 3, Append(10, 2, 9, ((3, b"a"), (3, b"b")))),
+        RaftMessage(4, 1, Append(5, 1, 5, ((1, b"c"),))),
+    ]
+    expected = [*(singly if level < APPENDS_LEVEL else [rows]), say(1)]
+
+    async def run():
+        async with pair(program_level=level) as (one, two):
+            assert one.transport.send(2, rows)
+            assert one.transport.send(2, say(1))
+            one.transport.flush()
+            await two.seen.until(lambda: two.seen.events[-1] == ("received", 1, say(1)))
+            assert [event[2] for event in two.seen.events[1:]] == expected
 
     uvloop.run(run())
 

@@ -1,7 +1,8 @@
-"""The short paths for appends and their replies give the same as the general path.
+"""Rows of entries, and of their replies, give the same as single messages on the general path.
 
-Two drivers of node 1 get the same random events. One has no short paths for these messages. The other members
-are played by the test: they lead with logs that may contradict this one, and reply late or not at all.
+Two drivers of node 1 get the same random events. One gets each message as a row, if a row can say it. The
+other members are played by the test: they lead with logs that may contradict this one, and reply late or not
+at all.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from holdfast_raft.snapshots.files import SnapshotStore
 from holdfast_raft.transport.messages import (
     Append,
     AppendReply,
+    Appends,
+    AppendsReply,
     Commits,
-    MessageBody,
     PeerMessage,
     RaftMessage,
     VoteReply,
@@ -35,13 +37,26 @@ SEEDS, TURNS = 20, 400
 PROGRESS = [name for name in progress.Progress.__slots__ if name != "fed_at"]  # that one is a turn's time
 
 
+def _as_row(message: PeerMessage) -> PeerMessage:
+    match message:
+        case RaftMessage(group, term, AppendReply(True, index)):
+            return AppendsReply([group, term, index, 0])
+        case RaftMessage(group, term, Append(entries=entries) as body) if {it[0] for it in entries} == {term}:
+            return Appends([group, term, *body[:3], len(entries)], [it[1] for it in entries])
+    return message
+
+
+def _singly(message: PeerMessage) -> list[str]:
+    return [*map(repr, message.each() if isinstance(message, Appends | AppendsReply) else [message])]
+
+
 class Replica:
     """A driver with one group. It is also the driver's clock, runner and transport."""
 
-    def __init__(self, *, short: bool) -> None:
-        self.now = 1000.0
+    def __init__(self, *, takes_rows: bool) -> None:
+        self.now, self._takes_rows = 1000.0, takes_rows
         self.effects: list[object] = []  # of the current turn
-        self.taken: Counter[tuple[type, bool]] = Counter()  # messages by kind, and whether on the short path
+        self.taken: Counter[tuple[type, bool]] = Counter()  # rows by kind, and whether they were their case
         self.syncs: list[tuple[Callable[[], object], Callable[[BaseException | None], None]]] = []
         disk = SimDisk(random.Random(1))
         self.wal = Wal.open(disk, WalOptions(segment_bytes=8 << 20))
@@ -58,14 +73,18 @@ class Replica:
         )
         for name in ("append_entry", "truncate", "set_hard_state"):
             self._record(self.wal, name)
-        self._record(self.driver, "post")  # with the LSN that the message waits for
+        self._post, self.driver.post = self.driver.post, self._post_recorded
         self.tape = Tape({})
         self.group = self.driver.create_group(GROUP, (1, *PEERS), self.tape)
-        paths = self.group.receive.__self__._short_paths
-        for kind in (Append, AppendReply):
-            path = paths.pop(kind)
-            if short:
-                paths[kind] = self._counted(path)
+        self.group.take_row = self._counted(Append, self.group.take_row)
+        self.group.take_row_reply = self._counted(AppendReply, self.group.take_row_reply)
+
+    def _post_recorded(self, peer: int, message: PeerMessage, lsn: int, *, bulk: bool = False) -> bool:
+        self.effects += [("post", peer, each, lsn, bulk) for each in _singly(message)]
+        return self._post(peer, message, lsn, bulk=bulk)
+
+    def receive(self, peer: int, message: PeerMessage) -> None:
+        self.driver.received(peer, _as_row(message) if self._takes_rows else message)
 
     def _record(self, owner: object, name: str) -> None:
         method = getattr(owner, name)
@@ -76,10 +95,10 @@ class Replica:
 
         setattr(owner, name, recorded)
 
-    def _counted(self, path: Callable[[int, int, Any], bool]) -> Callable[[int, int, Any], bool]:
-        def counted(sender: int, term: int, body: MessageBody) -> bool:
-            is_taken = path(sender, term, body)
-            self.taken[type(body), is_taken] += 1
+    def _counted(self, kind: type, take: Callable[..., bool]) -> Callable[..., bool]:
+        def counted(*row: Any) -> bool:
+            is_taken = take(*row)
+            self.taken[kind, is_taken] += 1
             return is_taken
 
         return counted
@@ -112,7 +131,7 @@ class Replica:
         return 0
 
     def send(self, peer: int, message: PeerMessage, *, bulk: bool = False) -> bool:
-        self.effects.append(("sent", peer, repr(message), bulk))
+        self.effects += [("sent", peer, each, bulk) for each in _singly(message)]
         return True
 
     def turn(self, *, ends_sync: bool) -> None:
@@ -182,7 +201,7 @@ class Events:
     def _deliver(self, peer: int, message: PeerMessage) -> None:
         self._sent.append((peer, message))
         for replica in self._replicas:
-            replica.driver.received(peer, message)
+            replica.receive(peer, message)
 
     def _command(self) -> bytes:
         return b"\0%d" % self._rng.getrandbits(32)
@@ -264,7 +283,7 @@ class Events:
             replica.wal._lacks_room = shortage
 
 
-def test_the_short_paths_give_the_same_as_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_give_the_same_as_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """After each turn: the log, WAL records, indexes, progress, applied entries, and messages with LSNs."""
     monkeypatch.setattr(progress, "MESSAGES_IN_FLIGHT_MAX", 2)  # so that replies release waiting entries
     # Any turn may end a spare follower's wait, and the general path has more turns.
@@ -273,16 +292,16 @@ def test_the_short_paths_give_the_same_as_the_general_path(monkeypatch: pytest.M
     truncations = applied = 0
 
     for seed in range(SEEDS):
-        general, short = Replica(short=False), Replica(short=True)
-        events = Events(seed, general, short)
+        general, rows = Replica(takes_rows=False), Replica(takes_rows=True)
+        events = Events(seed, general, rows)
         for turn in range(TURNS):
             events.turn()
             truncations += sum(effect[0] == "truncate" for effect in general.effects)
-            assert short.state() == general.state(), f"seed {seed}, turn {turn}"
+            assert rows.state() == general.state(), f"seed {seed}, turn {turn}"
         assert not general.group.stopped, f"seed {seed}"
-        taken += short.taken
-        applied += len(short.tape.items)
+        taken += rows.taken
+        applied += len(rows.tape.items)
 
-    assert min(taken[kind, is_short] for kind in (Append, AppendReply) for is_short in (True, False)) > 300
+    assert min(taken[kind, is_row] for kind in (Append, AppendReply) for is_row in (True, False)) > 300
     assert truncations > 20
     assert applied > 1000
