@@ -1,7 +1,7 @@
 """`make bench`: compares Holdfast with its peers on this machine, row by row, and checks the targets.
 
-    python -m bench                         all rows, about 25 minutes; writes .cache/bench
-    python -m bench --rows unary,put-256    some rows; only prints. `unary`: all rows that start with it
+    python -m bench                         all rows, about 40 minutes; writes .cache/bench
+    python -m bench --rows unary,put-256    some rows. `unary`: all rows that start with it
     python -m bench --smoke                 all rows for a moment each: tests the program, not the speed
     python -m bench --before 0.3.0          compares with a version or commit instead of the peers
 
@@ -9,7 +9,7 @@ Three nodes run as processes with fsync on and the default configuration, except
 shards are paused. This program also starts and stops etcd (and Redis, for orientation). Each round starts
 fresh clusters, which take short turns and are frozen outside their own. Figures are medians of the rounds,
 with minimum and maximum. Each ratio comes with its noise, a 95 % confidence interval: more rounds make it
-smaller. The load and the servers share the cores.
+smaller. The load and the servers share the cores. The figures so far are in .cache/bench/latest.json.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from bench import (
     blocking_row,
     earlier,
     evidence,
+    growth_rows,
     idle_row,
     machine,
     million_rows,
@@ -58,25 +59,26 @@ SINGLE: dict[str, Measuring] = {
 }
 SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
     **dict.fromkeys(unary_rows.PAIRED, unary_rows.against_etcd),
-    **dict.fromkeys(unary_rows.SHARDED, partial(unary_rows.against_etcd, shards=unary_rows.SHARDS)),
+    **dict.fromkeys(growth_rows.SHARDED, growth_rows.more_shards),
+    **dict.fromkeys(growth_rows.NODES, growth_rows.more_nodes),
     **dict.fromkeys(rate_rows.PAIRINGS, rate_rows.against_etcd),
     **dict.fromkeys(million_rows.ROWS, million_rows.million),
 }
 """Rows with the same function share their clusters."""
-ALL = (*ROWS, redis_row.ROW)
 
 
 def measured(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
-    """Measures the rows in the order of ALL, and prints each result."""
+    """Measures the rows in the order of ROWS, and prints each result."""
     results: list[RowResult] = []
     done: set[str] = set()
-    for row in ALL:
+    for row in ROWS:
         if row not in rows or row in done:
             continue
         began, stolen = time.monotonic(), StealMeter()
-        together = [each for each in ALL if each in rows and SHARED.get(each, each) == SHARED.get(row, row)]
+        together = [each for each in ROWS if each in rows and SHARED.get(each, each) == SHARED.get(row, row)]
         print(f"--- {', '.join(together)}", flush=True)
         made = attempted(bench, together)
+        bench.keep([result for result in made if result.measures])  # a failure leaves the rounds before it
         for result in made:
             print("\n".join(result.lines()), flush=True)
         print(f"    ({time.monotonic() - began:.0f} s, {stolen})", flush=True)
@@ -102,7 +104,7 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--rows", default="", help=f"only these, comma-separated, of: {', '.join(ALL)}")
+    parser.add_argument("--rows", default="", help=f"only these, comma-separated, of: {', '.join(ROWS)}")
     parser.add_argument(
         "--before",
         metavar="VERSION",
@@ -123,9 +125,12 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if min(options.rounds, options.turns, options.seconds) <= 0:
         parser.error("--rounds, --turns and --seconds must be greater than 0")
-    available = earlier.ROWS if options.before else ALL
+    available = earlier.ROWS if options.before else ROWS
     names = [name for name in options.rows.split(",") if name] or available
-    groups = ([row for row in available if row.startswith(f"{name}-")] or [name] for name in names)
+    groups = (
+        [name] if name in available else [row for row in available if row.startswith(f"{name}-")] or [name]
+        for name in names
+    )
     options.rows = [row for group in groups for row in group]
     unknown = set(options.rows) - set(available)
     if unknown:
@@ -189,6 +194,8 @@ def main() -> None:
     place = Path(tempfile.mkdtemp(prefix="bench-", dir=options.folder))
     try:
         bench = bench_of(options, place)
+        if not options.smoke:
+            bench = replace(bench, keep=evidence.Latest(facts).keep)
         if options.before:
             stolen = StealMeter()
             table = earlier.table(earlier.measured(bench, options.before, options.rows))
@@ -208,7 +215,7 @@ def main() -> None:
         "generators": bench.generators,
         "load_after": machine.machine(options.folder)["load_before"],
     }
-    print("\n".join(f"{result.row:<18}{result.verdict}" for result in results))
+    print("\n".join(f"{result.row:<25}{result.verdict}" for result in results))
     if options.evidence or is_complete(options, results):
         print("written: " + ", ".join(evidence.written(facts, results)))
 

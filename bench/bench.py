@@ -11,10 +11,9 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 from bench import etcd_side, holdfast_side, redis_side
@@ -22,6 +21,7 @@ from bench.etcd_side import Etcd
 from bench.go_driver import PeerAbsentError
 from bench.holdfast_side import Holdfast
 from bench.redis_side import Redis
+from bench.result import RowResult
 from bench.turns import Row, Runs, Schedule, Start, compared
 
 
@@ -33,6 +33,7 @@ class Bench:
         rounds, turns, turn_seconds: of rows that take turns; see turns.py.
         seconds: of a measurement that takes no turns.
         scale: multiplies the keys and times of big rows; below 1 the figures mean nothing.
+        keep: receives the results of rows, also those of the rounds so far.
     """
 
     folder: Path
@@ -46,6 +47,7 @@ class Bench:
     mixed_seconds: float = 60.0
     secured_seconds: float = 120.0
     scale: float = 1.0
+    keep: Callable[[Sequence[RowResult]], None] = lambda _: None
 
     def say(self, text: str) -> None:
         print(f"    {text}", flush=True)
@@ -66,6 +68,7 @@ class Bench:
         nodes: int = 3,
         splits: tuple[str, ...] = (),
         budget_bytes: int = 0,
+        leases: bool = False,
         module: str = "holdfast_node",
         environment: dict[str, str] | None = None,
     ) -> Iterator[Holdfast]:
@@ -77,6 +80,7 @@ class Bench:
                 nodes=nodes,
                 splits=splits,
                 budget_bytes=budget_bytes,
+                leases=leases,
                 module=module,
                 environment=environment,
             ) as side,
@@ -103,13 +107,17 @@ class Bench:
         return Schedule(self.rounds, self.turns, self.turn_seconds, self.warmup)
 
     def beside(
-        self, peer: str, rows: Mapping[str, Row], splits: tuple[str, ...] = ()
+        self,
+        peer: str,
+        rows: Mapping[str, Row],
+        ours: Mapping[str, Start] | None = None,
+        after_round: Callable[[dict[str, Runs]], None] = lambda _: None,
     ) -> tuple[dict[str, Runs], str]:
-        """Holdfast and a peer in turns. If the peer is missing: one round of Holdfast, and the reason."""
-        ours: dict[str, Start] = {Holdfast.name: partial(self.ours, splits=splits)}
+        """Our sides and a peer in turns. If the peer is missing: one round of ours, and the reason."""
+        ours = ours or {Holdfast.name: self.ours}
         theirs: Start = {Etcd.name: self.etcd, Redis.name: self.redis}[peer]
         try:
-            return compared(self.schedule, {peer: theirs, **ours}, rows), ""
+            return compared(self.schedule, {peer: theirs, **ours}, rows, after_round), ""
         except PeerAbsentError as problem:
             return compared(self.schedule._replace(rounds=1), ours, rows), str(problem)
 

@@ -5,7 +5,9 @@ The backends take turns, and each round gives one ratio. CPU time is that of thi
 
 from __future__ import annotations
 
+import cProfile
 import json
+import pstats
 import statistics
 import tempfile
 import time
@@ -17,6 +19,7 @@ from django.conf import settings
 from django.core.cache import caches
 from django.utils.connection import ConnectionProxy
 from holdfast import Level
+from holdfast.admin import connect_blocking
 
 from bench.bench import Bench
 
@@ -32,6 +35,14 @@ def hit_us(get: Callable[[str], object], calls: int) -> tuple[float, float]:
     return (time.perf_counter() - wall) / calls * 1e6, (time.process_time() - cpu) / calls * 1e6
 
 
+def calls_of_a_hit(cache) -> float:
+    """Of Python and C functions in this thread. Unlike times, this does not depend on the machine's load."""
+    with cProfile.Profile() as profiled:
+        for _ in range(CALLS):
+            cache.get("product:17")
+    return pstats.Stats(profiled).total_calls / CALLS
+
+
 def compare(cache_of: Callable[[str], object]) -> None:
     def measured(alias: str) -> tuple[float, float]:
         cache = cache_of(alias)
@@ -45,7 +56,7 @@ def compare(cache_of: Callable[[str], object]) -> None:
             us = statistics.median(each[alias][kind] for each in rounds)
             ratio = statistics.median(each[alias][kind] / each["django-redis"][kind] for each in rounds)
             figures.append(f"{name} {us:6.1f} us, x{ratio:.3f}")
-        print(f"{alias:13}", "; ".join(figures))
+        print(f"{alias:13}", "; ".join([*figures, f"{calls_of_a_hit(cache_of(alias)):.0f} calls"]))
 
 
 def profile(cache) -> None:
@@ -66,6 +77,8 @@ def main() -> None:
         bench.redis() as redis,
     ):
         ours = {"BACKEND": "holdfast.django.HoldfastCache", "LOCATION": side.endpoints}
+        with connect_blocking(side.endpoints) as admin:
+            admin.create_namespace("leased", eviction="clock", leases=True)
         settings.configure(
             CACHES={
                 "django-redis": {
@@ -73,6 +86,7 @@ def main() -> None:
                     "LOCATION": f"redis://127.0.0.1:{redis._ports[0]}",
                 },
                 "holdfast": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 5}},
+                "leases": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 5, "NAMESPACE": "leased"}},
                 "near": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 5, "NEAR_CACHE_MS": 1000}},
             }
         )
@@ -84,6 +98,10 @@ def main() -> None:
         compare(lambda alias: ConnectionProxy(caches, alias))
         print("--- the backend beside the SDK's own reads; only at level ANY, the node asks no other")
         profile(caches["holdfast"])
+        print("--- the same with leases")
+        profile(caches["leases"])
+        leased = sum(caches["leases"].client.get("product:17").served.by_lease for _ in range(CALLS))
+        print(f"a lease has served {leased} of {CALLS} further reads")
 
 
 if __name__ == "__main__":

@@ -77,10 +77,10 @@ class Generator:
     def pid(self) -> int:
         return self.process.pid
 
-    def go(self, seconds: float | None = None) -> None:
-        """Starts a measurement; by default, for the time that the generator was started with."""
+    def go(self, seconds: float | None = None, rate: float = 0.0) -> None:
+        """Starts a measurement; by default, as the generator was started. Only goload takes a rate."""
         assert self.process.stdin is not None
-        self.process.stdin.write(f"{seconds or ''}\n")
+        self.process.stdin.write(f"{seconds} {rate}\n" if rate else f"{seconds or ''}\n")
         self.process.stdin.flush()
 
     def expect(self, event: str) -> dict[str, Any]:
@@ -196,11 +196,13 @@ class Driver:
     def processes(self) -> list[int]:
         return [generator.pid for generator in self._generators]
 
-    def measure(self, seconds: float | None = None, meanwhile: Callable[[], None] = lambda: None) -> Run:
-        """One measurement. meanwhile: called during it."""
+    def measure(
+        self, seconds: float | None = None, meanwhile: Callable[[], None] = lambda: None, *, rate: float = 0.0
+    ) -> Run:
+        """One measurement. meanwhile: called during it. rate: in place of that of an open load."""
         meter = CpuMeter(self._pids)
         for generator in self._generators:
-            generator.go(seconds)
+            generator.go(seconds, rate)
         meanwhile()
         said = [generator.expect("measured") for generator in self._generators]
         used = meter.seconds()

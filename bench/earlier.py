@@ -14,7 +14,7 @@ from pathlib import Path
 
 from holdfast_chaos.cluster import releases
 
-from bench import go_driver, spread, turns, unary_rows
+from bench import go_driver, growth_rows, spread, turns, unary_rows
 from bench.bench import Bench
 from bench.cuts import cuts
 from bench.driving import Run
@@ -26,20 +26,23 @@ from bench.turns import Entry, Runs
 SIDES = ("now", "before")
 
 
-def _loads(sdk: Mapping[str, Load], unary: Mapping[str, unary_rows.Calls]) -> dict[str, Load | Asked]:
+def _loads(shards: int, sdk: Mapping[str, Load]) -> dict[str, Load | Asked]:
     """Reads come first, so that the snapshots that writes cause do not disturb them.
 
     Unary gets come before all others, because they check for the values that goload has put.
     """
-    loads = {row: calls.asked("Holdfast") for row, calls in unary.items()} | dict(sdk)
+    loads = {
+        row: each.calls.asked("Holdfast")
+        for row, each in unary_rows.PAIRED.items()
+        if each.shards == shards and not (each.leases or each.calls.search)
+    } | dict(sdk)
     return dict(sorted(loads.items(), key=lambda each: "put" in each[0]))
 
 
+_SDK = {1: {row: pairing.load for row, pairing in PAIRINGS.items()}, growth_rows.SHARDS: growth_rows.SHARDED}
 LOADS = {
-    1: _loads({row: pairing.load for row, pairing in PAIRINGS.items()}, unary_rows.PAIRED),
-    unary_rows.SHARDS: _loads(
-        {"lget-shards": PAIRINGS["lget-256"].load, "put-shards": PAIRINGS["put-256"].load}, unary_rows.SHARDED
-    ),
+    shards: _loads(shards, _SDK.get(shards, {}))
+    for shards in sorted({*_SDK, *(each.shards for each in unary_rows.PAIRED.values())})
 }
 """By the number of shards, the load of each row."""
 ROWS = tuple(row for loads in LOADS.values() for row in loads)

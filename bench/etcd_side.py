@@ -111,6 +111,6 @@ def running(home: Path) -> Iterator[Etcd]:
         yield etcd
     finally:
         for process in processes:
-            process.terminate()
+            process.kill()  # a leader that is asked to end tries for seconds to hand over
         for process in processes:
             process.wait(timeout=30)

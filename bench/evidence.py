@@ -24,7 +24,7 @@ METHOD = (
     " keys. The sides take short turns, and each is frozen outside its own; each round uses fresh clusters."
     " Figures are medians of the rounds (minimum..maximum). Ratios are ours / theirs: the geometric mean of"
     " the rounds, with its 95 % confidence interval."
-    " Rows with a peer are closed loop; mixed-36k is open loop and measures latency from the time at"
+    " Targets are judged by the median of the ratios. Open loads measure latency from the time at"
     " which a request was due. One Go program makes the calls of the unary and secured rows, and all calls"
     " of etcd, over up to 16 connections to a server. Similar rows share their clusters. Our"
     " generators collect cyclic garbage every 100 000 objects, nodes every 10 000."
@@ -43,6 +43,20 @@ def written(facts: Mapping[str, Any], results: Sequence[RowResult], place: Path 
     for name, text in pages.items():
         (place / name).write_text(text)
     return list(pages)
+
+
+class Latest:
+    """latest.json: the rows of this run so far, in the form of bench.json."""
+
+    def __init__(self, facts: Mapping[str, Any], place: Path = PLACE) -> None:
+        self._facts, self._place = facts, place
+        self._rows: dict[str, dict[str, Any]] = {}
+
+    def keep(self, results: Sequence[RowResult]) -> None:
+        self._rows |= {result.row: result.as_json() for result in results}
+        self._place.mkdir(parents=True, exist_ok=True)
+        document = {**self._facts, "rows": [*self._rows.values()]}
+        (self._place / "latest.json").write_text(json.dumps(document, indent=1, allow_nan=False) + "\n")
 
 
 def environment_of(facts: Mapping[str, Any]) -> str:

@@ -27,7 +27,7 @@ class PeerAbsentError(RuntimeError):
 
 
 class Asked(NamedTuple):
-    """A closed loop of goload.
+    """A load of goload.
 
     Attributes:
         conns: the connections to each server that is called.

@@ -110,6 +110,7 @@ def running(
     nodes: int = 3,
     splits: tuple[str, ...] = (),
     budget_bytes: int = 0,
+    leases: bool = False,
     module: str = "holdfast_node",
     environment: dict[str, str] | None = None,
 ) -> Iterator[Holdfast]:
@@ -123,6 +124,9 @@ def running(
         cluster.start(init=True)
         paused = command_line.Holdfast(cluster.endpoints)("plan", "pause", *PAUSED)
         assert paused.status == 0, paused.err
+        if leases:
+            chosen = command_line.Holdfast(cluster.endpoints)("namespace", "set", "default", "--leases")
+            assert chosen.status == 0, chosen.err
         yield Holdfast(cluster, generators)
     finally:
         cluster.close()

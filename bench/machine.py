@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import platform
 import re
@@ -26,6 +27,12 @@ def first_version(text: str) -> str:
     """The first version number in a text; empty if there is none."""
     found = re.search(r"\d+\.\d+(\.\d+)?", text)
     return found.group() if found else ""
+
+
+@functools.cache
+def etcd() -> str:
+    """Its name with its version, as it stands beside a figure."""
+    return f"etcd {first_version(asked('etcd', '--version'))}".strip()
 
 
 def versions() -> dict[str, str]:

@@ -10,6 +10,7 @@ from bench.bench import Bench
 from bench.driving import Run
 from bench.go_driver import Asked
 from bench.load import Load
+from bench.machine import etcd
 from bench.result import RowResult, cpu_medians, measure
 from bench.turns import Entry, Row, Runs
 
@@ -63,14 +64,14 @@ def entries(row: str) -> Row:
 
 def paired(row: str, runs: Runs, skipped: str) -> RowResult:
     mine, others = runs["Holdfast"], runs["etcd"]
-    rate = measure(row, "rate", "operations/s", [r.rate for r in mine], [r.rate for r in others], "etcd")
-    p50 = measure(row, "p50", "ms", [r.ms(50) for r in mine], [r.ms(50) for r in others], "etcd")
-    p99 = measure(row, "p99", "ms", [r.ms(99) for r in mine], [r.ms(99) for r in others], "etcd")
+    rate = measure(row, "rate", "operations/s", [r.rate for r in mine], [r.rate for r in others], etcd())
+    p50 = measure(row, "p50", "ms", [r.ms(50) for r in mine], [r.ms(50) for r in others], etcd())
+    p99 = measure(row, "p99", "ms", [r.ms(99) for r in mine], [r.ms(99) for r in others], etcd())
     measures = [p50, rate, p99] if PAIRINGS[row].by_latency else [rate, p50, p99]
     if row == "put-256":
         against = "p99 against its p50"
         measures.append(
-            measure(row, against, "ms", [r.ms(99) for r in mine], [r.ms(50) for r in others], "etcd")
+            measure(row, against, "ms", [r.ms(99) for r in mine], [r.ms(50) for r in others], etcd())
         )
     return RowResult(
         row,
@@ -108,7 +109,7 @@ def notes(runs: list[Run], who: str) -> list[str]:
 def sessions(row: str, runs: Runs, skipped: str) -> RowResult:
     """Session gets, compared with linearizable gets on the same cluster and etcd's serializable ones."""
     session, linearizable, others = runs["Holdfast"], runs["linearizable"], runs["etcd"]
-    mine, peer = "our lget-256", "etcd, serializable"
+    mine, peer = "our lget-256", f"{etcd()}, serializable"
     leaders = "leader's CPU against our lget-256"
     measures = [
         measure(

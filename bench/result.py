@@ -20,7 +20,10 @@ CLOSE = ", but the target is within the noise"
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """One figure of a row. Without a peer, peer and ratio are None."""
+    """One figure of a row. Without a peer, peer, ratio and pairs are None.
+
+    pairs: the ratios of the rounds. Their median is judged, because one disturbed round does not move it.
+    """
 
     what: str
     unit: str
@@ -29,13 +32,14 @@ class Measure:
     peer: Spread | None = None
     ratio: Ratio | None = None
     target: Target | None = None
+    pairs: Spread | None = None
 
     @property
     def met(self) -> bool | None:
         """Whether the target was met; None: there is no target, or its peer is missing."""
         if self.target is None:
             return None
-        return self.target.met_by(self.ours.median, None if self.ratio is None else self.ratio.mean)
+        return self.target.met_by(self.ours.median, None if self.pairs is None else self.pairs.median)
 
     @property
     def is_close(self) -> bool:
@@ -59,6 +63,7 @@ class Measure:
             "ratio_noise": ratio and ratio.noise,
             "ratio_min": ratio and ratio.least,
             "ratio_max": ratio and ratio.greatest,
+            "pairs": self.pairs and self.pairs._asdict(),
             "target": str(self.target) if self.target else None,
             "met": self.met,
         }
@@ -73,6 +78,7 @@ def measure(
     peer_name: str = "",
 ) -> Measure:
     """A figure from its rounds, with its target."""
+    pairs = [mine / other for mine, other in zip(ours, theirs, strict=False) if other]
     return Measure(
         what,
         unit,
@@ -81,6 +87,7 @@ def measure(
         spread.of(theirs) if theirs else None,
         spread.of_ratios(ours, theirs) if any(theirs) else None,
         TARGETS.get((row, what)),
+        spread.of(pairs) if pairs else None,
     )
 
 
@@ -130,7 +137,7 @@ class RowResult:
             if each.peer is not None:
                 text += f"; {each.peer_name} {each.peer}"
             if each.ratio is not None:
-                text += f"; ratio {each.ratio}"
+                text += f"; ratio {each.pairs}, mean {each.ratio}"
             if each.target is not None:
                 said = {True: "met", False: "missed", None: "not shown"}[each.met]
                 text += f"  [{each.target}: {said}{CLOSE * each.is_close}]"

@@ -27,6 +27,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple, Protocol
 
 from bench.driving import Run, added
+from bench.search import Search
 
 LEAD_IN_S = 0.2
 ATTEMPTS = 3
@@ -38,7 +39,7 @@ class Driver(Protocol):
 
     def processes(self) -> list[int]: ...
 
-    def measure(self, seconds: float) -> Run: ...
+    def measure(self, seconds: float, *, rate: float = 0.0) -> Run: ...
 
 
 class Side(Protocol):
@@ -52,10 +53,11 @@ class Side(Protocol):
 
 
 class Entry(NamedTuple):
-    """A load on the side of that name."""
+    """A load on the side of that name. search: it chooses the rate of each turn, and the one that counts."""
 
     side: str
     load: Any
+    search: Search | None = None
 
 
 Row = Mapping[str, Entry]
@@ -74,7 +76,12 @@ class Schedule(NamedTuple):
     warmup: float
 
 
-def compared(schedule: Schedule, starts: Mapping[str, Start], rows: Mapping[str, Row]) -> dict[str, Runs]:
+def compared(
+    schedule: Schedule,
+    starts: Mapping[str, Start],
+    rows: Mapping[str, Row],
+    after_round: Callable[[dict[str, Runs]], None] = lambda _: None,
+) -> dict[str, Runs]:
     """The runs of each row; none for a side that is not in `starts`. A side's first entry puts its keys."""
     found: dict[str, Runs] = {row: {name: [] for name in entries} for row, entries in rows.items()}
     for number in range(schedule.rounds):
@@ -89,6 +96,7 @@ def compared(schedule: Schedule, starts: Mapping[str, Start], rows: Mapping[str,
                 present = {name: entry for name, entry in entries.items() if entry.side in sides}
                 for name, run in one_round(schedule, sides, present, number, empty).items():
                     found[row][name].append(reported(f"{row}, {name}", run))
+        after_round(found)
     return found
 
 
@@ -107,9 +115,11 @@ def one_round(
 
 
 def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set[str]) -> dict[str, Run]:
-    terms, drivers, runs = {}, {}, defaultdict(list)
+    terms, drivers, changes = {}, {}, {}
+    runs: defaultdict[str, list[Run]] = defaultdict(list)
+    turns = max((entry.search.turns for entry in row.values() if entry.search), default=schedule.turns)
     with ExitStack() as stack:
-        for name, (side_name, load) in row.items():
+        for name, (side_name, load, _) in row.items():
             side = sides[side_name]
             with thawed(side.processes()):
                 terms[name] = side.terms()
@@ -118,17 +128,20 @@ def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set
                 )
                 stack.enter_context(frozen(drivers[name].processes()))
             empty.discard(side_name)
-        for turn in range(schedule.turns):
+        for turn in range(turns):
             for name in in_order([*row], turn):
-                side, driver = sides[row[name].side], drivers[name]
+                side, driver, search = sides[row[name].side], drivers[name], row[name].search
+                rate = search.next_rate(runs[name]) if search else 0.0
                 # Generators run only while their servers do, or they would give up their connections.
                 with thawed(side.processes()), thawed(driver.processes()):
-                    driver.measure(min(LEAD_IN_S, schedule.seconds))
-                    run = driver.measure(schedule.seconds)
-                    if turn == schedule.turns - 1:
-                        run = replace(run, elections=elections(terms[name], side.terms()))
-                runs[name].append(run)
-    return {name: added(runs[name]) for name in row}
+                    driver.measure(min(LEAD_IN_S, schedule.seconds), rate=rate)
+                    runs[name].append(driver.measure(schedule.seconds, rate=rate))
+                    if turn == turns - 1:
+                        changes[name] = elections(terms[name], side.terms())
+    return {
+        name: replace((entry.search.best if entry.search else added)(runs[name]), elections=changes[name])
+        for name, entry in row.items()
+    }
 
 
 def in_order(names: Sequence[str], number: int) -> Sequence[str]:

@@ -1,7 +1,7 @@
 // Goload is the compiled client of the benchmarks: unary calls to Holdfast and etcd, commands to Redis, and devices.
 // In Python, the client would take as much CPU as the servers.
 //
-// It works like bench/generator.py: closed loop, the same keys in the same order, and the same protocol.
+// It works like bench/generator.py: the same closed loop, keys and protocol. open.go has the open load.
 // On stdout it prints one JSON object a line:
 //
 //	{"event":"warm"}          the keys exist and the warm-up is over; it now waits for a line on stdin
@@ -9,6 +9,7 @@
 //	{"event":"written"}       the latencies are in the file -samples, as little-endian float64 seconds
 //
 // Each further line on stdin starts another measurement. A line has its seconds, or is empty for those of -seconds.
+// After the seconds it may have another -rate.
 package main
 
 import (
@@ -22,7 +23,6 @@ import (
 	"log"
 	"os"
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -48,11 +48,15 @@ type call func(place int) error
 // calls gives each caller its call.
 type calls func(caller int) call
 
+// measurement is what a line on stdin asks for.
+type measurement struct{ seconds, rate float64 }
+
 // outcome is that of one caller.
 type outcome struct {
-	took   []float64
-	errors int
-	last   error
+	took    []float64
+	errors  int
+	last    error
+	untimed int
 }
 
 func (o *outcome) fail(err error) { o.errors, o.last = o.errors+1, err }
@@ -68,21 +72,30 @@ func main() {
 	case "idle":
 		idle()
 	case "redis-set-wait":
-		measure(redisSetWait)
+		measure(redisSetWait, nil)
 	default:
 		measure(unary())
 	}
 }
 
-func measure(callOf calls) {
-	all := make([]call, *callers)
+func measure(callOf, putOf calls) {
+	all, puts := make([]call, *callers), make([]call, *callers)
 	for caller := range all {
 		all[caller] = callOf(caller)
+		if *putShare > 0 {
+			puts[caller] = putOf(caller)
+		}
 	}
-	run(all, *warmup)
-	for asked := waitForStart(); ; asked = nextSeconds() {
+	send := func(asked measurement) []outcome {
+		if asked.rate > 0 {
+			return arrive(all, puts, asked)
+		}
+		return run(all, asked.seconds)
+	}
+	send(measurement{*warmup, *rate})
+	for asked := waitForStart(); ; asked = nextMeasurement() {
 		began := time.Now()
-		report(run(all, asked), began, nil)
+		report(send(asked), began, nil)
 	}
 }
 
@@ -133,23 +146,22 @@ func loop(caller int, do call, end time.Time) (made outcome) {
 
 var stdin = bufio.NewReader(os.Stdin)
 
-// waitForStart returns the seconds of the first measurement.
-func waitForStart() float64 {
+// waitForStart returns the first measurement.
+func waitForStart() measurement {
 	say(map[string]any{"event": "warm"})
-	return nextSeconds()
+	return nextMeasurement()
 }
 
-func nextSeconds() float64 {
+func nextMeasurement() measurement {
 	line, err := stdin.ReadString('\n')
 	if err == io.EOF { // no further measurement is wanted
 		os.Exit(0)
 	}
 	check("waiting for a line on stdin", err)
-	if line == "\n" {
-		return *seconds
-	}
-	asked, err := strconv.ParseFloat(strings.TrimSpace(line), 64)
-	check("reading the seconds from stdin", err)
+	asked := measurement{*seconds, *rate}
+	figures := []any{&asked.seconds, &asked.rate}
+	_, err = fmt.Sscan(line, figures[:min(len(strings.Fields(line)), len(figures))]...)
+	check("reading the seconds and the rate from stdin", err)
 	return asked
 }
 
@@ -157,7 +169,7 @@ func nextSeconds() float64 {
 func report(outcomes []outcome, began time.Time, counts map[string]int) {
 	succeeded, failed, last := 0, 0, ""
 	for _, made := range outcomes {
-		succeeded += len(made.took)
+		succeeded += len(made.took) + made.untimed
 		failed += made.errors
 		if made.last != nil {
 			last = made.last.Error()

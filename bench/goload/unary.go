@@ -86,12 +86,15 @@ func unaryCalls(name string, rows [][]*grpc.ClientConn) calls {
 	}
 }
 
-// unary returns the calls of -load, after it has put every key if -fill says so.
-func unary() calls {
+// unary returns the calls of -load and the puts of its system, after it has put every key if -fill says so.
+func unary() (load, puts calls) {
 	rows := pool()
-	if *fill {
+	if *fill || *putShare > 0 {
 		system, _, _ := strings.Cut(*loadName, "-")
-		forEach(*keys, unaryCalls(system+"-put", rows))
+		puts = unaryCalls(system+"-put", rows)
 	}
-	return unaryCalls(*loadName, rows)
+	if *fill {
+		forEach(*keys, puts)
+	}
+	return unaryCalls(*loadName, rows), puts
 }

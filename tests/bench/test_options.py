@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.__main__ import ALL, SHARED, SINGLE, attempted, bench_of, is_complete, options_of
+from bench.__main__ import SHARED, SINGLE, attempted, bench_of, is_complete, options_of
 from bench.result import RowResult
 from bench.targets import ROWS
 
@@ -15,8 +15,7 @@ def shown(rows):
 
 def test_every_row_can_be_measured():
     """By its own function, or together with another row."""
-    assert set(ROWS) <= set(ALL)
-    assert set(ALL) == set(SINGLE) | set(SHARED)
+    assert set(ROWS) == set(SINGLE) | set(SHARED)
 
 
 def test_only_a_complete_run_is_published():
@@ -46,8 +45,9 @@ def test_an_unknown_row_is_refused():
 
 
 def test_the_start_of_a_name_selects_its_rows():
-    """Up to a hyphen."""
+    """Up to a hyphen. A whole name selects only its row."""
     assert options_of(["--rows", "secured,put-1"]).rows == ["secured-get", "secured-put", "put-1"]
+    assert options_of(["--rows", "unary-get-1"]).rows == ["unary-get-1"]
 
 
 def test_a_failed_row_does_not_stop_the_others(tmp_path, monkeypatch):

@@ -9,6 +9,8 @@ import pytest
 from bench import unary_rows
 from bench.driving import Run
 from bench.mixed_row import Trial
+from bench.result import measure
+from bench.search import Search
 from bench.turns import elections
 
 
@@ -44,6 +46,28 @@ def test_a_unary_row_counts_the_cpu_of_all_servers_and_not_that_of_the_client():
     ratios = [(each.what, each.ratio.mean) for each in result.measures]
     assert ratios == [("rate", 3), ("servers' CPU", 0.5), ("p50", 0.5), ("p99", 0.5)]
     assert result.verdict == "missed"
+
+
+@pytest.mark.parametrize("limit", [0, 300, 2900, 40_000])
+def test_a_search_ends_just_below_the_rate_at_which_calls_become_slow(limit):
+    """A side that keeps no rate gets 0."""
+    search, runs = Search(), []
+    for _ in range(search.turns):
+        rate = search.next_rate(runs)
+        runs.append(Run(int(rate), 0, 1.0, array("d", [0.005 if rate <= limit else 0.0051]), {}, []))
+
+    assert 0.95 * limit <= search.best(runs).rate <= limit
+
+
+def test_a_failed_call_counts_as_slow():
+    """Otherwise refusing would raise the rate."""
+    assert [Search().is_kept(run(100, 1.0, errors)) for errors in (1, 2)] == [True, False]
+
+
+def test_a_target_is_judged_by_the_median_of_the_pairs():
+    """One disturbed round neither meets nor misses it."""
+    assert measure("unary-put-1", "p50", "ms", [0.9, 0.9, 9.0], [1.0] * 3).met is True
+    assert measure("unary-put-1", "p50", "ms", [1.1, 1.1, 0.1], [1.0] * 3).met is False
 
 
 def test_elections_are_counted_by_terms():
