@@ -49,7 +49,7 @@ class _Line:
 
     def receive(self) -> bytes:
         """The next message. Raises OSError; after a TimeoutError it may be called again."""
-        while (message := direct.take_message(self._buffer)) is None:
+        while not self._buffer or (message := direct.take_message(self._buffer)) is None:
             data = self.socket.recv(RECEIVE_BYTES)
             if not data:
                 raise ConnectionError("closed by the node")

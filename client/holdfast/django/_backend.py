@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
 
 from holdfast._process import fork_guard
 from holdfast.blocking import BlockingClient
@@ -127,6 +127,11 @@ class HoldfastCache(BaseCache):  # type: ignore[misc]  # Django has no types
     def client(self) -> BlockingClient:
         """The client of this cache, for `@cached` and the like. Usable at import, and after a fork."""
         return self._alias.client
+
+    def validate_key(self, key: str) -> None:
+        """Django's check is slow, and has nothing to say about most keys."""
+        if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
+            super().validate_key(key)
 
     def _place(self, key: Any, version: Version) -> tuple[Operations, bytes]:
         operations = self._alias.operations_for(key)

@@ -114,6 +114,8 @@ def checked_bound(level: Level, bound_ms: int | None, or_linearizable: bool) -> 
 
 def checked_timeout(timeout_s: float) -> float:
     """A timeout in seconds, within its bounds."""
+    if type(timeout_s) is float and 0 < timeout_s <= TIMEOUT_S_MAX:
+        return timeout_s
     if isinstance(timeout_s, timedelta):
         raise wrong_type("timeout_s", "seconds as a number", timeout_s, "timeout.total_seconds()")
     number = real(timeout_s, "timeout_s")

@@ -68,7 +68,7 @@ class Caller:
     async def read(self, key: bytes, bound_ms: int | None, limit_s: float) -> Reading | None:
         """Reads a key. None: it is not available. See `Cluster`."""
         cluster = self.cluster
-        if (found := cluster.from_memory(key, bound_ms)) is not None:
+        if bound_ms and (found := cluster.from_memory(key, bound_ms)) is not None:
             return found
         if (how := cluster.read_options(key, bound_ms)) is None:
             return None
