@@ -16,6 +16,12 @@ def test_a_mirror_keeps_its_replicas_and_loses_limits_that_the_source_has_droppe
     assert differences(source, source) == {}
 
 
+def test_a_mirror_follows_the_choice_of_leases():
+    """In both directions."""
+    on, off = Namespace(leases=True), Namespace()
+    assert (differences(on, off), differences(off, on)) == ({"leases": True}, {"leases": False})
+
+
 def test_a_mirror_with_fewer_shards_gets_room_for_all_keys_of_the_source():
     """Otherwise it would evict them when it is promoted. With more shards it keeps the source's budget."""
     source = Namespace(shards=4, budget_bytes=100)
