@@ -15,7 +15,9 @@ x-node: &node
   restart: always
   # A small process 1 that passes signals on, so that SIGTERM counts from the container's first moment.
   init: true
-  stop_grace_period: 15s
+  stop_grace_period: 25s
+  # The three share this machine. At its first start each gets a process for each of these cores.
+  cpus: ${NODE_CPUS:-2}
   environment: &environment
     HOLDFAST_INIT: ${HOLDFAST_INIT:-false}
     HOLDFAST_TLS_CA_FILE: /tls/ca.crt
@@ -78,7 +80,7 @@ services:
       - -ec
       - |
         [ -e certs/ca.key ] || holdfast certs ca
-        for id in 1 2 3; do holdfast certs node --replace --id $$id cache-$$id 127.0.0.1; done
+        for id in 1 2 3; do holdfast certs node --replace --file node-$$id cache-$$id 127.0.0.1; done
         for name in admin worker; do holdfast certs client --replace $$name; done
         for name in node-1 node-2 node-3 admin worker; do
           install -m 0644 certs/ca.crt /tls/$$name/ca.crt

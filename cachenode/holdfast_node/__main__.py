@@ -36,6 +36,7 @@ _FLAGS = {
     "data_dir": "the data directory",
     "zone": "failure domain of this node",
     "peer_port": "port for the other nodes; default: the gRPC port + 10000",
+    "shared_port": "a port on which all nodes of this host listen",
 }
 
 GC_OBJECTS = 10_000
@@ -59,7 +60,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     from holdfast_node.config import ConfigError, load, processes
     from holdfast_node.monitoring import heap_trim, memory
-    from holdfast_node.process import host
+    from holdfast_node.process import host, host_size
     from holdfast_node.process.server import StartRefusedError
 
     heap_trim.make_threads_small()
@@ -70,10 +71,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         config = load(options.config, os.environ, flags)
         logs.set_up(config.log_level, config.log_format)
         memory.end_when_exhausted()
+        arguments = sys.argv[1:] if arguments is None else arguments
+        if not config.processes:
+            fits = host_size.room(config)
+            config = host_size.settle(config, fits, shares_certificate=host.shares_certificate(config))
+            arguments = [*arguments, "--processes", str(config.processes)]
         if config.processes > 1 or options.process:
             nodes = processes.of_host(config)
             if not options.process:
-                return asyncio.run(host.run(config, sys.argv[1:] if arguments is None else arguments))
+                return host.run(config, arguments)
             if options.process > len(nodes):
                 raise ConfigError("processes", "was lowered while they run: restart all of them")  # noqa: TRY301
             host.end_with_parent()
@@ -137,7 +143,7 @@ def _parser() -> argparse.ArgumentParser:
     for name, text in _FLAGS.items():
         parser.add_argument(f"--{name.replace('_', '-')}", help=text)
     parser.add_argument("--weight", type=int, help="relative share of data and leaders of a joining node")
-    parser.add_argument("--processes", type=int, help="how many nodes run on this host")
+    parser.add_argument("--processes", help="how many nodes run on this host, or auto")
     parser.add_argument("--process", type=int, help=argparse.SUPPRESS)  # which of them this is; see host.py
     parser.add_argument("--insecure", action="store_true", default=None, help="permit plaintext off loopback")
     parser.add_argument("--restore", action="store_true", default=None, help="as --init, for a restore")

@@ -197,3 +197,21 @@ NODE_IDS = Parsed("ids", _node_ids)
 LABEL = Parsed("name=value", _label)
 # Ids of groups, nodes and plans start at 1.
 ID = click.IntRange(min=1)
+
+
+class CountOrAuto(_ParamType):
+    """A number from 1, or the word `auto`."""
+
+    name = "N|auto"
+
+    def __init__(self, most: int) -> None:
+        self._counts = click.IntRange(1, most)
+
+    def get_metavar(self, *_: object, **__: object) -> str:
+        return self.name
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            return value if value == "auto" else self._counts.convert(value, param, ctx)
+        except click.BadParameter:
+            self.fail(f"{value!r} is neither auto nor a number from 1 to {self._counts.max}", param, ctx)

@@ -12,6 +12,7 @@ spec:
     - {name: grpc, port: 7400, appProtocol: tcp}
     - {name: peer, port: 17400, appProtocol: tcp}
     - {name: https, port: 7500}
+    - {name: shared, port: 7300, appProtocol: tcp}
 ---
 # Any ready node: the first contact of clients and of joining nodes. Also the console: docs/operations/web.md.
 apiVersion: v1
@@ -22,3 +23,4 @@ spec:
   selector: {app.kubernetes.io/name: holdfast}
   ports:
     - {name: grpc, port: 7400, appProtocol: tcp}
+    - {name: shared, port: 7300, appProtocol: tcp}  # any process of that pod

@@ -65,6 +65,8 @@ spec:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HOLDFAST_ADDRESS, value: "0.0.0.0:7400"}
             - {name: HOLDFAST_HTTP_ADDRESS, value: "0.0.0.0:7500"}
+            - {name: HOLDFAST_PROCESSES, value: auto}
+            - {name: HOLDFAST_SHARED_PORT, value: "7300"}
             - {name: HOLDFAST_DATA_DIR, value: /var/lib/holdfast/data}
             - {name: HOLDFAST_TLS_CA_FILE, value: /etc/holdfast/tls/ca.crt}
             - {name: HOLDFAST_TLS_CERT_FILE, value: /etc/holdfast/tls/tls.crt}
@@ -78,6 +80,7 @@ spec:
             - {name: grpc, containerPort: 7400}
             - {name: peer, containerPort: 17400}
             - {name: https, containerPort: 7500}
+            - {name: shared, containerPort: 7300}
           lifecycle:
             preStop:
               sleep: {seconds: 5}  # until the client service sends no more connections here
@@ -86,8 +89,21 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
+          # Of every process, or roll.sh would stop the next pod too early. Like httpGet, it checks no certificate.
           readinessProbe:
-            httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            exec:
+              command:
+                - python
+                - -Sc
+                - |
+                  import http.client, os, ssl, sys
+                  names = [name.split("-", 1) for name in os.listdir(os.environ["HOLDFAST_DATA_DIR"])]
+                  for number in (1, *(int(n[-1]) for n in names if n[0] == "process" and n[-1].isdigit())):
+                      port = int(os.environ["HOLDFAST_HTTP_ADDRESS"].rpartition(":")[2]) + number - 1
+                      node = http.client.HTTPSConnection("127.0.0.1", port, context=ssl._create_unverified_context())
+                      node.request("GET", "/readyz")
+                      if node.getresponse().status != 200:
+                          sys.exit(f"process {number} is not ready")
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 2
@@ -98,7 +114,8 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 12
           # No CPU limit: throttling delays heartbeats. The node stays below its memory limit, of which
-          # about half is for keys: docs/operations/memory.md.
+          # about half is for keys: docs/operations/memory.md. A new volume gets a process for each 1.5 GiB, as
+          # far as the machine has cores: request a CPU for each.
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import socket
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
+import grpc
 import holdfast
 import pytest
+from holdfast.v1 import cluster_pb2, cluster_pb2_grpc
 from holdfast_chaos.cluster.layout import free_base_port
 from holdfast_node.config import ConfigError, processes
 
@@ -54,6 +59,58 @@ def test_the_nodes_of_a_host_start_and_stop_together(tmp_path):
     eventually(lambda: not any(map(is_open, ports)), "all nodes have ended")
     assert Holdfast(address)("node", "reset", "--data", str(tmp_path / "data"), "--yes").status == 0
     assert sorted(each.name for each in (tmp_path / "data").iterdir()) == ["process-2", "process-3"]
+
+
+def answering(port, connections):
+    """The nodes that answer so many new connections."""
+    request, nodes = cluster_pb2.GetStatusRequest(), set()
+    for _ in range(connections):
+        with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.use_local_subchannel_pool", 1)]) as channel:
+            nodes.add(cluster_pb2_grpc.ClusterStub(channel).GetStatus(request, timeout=10).node)
+    return nodes
+
+
+@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
+def test_auto_keeps_its_processes_and_they_share_a_port(tmp_path):
+    """The first start has two cores, the second has one. The port outlives a process."""
+    base = free_base_port(range(5))
+    address, shared, file = f"127.0.0.1:{base}", base + 4, tmp_path / "node.toml"
+    file.write_text(
+        f'cluster_id = "test"\nnode = 1\nprocesses = "auto"\nshared_port = {shared}\n'
+        f'data_dir = "{tmp_path}/data"\nmemory_limit_bytes = "512MiB"\n'
+        f'[[nodes]]\nid = 1\naddress = "{address}"\nhttp = "127.0.0.1:{base + 2}"\n'
+        f'[[namespaces]]\nname = "default"\n'
+    )
+    command = [sys.executable, "-m", "holdfast_node", "--config", file]
+
+    @contextmanager
+    def host(cores, *flags):
+        cpus = ",".join(map(str, sorted(os.sched_getaffinity(0))[:cores]))
+        with (
+            (tmp_path / "log").open("w") as log,
+            subprocess.Popen(["taskset", "-c", cpus, *command, *flags], stderr=log) as parent,
+        ):
+            try:
+                eventually(lambda: is_open(base) and is_open(base + 1), "both nodes serve")
+                yield
+            finally:
+                parent.terminate()
+
+    with host(2, "--init"):
+        created = ("namespace", "create", "a", "--hashed", "--shards", "auto", "--dry-run")
+        eventually(lambda: "2 shards" in "".join(map(str, Holdfast(address)(*created))), "each gets a shard")
+        with holdfast.connect_blocking(f"127.0.0.1:{shared}", timeout_s=30) as client:
+            client.put("k", b"v")
+        again = [*command, "--data-dir", tmp_path / "other", "--processes", "2"]
+        other = subprocess.run(again, check=False, capture_output=True, text=True)
+        assert (other.returncode, "shared_port" in other.stderr) == (1, True)
+    with host(1):
+        assert "host.too_small processes=2 fit=1" in (tmp_path / "log").read_text()
+        assert answering(shared, 40) == {1, 2}
+        os.kill(int(Path(tmp_path, "data/process-2/LOCK").read_text()), signal.SIGKILL)
+        eventually(lambda: not is_open(base + 1), "the second node has ended")
+        assert 1 in answering(shared, 40)
+        eventually(lambda: answering(shared, 10) == {1, 2}, "it listens again")
 
 
 def test_ports_that_would_overlap_are_refused(tmp_path):

@@ -36,7 +36,7 @@ def config_table() -> str:
     rows = []
     for setting in SETTINGS:
         bounds = f"{setting.minimum:,} .. {setting.maximum:,}".replace(",", " ") if setting.maximum else ""
-        bounds = ", ".join(f"`{choice}`" for choice in setting.choices) or bounds
+        bounds = ", ".join(filter(None, (bounds, *(f"`{choice}`" for choice in setting.choices))))
         variable = "" if "[]" in setting.name else f"`{environment_name(setting.name)}`"
         is_unset = setting.default == 0 and setting.minimum > 0
         shown = "" if is_unset else _default(setting.default)

@@ -45,7 +45,7 @@ def test_the_example_configuration_works_for_every_node(node):
     """HOLDFAST_NODE selects node 1, 2 or 3, as in the compose file."""
     config = load(DEPLOY / "node.example.toml", {"HOLDFAST_NODE": str(node)})
 
-    assert config.node == node
+    assert (config.node, config.processes, config.shared_port) == (node, 0, 7300)
     assert len(first_map(config).shards) == 4
 
 

@@ -131,6 +131,8 @@ def test_the_configuration_of_each_pod_loads(index, is_first_start, tmp_path):
     assert config.data_dir.parent == Path(MOUNTS["data"])
     assert Path(config.tls.key_file).parent == Path(MOUNTS["tls"])
     listening = [config.address, peer_address(config.address, config.peer_port), config.http_address]
+    listening.append(f"0.0.0.0:{config.shared_port}")
+    assert config.processes == 0, "auto"
     assert listening == [f"0.0.0.0:{port['containerPort']}" for port in CONTAINER["ports"]]
 
 

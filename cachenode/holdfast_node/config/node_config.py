@@ -104,7 +104,8 @@ class Config:
     direct: bool
     direct_port: int  # 0: the default
     device_port: int  # 0: none
-    processes: int
+    shared_port: int  # 0: none
+    processes: int  # 0: "auto", until process/host_size.py has decided
     http_address: str
     zone: str
     data_dir: Path
@@ -144,6 +145,12 @@ class Config:
     def tls_mode(self) -> str:
         """off, allow, prefer or require."""
         return self.tls.mode if self.tls is not None else "off"
+
+    def own_ports(self) -> list[int]:
+        """The ports at which only this node listens. The main port is the first."""
+        addresses = (self.address, self.http_address, peer_address(self.address, self.peer_port))
+        further = (self.direct_port if self.direct else 0, self.device_port)
+        return [*(split_address("address", address)[1] for address in addresses), *filter(None, further)]
 
     def exposed(self) -> dict[str, str]:
         """The addresses at which plaintext would cross a network, by their keys."""
@@ -202,7 +209,8 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         direct=top["direct"],
         direct_port=top["direct_port"],
         device_port=top["device_port"],
-        processes=top["processes"],
+        shared_port=top["shared_port"],
+        processes=0 if top["processes"] == "auto" else top["processes"],
         http_address=top["http_address"] or own.http or default_http_address(address),
         zone=top["zone"] or own.zone,
         data_dir=Path(top["data_dir"]).expanduser(),
@@ -408,6 +416,10 @@ def _check_whole(config: Config, problems: Problems) -> None:
     with problems:
         if peer_address(config.address, config.peer_port) == config.address:
             raise ConfigError("peer_port", f"{config.peer_port} is also the gRPC port")
+    with problems:
+        if config.shared_port and config.shared_port in config.own_ports():
+            message = f"{config.shared_port} is also another port of this node: choose a free one"
+            raise ConfigError("shared_port", message)
     with problems:
         _check_timing(config)
     with problems:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from holdfast_node.config.addresses import check_grpc_address, peer_address, split_address
+from holdfast_node.config.addresses import check_grpc_address
 from holdfast_node.config.node_config import Config
 from holdfast_node.config.problems import ConfigError
 
@@ -12,14 +12,11 @@ from holdfast_node.config.problems import ConfigError
 def of_host(config: Config) -> list[Config]:
     """One for each process. Raises ConfigError if their ports overlap."""
     nodes = [config, *(_further(config, above) for above in range(1, config.processes))]
-    used: set[int] = set()
+    used = {config.shared_port}
     listed = {entry.address for entry in config.nodes}
     for node in nodes:
         check_grpc_address("processes", node.address)
-        addresses = (node.address, node.http_address, peer_address(node.address, node.peer_port))
-        ports = [split_address("processes", address)[1] for address in addresses]
-        ports += [node.direct_port] if node.direct and node.direct_port else []
-        ports += [node.device_port] if node.device_port else []
+        ports = node.own_ports()
         twice = used.intersection(ports) or (ports[:1] if node.join and node.advertise in listed else ())
         if twice:
             raise ConfigError(

@@ -24,6 +24,7 @@ class Setting(NamedTuple):
         default: None for a required key.
         text: description for the reference page and error messages.
         minimum, maximum: limits of integers.
+        choices: the values of a text, or the words that an integer may also be.
         unit: of an integer that is a duration or a size, which may also be written as "1.5s" or "64MiB".
     """
 
@@ -100,13 +101,24 @@ SETTINGS: tuple[Setting, ...] = (
         65_535,
     ),
     Setting(
+        "shared_port",
+        int,
+        0,
+        "A further port for gRPC and JSON, on which all `processes` of the host listen. Each connection goes"
+        " to one of them. It is never advertised. Default: none.",
+        0,
+        65_535,
+    ),
+    Setting(
         "processes",
         int,
         1,
         "How many nodes run on this host, each on one core. The further ones join the first, use the ports"
-        " that follow its ports, and keep their data in folders of its data directory.",
+        " that follow its ports, and keep their data in folders of its data directory. auto: as many as fit"
+        " the cores and the memory at the first start.",
         1,
         64,
+        choices=("auto",),
     ),
     Setting(
         "advertise",

@@ -50,15 +50,18 @@ def checked(key: str, value: Any, setting: Setting) -> Any:
             raise ConfigError(key, f"is required: {setting.text}")
         return setting.default
     found = _converted(value, setting)
+    if found in setting.choices:
+        return found
+    words = "".join(f' or "{word}"' for word in setting.choices if setting.kind is int)
     if type(found) is not setting.kind:
-        kind = _KIND_NAMES[setting.kind] + _EXAMPLES[setting.unit]
+        kind = _KIND_NAMES[setting.kind] + _EXAMPLES[setting.unit] + words
         raise ConfigError(key, f"must be {kind}, not {_shown(value)}")
     if isinstance(found, int) and setting.maximum and not setting.minimum <= found <= setting.maximum:
         limits = f"{setting.minimum}..{setting.maximum} {setting.unit}".rstrip()
-        raise ConfigError(key, f"must be {limits}, not {_shown(value)}")
+        raise ConfigError(key, f"must be {limits}{words}, not {_shown(value)}")
     if isinstance(found, str):
         _check_text(key, found)
-    if setting.choices and found not in setting.choices:
+    if setting.choices and not words:
         raise ConfigError(key, f"must be one of {', '.join(setting.choices)}, not {_shown(value)}")
     return found
 
@@ -74,7 +77,7 @@ def _converted(value: Any, setting: Setting) -> Any:
         text = text[1:-1].strip()
     if setting.kind is bool:
         return _TRUTHS.get(text.lower(), value)
-    if setting.kind is int:
+    if setting.kind is int and text.lower() not in setting.choices:
         number = _number(text.lower(), setting.unit)
         return value if number is None else number
     return text.lower() if text.lower() in setting.choices else text

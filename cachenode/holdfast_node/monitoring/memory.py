@@ -66,6 +66,11 @@ def own_limit(
     return min(found, key=lambda use: use.limit_bytes - use.used_bytes, default=None)
 
 
+def shared_limit_bytes(root: Path = Path("/")) -> int | None:
+    """The most that this process and its children may use together. None: unknown."""
+    return min((use.limit_bytes for use in _read(_of_machine(root), _of_groups(root))), default=None)
+
+
 def resident_bytes() -> int:
     """The resident memory of this process without mapped files; 0: unknown."""
     return sum(_read(_resident(Path("/"))))

@@ -14,6 +14,7 @@ from pathlib import Path, PurePosixPath
 
 _IDLE, _IOWAIT = 4, 5
 """Columns of /proc/stat."""
+_MOUNT = "sys/fs/cgroup"
 
 
 class SpareCpu:
@@ -49,13 +50,28 @@ class SpareCpu:
 
     def _quotas(self, now: float) -> Iterator[tuple[object, float]]:
         """Each control group with a quota, and a count of seconds that grows by its unused quota."""
-        for group, version in control_groups(self._root, "cpu"):
-            read = _version_1 if version == 1 else _version_2
-            # Absent: the group has no CPU controller, or is not mounted under this name in a container.
+        for group, version, cores in _cpu_quotas(self._root):
             with contextlib.suppress(FileNotFoundError):
-                if limit := read(self._root / "sys/fs/cgroup", group):
-                    cores, used_s = limit
-                    yield (group, cores), cores * now - used_s
+                yield (group, cores), cores * now - _used_s(self._root / _MOUNT, group, version)
+
+
+def machine_id(root: Path = Path("/")) -> str:
+    """Equal for all processes and containers that share one kernel, until it boots again. '': unknown.
+
+    Source: boot_id in the kernel's Documentation/admin-guide/sysctl/kernel.rst.
+    """
+    try:
+        return (root / "proc/sys/kernel/random/boot_id").read_text().strip()
+    except (OSError, ValueError):
+        return ""
+
+
+def quota_cores(root: Path = Path("/")) -> float | None:
+    """The lowest CPU quota of the control groups of this process, in cores. None: none is known."""
+    try:
+        return min((cores for *_, cores in _cpu_quotas(root)), default=None)
+    except (OSError, ValueError):
+        return None
 
 
 def control_groups(root: Path, controller: str) -> Iterator[tuple[PurePosixPath, int]]:
@@ -69,19 +85,24 @@ def control_groups(root: Path, controller: str) -> Iterator[tuple[PurePosixPath,
                     yield group, 1 if controllers else 2
 
 
-def _version_1(mount: Path, group: PurePosixPath) -> tuple[float, float] | None:
-    """(cores allowed, CPU seconds used); None: no limit."""
-    quota = int((mount / "cpu" / group / "cpu.cfs_quota_us").read_text())
-    if quota < 0:
-        return None
-    period = int((mount / "cpu" / group / "cpu.cfs_period_us").read_text())
-    return quota / period, int((mount / "cpuacct" / group / "cpuacct.usage").read_text()) / 1e9
+def _cpu_quotas(root: Path) -> Iterator[tuple[PurePosixPath, int, float]]:
+    """Each control group with a quota, its version, and the cores that it allows."""
+    for group, version in control_groups(root, "cpu"):
+        # Absent: the group has no CPU controller, or is not mounted under this name in a container.
+        with contextlib.suppress(FileNotFoundError):
+            if version == 1:
+                folder = root / _MOUNT / "cpu" / group
+                if (quota_us := int((folder / "cpu.cfs_quota_us").read_text())) >= 0:
+                    yield group, version, quota_us / int((folder / "cpu.cfs_period_us").read_text())
+            else:
+                quota, period = (root / _MOUNT / group / "cpu.max").read_text().split()
+                if quota != "max":
+                    yield group, version, int(quota) / int(period)
 
 
-def _version_2(mount: Path, group: PurePosixPath) -> tuple[float, float] | None:
-    """(cores allowed, CPU seconds used); None: no limit."""
-    quota, period = (mount / group / "cpu.max").read_text().split()
-    if quota == "max":
-        return None
+def _used_s(mount: Path, group: PurePosixPath, version: int) -> float:
+    """The CPU seconds that a control group has used."""
+    if version == 1:
+        return int((mount / "cpuacct" / group / "cpuacct.usage").read_text()) / 1e9
     counts = dict(line.split() for line in (mount / group / "cpu.stat").read_text().splitlines())
-    return int(quota) / int(period), int(counts["usage_usec"]) / 1e6
+    return int(counts["usage_usec"]) / 1e6

@@ -38,11 +38,14 @@ def _look_up(host: str | None) -> Sequence[Any]:
     return socket.getaddrinfo(host, 0, flags=socket.AI_PASSIVE)
 
 
-def bind(host: str, port: int, purpose: str, *, adds_ipv6: bool = False) -> list[socket.socket]:
+def bind(
+    host: str, port: int, purpose: str, *, adds_ipv6: bool = False, is_shared: bool = False
+) -> list[socket.socket]:
     """Listening sockets for all addresses of the host; '::' includes IPv4. Raises PortInUseError.
 
     adds_ipv6: '0.0.0.0' includes ::1, which is localhost for many clients. No other machine gets in by IPv6:
     a firewall may have rules only for IPv4.
+    is_shared: other processes of this user may listen there too. The kernel gives each connection to one.
     """
     sockets: list[socket.socket] = []
     try:
@@ -53,7 +56,11 @@ def bind(host: str, port: int, purpose: str, *, adds_ipv6: bool = False) -> list
         while left:
             (family, address), _ = left.popitem()
             try:
-                sockets.append(socket.create_server(address, family=family, backlog=socket.SOMAXCONN))
+                sockets.append(
+                    socket.create_server(
+                        address, family=family, backlog=socket.SOMAXCONN, reuse_port=is_shared
+                    )
+                )
                 sockets[-1].setblocking(False)
             except OSError as problem:  # a name can have addresses that this machine lacks; one is enough
                 if problem.errno not in _NOT_HERE or not (left or sockets):

@@ -1,6 +1,7 @@
 """The server for clients: its listeners and connections, from the start to a stop without failed calls.
 
 All listeners share one set of limits. The main port and `direct_port` serve gRPC, the direct path and HTTP.
+`shared_port` lacks the direct path, which must reach one exact node.
 `device_port` has methods and keepalives of its own, and less time in each pass of the event loop.
 """
 
@@ -58,15 +59,16 @@ UNANSWERED_MS: Final = 10_000
 """The kernel ends a connection whose client takes no bytes for this long."""
 _SLOTS: Final = 14  # the connections are checked in this many groups
 _POLL_S: Final = 0.005
+SHARED: Final = "all processes (`shared_port`)"
 _bind: Final = partial(bind, adds_ipv6=True)
 
 
-def check_free(address: str) -> None:
+def check_free(address: str, purpose: str = "gRPC") -> None:
     """Raises PortInUseError if another process listens there.
 
     The port is opened last. This check reports a port in use before the data is loaded.
     """
-    for probe in _bind(*split_address("address", address), "gRPC"):
+    for probe in _bind(*split_address("address", address), purpose):
         probe.close()
 
 
@@ -81,7 +83,7 @@ class Server:
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._silent_max = min(config.connections_max, SILENT_MAX, files // 16)
         reserved = RESERVED_FILES + self._silent_max * (
-            1 + bool(config.direct_port) + bool(config.device_port)
+            1 + bool(config.direct_port) + bool(config.device_port) + bool(config.shared_port)
         )
         self._connections_max = min(config.connections_max, max(files - reserved, files // 2))
         self._listeners: list[Listener] = []
@@ -115,6 +117,9 @@ class Server:
         self._listen(_bind(host, number, "gRPC"), main)
         if config.direct and config.direct_port not in (0, number):
             self._listen(_bind(host, config.direct_port, "the direct path (`direct_port`)"), main)
+        if config.shared_port:
+            sockets = _bind(host, config.shared_port, SHARED, is_shared=config.processes > 1)
+            self._listen(sockets, dataclasses.replace(main, direct=None))
         if config.device_port:
             devices = dataclasses.replace(
                 main,

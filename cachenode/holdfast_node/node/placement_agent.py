@@ -114,6 +114,8 @@ class PlacementAgent:
         self._levels = levels
         self.memory = node_messages.MemoryReport()
         """Kept up to date by process/memory_keeper.py."""
+        self.machine = ""
+        """Set by a process that knows it: see Report in node_messages.proto."""
         self.usage: Callable[[], tuple[node_messages.Usage, ...]] = tuple
         self.take_slices: Callable[[node_messages.RateSlices], None] = lambda _: None
         """These two are set by a process that has clients."""
@@ -184,6 +186,7 @@ class PlacementAgent:
             self._figures.spare_cpu_percent(),
             self.memory,
             slices=tuple(each for shard in shards if shard.slices.units for each in shard.slices.reports()),
+            machine=self.machine,
         )
 
     def _replicas(self) -> tuple[ReplicaReport, ...]:

@@ -406,6 +406,7 @@ class PlacementController:
                 last.report.disk_full,
                 last.report.spare_cpu_percent,
                 last.report.memory,
+                last.report.machine,
             )
             for number, last in self.last_reports.items()
         }

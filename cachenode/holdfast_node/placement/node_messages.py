@@ -185,6 +185,7 @@ class Report(NamedTuple):
     memory: MemoryReport = MemoryReport()
     slices: tuple[SliceReport, ...] = ()
     usage: tuple[Usage, ...] = ()
+    machine: str = ""
 
 
 class SealOrder(NamedTuple):

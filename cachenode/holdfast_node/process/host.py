@@ -7,13 +7,15 @@ cannot join before the cluster has a majority. No node outlives this process.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import signal
+import socket
 import sys
 import threading
 from asyncio.subprocess import PIPE, Process
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -21,6 +23,8 @@ from holdfast._shared import children
 
 from holdfast_node.config import Config, ConfigError
 from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.listener import PortInUseError
+from holdfast_node.network.server import SHARED, check_free
 
 log = logging.getLogger(__name__)
 
@@ -32,9 +36,16 @@ STOP_S = 20.0
 _UNUSED_ID = 65_535
 
 
-async def run(config: Config, arguments: Sequence[str]) -> int:
+def run(config: Config, arguments: Sequence[str]) -> int:
     """Runs until SIGTERM or SIGINT, and returns the exit status. Raises ConfigError."""
-    _check_certificate(config)
+    if not shares_certificate(config):
+        message = "the nodes of a host share a certificate: issue it with `holdfast certs node`, without --id"
+        raise ConfigError("processes", message)
+    with _owning_shared_port(config):
+        return asyncio.run(_supervise(config, arguments))
+
+
+async def _supervise(config: Config, arguments: Sequence[str]) -> int:
     stopping = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
@@ -63,16 +74,36 @@ async def run(config: Config, arguments: Sequence[str]) -> int:
     return _status(first)
 
 
-def _check_certificate(config: Config) -> None:
+def shares_certificate(config: Config) -> bool:
+    """Whether further nodes could use the certificate of the first. Raises ConfigError if that one cannot."""
     if config.tls is not None:
         NodeCertificates(config)
         try:
             NodeCertificates(replace(config, node=_UNUSED_ID))
         except ConfigError:
-            message = (
-                "the nodes of a host share a certificate: issue it with `holdfast certs node`, without --id"
-            )
-            raise ConfigError("processes", message) from None
+            return False
+    return True
+
+
+@contextlib.contextmanager
+def _owning_shared_port(config: Config) -> Iterator[None]:
+    """The kernel would let the nodes of another cluster listen there too, and give them some of the calls.
+
+    Nodes listen only once they are ready, so a free port proves nothing. An abstract socket is the lock: like
+    a port, its name belongs to the network namespace, and is released when the process ends.
+    """
+    address = f"{config.address.rpartition(':')[0]}:{config.shared_port}"
+    with socket.socket(socket.AF_UNIX) as lock:
+        try:
+            if config.shared_port:
+                check_free(address, SHARED)
+                lock.bind(f"\0holdfast {address[-80:]}")
+        except PortInUseError as problem:
+            raise ConfigError("", str(problem)) from None
+        except OSError:
+            message = f"another `holdfast serve` uses {address}: choose a free port"
+            raise ConfigError("shared_port", message) from None
+        yield
 
 
 def _died(process: int, child: Process, pause_s: float) -> None:

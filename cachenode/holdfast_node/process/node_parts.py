@@ -42,7 +42,7 @@ from holdfast_node.mirror.service import MirrorsService
 from holdfast_node.monitoring import disk_watch, health, heap_trim, memory, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.namespace_traffic import MARK_S
-from holdfast_node.monitoring.spare_cpu import SpareCpu
+from holdfast_node.monitoring.spare_cpu import SpareCpu, machine_id
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
@@ -155,6 +155,7 @@ class NodeParts:
             figures=self._figures,
             levels=directory,
         )
+        self._core.agent.machine = machine_id()
         self._open_gate()
         self._survivor = Survivor(
             self._core,

@@ -37,7 +37,7 @@ from holdfast_node.monitoring import health
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError, bind
-from holdfast_node.network.server import check_free
+from holdfast_node.network.server import SHARED, check_free
 from holdfast_node.node import joining
 from holdfast_node.node.data_directory import (
     ClusterExistsError,
@@ -185,6 +185,7 @@ def _check_usable(config: Config) -> list[int]:
         "other nodes (`peer_port`)": split_address("address", peer_address(config.address, config.peer_port)),
         "the direct path (`direct_port`)": (host, config.direct_port if config.direct else 0),
         "devices (`device_port`)": (host, config.device_port),
+        SHARED: (host, config.shared_port if config.processes == 1 else 0),  # host.py checks it for several
     }
     for purpose, place in wanted.items():
         for probe in bind(*place, purpose) if place[1] else ():

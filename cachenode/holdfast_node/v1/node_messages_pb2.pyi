@@ -164,6 +164,7 @@ class Report(_message.Message):
     MEMORY_FIELD_NUMBER: _builtins.int
     SLICES_FIELD_NUMBER: _builtins.int
     USAGE_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     epoch: _builtins.int
     """Epoch of the map that the node uses."""
@@ -177,6 +178,8 @@ class Report(_message.Message):
     """How much more CPU its host and its control groups could give it, in percent of one core. Absent: unknown.
     It needs no feature level: reports are not stored, and older programs ignore the field.
     """
+    machine: _builtins.str
+    """Equal for the nodes under one running kernel, in whatever container. Empty: unknown. It needs no feature level."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
     @_builtins.property
@@ -208,10 +211,11 @@ class Report(_message.Message):
         memory: Global___MemoryReport | None = ...,
         slices: _abc.Iterable[Global___SliceReport] | None = ...,
         usage: _abc.Iterable[Global___Usage] | None = ...,
+        machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "memory", b"memory", "spare_cpu_percent", b"spare_cpu_percent"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent", "busy_percent", b"busy_percent", "copies", b"copies", "disk_full", b"disk_full", "epoch", b"epoch", "incarnation", b"incarnation", "machine", b"machine", "memory", b"memory", "program_level", b"program_level", "replicas", b"replicas", "slices", b"slices", "spare_cpu_percent", b"spare_cpu_percent", "stored_level", b"stored_level", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spare_cpu_percent: _TypeAlias = _typing.Literal["spare_cpu_percent"]  # noqa: Y015
     _WhichOneofArgType__spare_cpu_percent: _TypeAlias = _typing.Literal["_spare_cpu_percent", b"_spare_cpu_percent"]  # noqa: Y015

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import click
 from holdfast.keys import NAMESPACE
@@ -44,7 +44,7 @@ from holdfast_cli.output import (
     size_text,
     warn,
 )
-from holdfast_cli.parameters import BYTES
+from holdfast_cli.parameters import BYTES, CountOrAuto
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
@@ -287,8 +287,9 @@ EVICTION = click.option(
     help="Distribute keys by the hash of their unit. Use it for keys that grow, such as serial numbers.",
 )  # fmt: skip
 @click.option(
-    "--shards", type=click.IntRange(1, 4096), help="Initial number of shards. Needs --hashed or --cut."
-)
+    "--shards", type=CountOrAuto(4096),
+    help="Initial number of shards. Needs --hashed or --cut. auto: one for each node, with --hashed.",
+)  # fmt: skip
 @click.option(
     "--cut", "cuts", multiple=True, metavar="KEY", help="Start a new shard at this key. May be repeated."
 )
@@ -296,7 +297,8 @@ EVICTION = click.option(
 @cluster_options
 def create(
     options: Options, name: str, budget_bytes: int | None, eviction: str | None, noevict: bool,
-    strict_ttl: bool, replicas: int, unit_parts: int, unit_separator: bytes, hashed: bool, shards: int | None,
+    strict_ttl: bool, replicas: int, unit_parts: int, unit_separator: bytes, hashed: bool,
+    shards: int | Literal["auto"] | None,
     cuts: tuple[str, ...], leases: bool | None, dry_run: bool, **limits: int | None,
 ) -> None:  # fmt: skip
     """Creates a namespace.
@@ -311,8 +313,11 @@ def create(
     at = tuple(sorted(map(parse_bytes, cuts)))
     if hashed and at:
         raise click.UsageError("--cut does not work with --hashed, which splits by hash: use --shards")
-    if not hashed and shards not in (None, len(at) + 1):
-        raise click.UsageError(f"--shards {shards} needs {shards - 1} --cut options, or --hashed")
+    if not hashed and shards == "auto":
+        raise click.UsageError("--shards auto needs --hashed")
+    count = 0 if shards == "auto" else shards or len(at) + 1
+    if not hashed and count != len(at) + 1:
+        raise click.UsageError(f"--shards {shards} needs {count - 1} --cut options, or --hashed")
     with sendable():
         wanted = pb.Namespace(
             name=name, budget_bytes=budget_bytes or 0, strict_ttl=strict_ttl, replicas=replicas,
@@ -321,8 +326,13 @@ def create(
         set_limits(wanted, limits)
         _set_eviction(wanted, "default" if eviction is None and not noevict else eviction, noevict or None)
     request = pb.CreateNamespaceRequest(
-        namespace=wanted, shards=shards or len(at) + 1, cuts=at, dry_run=dry_run
+        namespace=wanted, shards=count, shard_per_node=not count, cuts=at, dry_run=True
     )
+    if request.shard_per_node:
+        tried = ask(options, lambda admin: admin.create_namespace(request))
+        if ignored := older_nodes.ignored_shards(request, tried):
+            raise CommandError(f"the cluster {ignored}, because it runs an older release: give a number")
+    request.dry_run = dry_run
     text = f"namespace {name} is created"
     _change(options, lambda admin: admin.create_namespace(request), text, wanted, dry_run=dry_run)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from holdfast_cli.commands import Options, verb
+from holdfast_cli.parameters import CountOrAuto
 from holdfast_cli.server import requirements
 
 EXAMPLES = """
@@ -50,7 +51,11 @@ def register(root: click.Group) -> None:
 @click.option(
     "--peer-port", type=click.IntRange(1, 65_535), help="Port for other nodes. Default: gRPC + 10000."
 )
-@click.option("--processes", type=click.IntRange(1, 64), help="Nodes to run, each on one core. Default: 1.")
+@click.option(
+    "--processes", type=CountOrAuto(64),
+    help="Nodes to run, each on one core. auto: as many as fit at the first start. Default: 1.",
+)  # fmt: skip
+@click.option("--shared-port", type=click.IntRange(1, 65_535), help="A port on which all of them listen.")
 @click.option("--tls-ca", metavar="FILE", help="The CAs that sign the certificates of nodes and clients.")
 @click.option("--tls-cert", metavar="FILE", help="Certificate of this node.")
 @click.option("--tls-key", metavar="FILE", help="Its private key.")
@@ -72,7 +77,8 @@ def serve(
     tls_key: str | None,
     insecure: bool,
     restore: bool,
-    processes: int | None,
+    processes: int | str | None,
+    shared_port: int | None,
 ) -> None:
     """Runs a node, or several, until SIGTERM or Ctrl-C.
 
@@ -91,7 +97,7 @@ def serve(
         "--config": file, "--join": join, "--address": address, "--advertise": advertise,
         "--http-address": http, "--data-dir": data, "--zone": zone, "--weight": weight,
         "--peer-port": peer_port, "--tls-ca": tls_ca, "--tls-cert": tls_cert, "--tls-key": tls_key,
-        "--processes": processes,
+        "--processes": processes, "--shared-port": shared_port,
     }  # fmt: skip
     arguments = [text for name, value in settings.items() if value is not None for text in (name, str(value))]
     flags = {"--init": init, "--restore": restore, "--insecure": insecure}

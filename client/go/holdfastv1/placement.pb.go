@@ -4002,7 +4002,9 @@ type CreateNamespaceRequest struct {
 	Cuts   [][]byte `protobuf:"bytes,3,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	DryRun bool     `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// Instead of cuts, for people: keys as text. Excludes cuts.
-	CutsText      []string `protobuf:"bytes,5,rep,name=cuts_text,json=cutsText,proto3" json:"cuts_text,omitempty"`
+	CutsText []string `protobuf:"bytes,5,rep,name=cuts_text,json=cutsText,proto3" json:"cuts_text,omitempty"`
+	// Instead of shards, if hashed: one shard for each node that can take replicas now. Each node leads one.
+	ShardPerNode  bool `protobuf:"varint,6,opt,name=shard_per_node,json=shardPerNode,proto3" json:"shard_per_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4070,6 +4072,13 @@ func (x *CreateNamespaceRequest) GetCutsText() []string {
 		return x.CutsText
 	}
 	return nil
+}
+
+func (x *CreateNamespaceRequest) GetShardPerNode() bool {
+	if x != nil {
+		return x.ShardPerNode
+	}
+	return false
 }
 
 type SetNamespaceRequest struct {
@@ -4282,9 +4291,11 @@ func (x *DeleteNamespaceRequest) GetDryRun() bool {
 }
 
 type CreateNamespaceResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Namespace     *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Explanation   string                 `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Namespace   *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Explanation string                 `protobuf:"bytes,2,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	// As in the request. A node of 0.3.0 does not know it, and creates one shard.
+	ShardPerNode  bool `protobuf:"varint,3,opt,name=shard_per_node,json=shardPerNode,proto3" json:"shard_per_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4331,6 +4342,13 @@ func (x *CreateNamespaceResponse) GetExplanation() string {
 		return x.Explanation
 	}
 	return ""
+}
+
+func (x *CreateNamespaceResponse) GetShardPerNode() bool {
+	if x != nil {
+		return x.ShardPerNode
+	}
+	return false
 }
 
 type SetNamespaceResponse struct {
@@ -5766,13 +5784,14 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"namespaces\x18\x01 \x03(\v2\x16.holdfast.v1.NamespaceR\n" +
 	"namespaces\x12\x18\n" +
 	"\awarning\x18\x02 \x01(\tR\awarning\x12 \n" +
-	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\"\xb0\x01\n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\"\xd6\x01\n" +
 	"\x16CreateNamespaceRequest\x124\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x16.holdfast.v1.NamespaceR\tnamespace\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x12\n" +
 	"\x04cuts\x18\x03 \x03(\fR\x04cuts\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1b\n" +
-	"\tcuts_text\x18\x05 \x03(\tR\bcutsText\"\xc9\x04\n" +
+	"\tcuts_text\x18\x05 \x03(\tR\bcutsText\x12$\n" +
+	"\x0eshard_per_node\x18\x06 \x01(\bR\fshardPerNode\"\xc9\x04\n" +
 	"\x13SetNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\fbudget_bytes\x18\x02 \x01(\x04H\x00R\vbudgetBytes\x88\x01\x01\x12;\n" +
@@ -5797,10 +5816,11 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x16DeleteNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aconfirm\x18\x02 \x01(\tR\aconfirm\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"q\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x97\x01\n" +
 	"\x17CreateNamespaceResponse\x124\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x16.holdfast.v1.NamespaceR\tnamespace\x12 \n" +
-	"\vexplanation\x18\x02 \x01(\tR\vexplanation\"\x90\x01\n" +
+	"\vexplanation\x18\x02 \x01(\tR\vexplanation\x12$\n" +
+	"\x0eshard_per_node\x18\x03 \x01(\bR\fshardPerNode\"\x90\x01\n" +
 	"\x14SetNamespaceResponse\x124\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x16.holdfast.v1.NamespaceR\tnamespace\x12 \n" +
 	"\vexplanation\x18\x02 \x01(\tR\vexplanation\x12 \n" +

@@ -23,6 +23,12 @@ def ignored(asked: pb.Namespace | pb.SetNamespaceRequest, answered: pb.Namespace
     return ""
 
 
+def ignored_shards(request: object, answer: object) -> str:
+    """As `ignored`, for a request that may ask for a shard for each node."""
+    is_ignored = getattr(request, "shard_per_node", False) and not getattr(answer, "shard_per_node", False)
+    return "cannot make a shard for each node" if is_ignored else ""
+
+
 async def check_jobs(connecting: AbstractAsyncContextManager[Client], namespace: str) -> None:
     """Refuses the deletion of a namespace as a node does. One of 0.3.0 does not look at the jobs."""
     is_all = namespace == JOBS_NAMESPACE

@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import asdict
-from typing import Final, Self, TypeVar
+from typing import Final, Literal, Self, TypeVar
 
 from holdfast._admin import older_nodes, polling
 from holdfast._admin.connection import ENDPOINT_TIMEOUT_S, Connection
@@ -66,7 +66,7 @@ class AdminClient:
         strict_ttl: bool = False,
         leases: bool = False,
         hashed: bool = False,
-        shards: int | None = None,
+        shards: int | Literal["auto"] | None = None,
         cuts: Iterable[str | bytes] = (),
         unit_parts: int = 0,
         unit_separator: str | bytes = b"/",
@@ -85,7 +85,7 @@ class AdminClient:
             strict_ttl: never return a key that has expired.
             leases: serve linearizable reads by a lease: faster, but dependent on the nodes' clocks.
             hashed: spread the keys by the hash of their unit, instead of keeping them in order.
-            shards: how many a hashed namespace starts with. Default: 1.
+            shards: how many a hashed namespace starts with; "auto": one for each node. Default: 1.
             cuts: the keys at which further shards begin, if it is not hashed.
             unit_parts: so many first parts of a key form its unit, which is never split. 0: the whole key.
             unit_separator: the byte between the parts of a key.
@@ -106,11 +106,15 @@ class AdminClient:
         starts = sorted(key_bytes(cut, "cuts") for cut in several(cuts, "cuts", "keys"))
         if hashed and starts:
             raise invalid("cuts", "a hashed namespace is split by hash: pass shards= instead")
-        count = len(starts) + 1 if shards is None else number(shards, "shards")
+        if shards == "auto" and not hashed:
+            raise invalid("shards", '"auto" needs hashed=True')
+        count = len(starts) + 1 if shards is None else 0 if shards == "auto" else number(shards, "shards")
         if not hashed and count != len(starts) + 1:
             raise invalid("shards", f"{count} shards need hashed=True, or {count - 1} keys in cuts=")
         flag(exist_ok, "exist_ok")
-        request = pb.CreateNamespaceRequest(namespace=wanted, shards=count, cuts=starts)
+        request = pb.CreateNamespaceRequest(
+            namespace=wanted, shards=count, cuts=starts, shard_per_node=not count
+        )
         try:
             found = await self._configure(Admin.create_namespace, request, wanted)
         except InvalidError as problem:
@@ -172,7 +176,8 @@ class AdminClient:
         for outcome in (Outcome.REFUSED, Outcome.UNKNOWN):  # the second only if the leader has just changed
             request.dry_run = outcome is Outcome.REFUSED
             answer = await self._call(method, request)
-            if ignored := older_nodes.ignored(asked, answer.namespace):
+            ignored = older_nodes.ignored(asked, answer.namespace)
+            if ignored := ignored or older_nodes.ignored_shards(request, answer):
                 why = (
                     f"the cluster {ignored}, because it runs an older release: see `holdfast cluster upgrade`"
                 )

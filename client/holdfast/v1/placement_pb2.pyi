@@ -2076,11 +2076,14 @@ class CreateNamespaceRequest(_message.Message):
     CUTS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     CUTS_TEXT_FIELD_NUMBER: _builtins.int
+    SHARD_PER_NODE_FIELD_NUMBER: _builtins.int
     shards: _builtins.int
     """Number of shards at the start. 0: 1. If hashed, the hash space is divided evenly; otherwise use `cuts` (for a
     hashed namespace: places, at most 8 bytes).
     """
     dry_run: _builtins.bool
+    shard_per_node: _builtins.bool
+    """Instead of shards, if hashed: one shard for each node that can take replicas now. Each node leads one."""
     @_builtins.property
     def namespace(self) -> Global___Namespace: ...
     @_builtins.property
@@ -2097,10 +2100,11 @@ class CreateNamespaceRequest(_message.Message):
         cuts: _abc.Iterable[_builtins.bytes] | None = ...,
         dry_run: _builtins.bool = ...,
         cuts_text: _abc.Iterable[_builtins.str] | None = ...,
+        shard_per_node: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cuts", b"cuts", "cuts_text", b"cuts_text", "dry_run", b"dry_run", "namespace", b"namespace", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cuts", b"cuts", "cuts_text", b"cuts_text", "dry_run", b"dry_run", "namespace", b"namespace", "shard_per_node", b"shard_per_node", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2224,7 +2228,10 @@ class CreateNamespaceResponse(_message.Message):
 
     NAMESPACE_FIELD_NUMBER: _builtins.int
     EXPLANATION_FIELD_NUMBER: _builtins.int
+    SHARD_PER_NODE_FIELD_NUMBER: _builtins.int
     explanation: _builtins.str
+    shard_per_node: _builtins.bool
+    """As in the request. A node of 0.3.0 does not know it, and creates one shard."""
     @_builtins.property
     def namespace(self) -> Global___Namespace: ...
     def __init__(
@@ -2232,10 +2239,11 @@ class CreateNamespaceResponse(_message.Message):
         *,
         namespace: Global___Namespace | None = ...,
         explanation: _builtins.str = ...,
+        shard_per_node: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["explanation", b"explanation", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["explanation", b"explanation", "namespace", b"namespace", "shard_per_node", b"shard_per_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

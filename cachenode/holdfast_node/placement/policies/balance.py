@@ -22,7 +22,6 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from holdfast_node.placement.cluster import Node, PlannerRule, ids
-from holdfast_node.placement.policies.node_choice import crowding
 from holdfast_node.placement.policies.projection import ROOMY, ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import HOT_OPS_PER_S
 
@@ -155,13 +154,14 @@ def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: 
     """The shard whose move from one node to the other helps most; 0: there is none.
 
     Among about equally useful shards it prefers those with the fewest replicas on nodes below their share. So
-    such nodes get replicas of many shards, and leaderships can follow.
+    such nodes get replicas of many shards, and leaderships can follow. Then it prefers those whose other
+    replicas are partners of the taker.
     """
     if cluster.loads.node(taker.node).disk_full:
         return 0
     apart = donor.skew - taker.skew
     slope = 1 / donor.share + 1 / taker.share
-    found: list[tuple[float, int, int]] = []
+    found: list[tuple[float, int, int, int]] = []
     for shard in cluster.ordered():
         size = shard.size
         # A move that overshoots by more than half of the difference would soon be reversed.
@@ -169,11 +169,14 @@ def _best_between(cluster: ProjectedCluster, donor: Share, taker: Share, below: 
             continue
         if _may_swap(cluster, shard, donor.node, taker.node):
             gain = size * (2 * apart - size * slope)
-            found.append((gain, sum(node in below for node in shard.replicas), shard.row.group))
+            there = sum(node in below for node in shard.replicas)
+            stays = [node for node in shard.replicas if node != donor.node]
+            lost = cluster.ties.shared(donor.node, stays) - cluster.ties.shared(taker.node, stays)
+            found.append((gain, there, lost, shard.row.group))
     if not found:
         return 0
     enough = max(found)[0] / 2
-    return min((there, -gain, group) for gain, there, group in found if gain >= enough)[2]
+    return min((there, lost, -gain, group) for gain, there, lost, group in found if gain >= enough)[-1]
 
 
 def _may_swap(cluster: ProjectedCluster, shard: ProjectedShard, donor: int, taker: int) -> bool:
@@ -182,8 +185,7 @@ def _may_swap(cluster: ProjectedCluster, shard: ProjectedShard, donor: int, take
     ):
         return False
     swapped = [taker if node == donor else node for node in shard.replicas]
-    nodes = cluster.content.nodes
-    return crowding(nodes, swapped) <= crowding(nodes, shard.replicas)
+    return cluster.ties.crowding(swapped) <= cluster.ties.crowding(shard.replicas)
 
 
 # ---- leaders -------------------------------------------------------------------------------------------
@@ -382,7 +384,7 @@ def relieve_memory(cluster: ProjectedCluster) -> None:
 
 def _relieving_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[int]] | None:
     """A shard and its new replicas. Shards below a hundredth of the node's keys are not worth a move."""
-    nodes, held = cluster.content.nodes, cluster.held()
+    crowding, held = cluster.ties.crowding, cluster.held()
     least = cluster.loads.node(donor).memory.keys_bytes // 100
     for shard in sorted(cluster.ordered(), key=lambda each: -each.memory_bytes):
         if donor not in shard.replicas or not shard.may_be_planned or shard.memory_bytes < least:
@@ -391,6 +393,6 @@ def _relieving_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[in
             if taker.id in shard.replicas or not cluster.stays_roomy(taker.id, shard):
                 continue
             swapped = [taker.id if node == donor else node for node in shard.replicas]
-            if crowding(nodes, swapped) <= crowding(nodes, shard.replicas):
+            if crowding(swapped) <= crowding(shard.replicas):
                 return shard.row.group, swapped
     return None

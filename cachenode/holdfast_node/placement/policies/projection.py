@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from typing import NamedTuple
 
 from holdfast_node.limits import KEPT_SHARE, KEY_MEMORY_BYTES
@@ -23,6 +24,7 @@ from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 from holdfast_node.placement.policies.disk_space import disk_problem
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, ROUNDS, Loads, Memory, ShardLoad, Trial
+from holdfast_node.placement.policies.ties import Ties
 
 SHARD_BYTES = 64 * 1024
 """Added to the bytes of each shard, so that empty shards are distributed too."""
@@ -215,6 +217,11 @@ class ProjectedCluster:
         return True
 
     # ---- queries ---------------------------------------------------------------------------------------
+
+    @cached_property
+    def ties(self) -> Ties:
+        """Between the nodes, by the shards as they are when it is first needed."""
+        return Ties(self.content.nodes, self.loads, (shard.replicas for shard in self.shards.values()))
 
     def is_up(self, node: int) -> bool:
         return self.loads.node(node).is_up

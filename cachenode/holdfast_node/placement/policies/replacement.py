@@ -82,11 +82,11 @@ def _move_away(
             return
         stays = [node for node in shard.replicas if node not in leaving]
         takers = cluster.takers(shard)
-        wanted = filled_up(cluster.content.nodes, stays, takers, len(shard.replicas), held)
+        wanted = filled_up(cluster.ties, stays, takers, len(shard.replicas), held)
         if wanted is None and shard.row.is_placement and len(shard.replicas) > REPLICAS_USUAL:
             # Too few nodes are left for five. Three that are up survive as many further failures.
             able = [node for node in takers if node.id not in leaving]
-            wanted = filled_up(cluster.content.nodes, (), able, REPLICAS_USUAL, held)
+            wanted = filled_up(cluster.ties, (), able, REPLICAS_USUAL, held)
         if wanted is None:
             waiting.append(shard.name)
             continue

@@ -33,6 +33,7 @@ class NodeLoad(NamedTuple):
         disk_full: its disk is full, or slow or unusable. It gets no replicas and no leaderships.
         spare_cpu_percent: how much more of a core it could get; None: it does not report that.
         memory: its limit is 0 if it does not report that.
+        machine: equal for the nodes under one running kernel; '': unknown.
     """
 
     heard_ms_ago: int = 0
@@ -42,6 +43,7 @@ class NodeLoad(NamedTuple):
     disk_full: bool = False
     spare_cpu_percent: int | None = None
     memory: MemoryReport = MemoryReport()
+    machine: str = ""
 
     @property
     def is_up(self) -> bool:

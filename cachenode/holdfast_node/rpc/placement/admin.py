@@ -311,7 +311,9 @@ class PlacementAdmin:
         if not (request.dry_run or await self._gets_leaders(leading, namespace.name)):
             notes.append("Some of its shards have no leader yet")
         return pb.CreateNamespaceResponse(
-            namespace=message, explanation=". ".join([answer.explanation, *notes])
+            namespace=message,
+            explanation=". ".join([answer.explanation, *notes]),
+            shard_per_node=request.shard_per_node,
         )
 
     async def _gets_leaders(self, leading: Leading, namespace: str) -> bool:

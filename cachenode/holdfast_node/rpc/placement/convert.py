@@ -322,8 +322,12 @@ def limits_asked(message: pb.Planning) -> Planning:
     return Planning(frozenset(), *(getattr(message, name) for name in LIMITS))
 
 
-def first_shards(request: pb.CreateNamespaceRequest) -> int:
-    """How many shards a new namespace begins with. Raises HoldfastError."""
+def first_shards(request: pb.CreateNamespaceRequest) -> int | None:
+    """How many shards a new namespace begins with; None: one for each node. Raises HoldfastError."""
+    if request.shard_per_node:
+        if request.shards or request.cuts or not request.namespace.hashed:
+            raise messages.invalid("shard_per_node", "needs a hashed namespace, without shards and cuts")
+        return None
     count = request.shards or len(request.cuts) + 1
     if request.cuts and count != len(request.cuts) + 1:
         raise messages.invalid(

@@ -2,41 +2,47 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
+import pytest
 from holdfast.errors import Reason
 from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import Namespace, PlannerRule, ShardRow
 from holdfast_node.placement.content import Answer
-from holdfast_node.placement.policies.node_choice import crowding, filled_up, new_namespace, replicas_wanted
-from holdfast_node.placement.policies.reported_loads import NodeLoad
+from holdfast_node.placement.policies.node_choice import filled_up, new_namespace, replicas_wanted
+from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad
+from holdfast_node.placement.policies.ties import Ties
 
 from tests.placement_world import World, cluster, node, refusal
 
 NODES = {i: node(i, zone) for i, zone in enumerate("aabbc", 1)}
+TIES = Ties(NODES, Loads())
 HELD = dict.fromkeys(NODES, 0)
 
 
 def test_crowding_counts_pairs_that_can_fail_together():
-    """Pairs in one zone first, then pairs on one host. Nodes without a zone share none."""
-    assert crowding(NODES, (1, 3, 5)) == (0, 0)
-    assert crowding(NODES, (1, 2, 3)) == (1, 0)
-    assert crowding({1: node(1), 2: node(2)._replace(address="10.0.0.1:9")}, (1, 2)) == (0, 1)
+    """Pairs in one zone first, then on one machine and host. Nodes without a zone share none."""
+    assert TIES.crowding((1, 3, 5)) == (0, 0, 0)
+    assert TIES.crowding((1, 2, 3)) == (1, 0, 0)
+    one_host = {1: node(1), 2: node(2)._replace(address="10.0.0.1:9")}
+    assert Ties(one_host, Loads()).crowding((1, 2)) == (0, 1, 1)
 
 
 def test_zones_matter_before_capacity():
     """A node in a new zone is chosen although others hold less."""
-    assert filled_up(NODES, (1,), NODES.values(), 3, {**HELD, 3: 9, 4: 8, 5: 99}) == (1, 4, 5)
+    assert filled_up(TIES, (1,), NODES.values(), 3, {**HELD, 3: 9, 4: 8, 5: 99}) == (1, 4, 5)
 
 
 def test_capacity_is_relative_to_the_weight():
     """Among equal zones, the node that holds the least for its weight."""
     heavy = {**NODES, 3: node(3, "b", weight=400)}
 
-    assert filled_up(heavy, (1,), heavy.values(), 2, {**HELD, 3: 8, 4: 4, 5: 9}) == (1, 3)
+    assert filled_up(Ties(heavy, Loads()), (1,), heavy.values(), 2, {**HELD, 3: 8, 4: 4, 5: 9}) == (1, 3)
 
 
 def test_too_few_nodes_give_no_choice():
     """There is no partial result."""
-    assert filled_up(NODES, (1,), [NODES[1], NODES[2]], 3, HELD) is None
+    assert filled_up(TIES, (1,), [NODES[1], NODES[2]], 3, HELD) is None
 
 
 def test_small_clusters_have_an_odd_number_of_replicas():
@@ -190,3 +196,49 @@ def test_the_placement_group_prefers_distinct_zones():
     world.run()
 
     assert {world.state.nodes[n].zone for n in world.state.placement.replicas} == {"a", "b", "c"}
+
+
+def test_two_pods_of_one_machine_do_not_keep_two_replicas():
+    """Their addresses differ, so only their reports tell."""
+    world = world_of([""] * 4, (1, 2, 3))
+    assert moves(world) == []
+    world.nodes.update({n: NodeLoad(machine=name) for n, name in enumerate("aabc", 1)})
+
+    (proposal,) = moves(world)
+
+    assert set(proposal.shape.targets[0].replicas) in ({1, 3, 4}, {2, 3, 4})
+
+
+def test_pods_of_a_single_machine_still_count_as_hosts():
+    """As with the compose file: the end of one container must not take two replicas."""
+    world = world_of([""] * 4, (1, 2, 3), ["h1", "h1", "h2", "h3"])
+    world.nodes.update(dict.fromkeys(range(1, 5), NodeLoad(machine="a")))
+
+    (proposal,) = moves(world)
+
+    assert set(proposal.shape.targets[0].replicas) in ({1, 3, 4}, {2, 3, 4})
+
+
+def test_a_partner_is_preferred_only_while_it_holds_about_as_much():
+    """Node 4 shares a shard with node 1, and node 3 does not."""
+    ties, takers = Ties(NODES, Loads(), [(1, 4, 5)]), [NODES[3], NODES[4]]
+
+    assert filled_up(ties, (1,), takers, 2, {3: 100, 4: 104}) == (1, 4)
+    assert filled_up(ties, (1,), takers, 2, {3: 100, 4: 110}) == (1, 3)
+
+
+@pytest.mark.parametrize("sizes", [(1, 1, 1), (4, 4, 4), (14, 14, 14), (3, 3, 3, 3), (1, 1, 1, 1), (16,) * 4])
+def test_each_node_leads_one_shard_and_keeps_its_partners(sizes):
+    """In two namespaces. Only nodes that are left over from the teams of three have more than two."""
+    hosts = [f"h{host}" for host, size in enumerate(sizes) for _ in range(size)]
+    world = world_of([""] * len(hosts), (1, 1 + sizes[0], len(hosts)), hosts)
+    for name in ("a", "b"):
+        wanted = Namespace(name, hashed=True)
+        world.state.apply(new_namespace(world.state, world.loads, world.now_ms, wanted, None))
+    shards = [row.replicas for name in ("a", "b") for row in world.state.row(name)]
+
+    assert Counter(replicas[0] for replicas in shards) == dict.fromkeys(world.state.nodes, 2)
+    assert Counter(n for replicas in shards for n in replicas) == dict.fromkeys(world.state.nodes, 6)
+    assert {len({hosts[n - 1] for n in replicas}) for replicas in shards} == {3}
+    partners = [len({m for each in shards if n in each for m in each}) - 1 for n in world.state.nodes]
+    assert sum(count > 2 for count in partners) == (4 if len(hosts) % 3 else 0)

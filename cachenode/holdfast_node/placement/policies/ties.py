@@ -1,0 +1,64 @@
+"""What ties nodes together: a zone, a machine or a host that they share, and shards that they both hold.
+
+Replicas of one shard should not fail together. But two nodes that share a shard should share more, because
+all their entries then travel in one message and need one sync.
+
+A host is the text of an address. Several hosts can be one machine, as pods are. Only reports tell that, so a
+node of an older release, or one that has not reported to this leader, is known only by its host.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import combinations, permutations
+
+from holdfast_node.placement.cluster import Node
+from holdfast_node.placement.policies.reported_loads import Loads
+
+
+class Ties:
+    """See the module docstring."""
+
+    def __init__(self, nodes: Mapping[int, Node], loads: Loads, shards: Iterable[Iterable[int]] = ()) -> None:
+        """shards: the replicas of each."""
+        self.nodes = nodes
+        # The latest report from a host counts for all its nodes: one that is down may predate a boot.
+        heard = sorted(nodes, key=lambda node: (-loads.node(node).heard_ms_ago, node))
+        known = {nodes[node].host: machine for node in heard if (machine := loads.node(node).machine)}
+        self._places = {
+            number: (node.zone or f"\0{number}", known.get(node.host, node.host), node.host)
+            for number, node in nodes.items()
+        }
+        self._shared = Counter(pair for replicas in shards for pair in permutations(replicas, 2))
+
+    def machine(self, node: int) -> str:
+        """Equal for nodes that are known to share their CPUs."""
+        return self._places[node][1]
+
+    def crowding(self, replicas: Iterable[int]) -> tuple[int, ...]:
+        """The pairs that can fail together: (in one zone, on one machine, on one host). Less is better."""
+        zones = machines = hosts = 0
+        for one, other in combinations([self._places[node] for node in replicas], 2):
+            zones += one[0] == other[0]
+            machines += one[1] == other[1]
+            hosts += one[2] == other[2]
+        return zones, machines, hosts
+
+    def places(self, nodes: Iterable[int]) -> tuple[int, ...]:
+        """How many zones, machines and hosts these nodes have. A node without a zone has one of its own."""
+        found = [self._places[node] for node in nodes]
+        return tuple(len({place[kind] for place in found}) for kind in range(3))
+
+    def neighbours(self, nodes: Sequence[int]) -> Callable[[int], list[int]]:
+        """For any node: how many of these are in its zone, on its machine and on its host."""
+        counts = Counter(each for node in nodes for each in enumerate(self._places[node]))
+        return lambda node: [counts[each] for each in enumerate(self._places[node])]
+
+    def shared(self, node: int, others: Iterable[int]) -> int:
+        """The shards that a node shares with each of the others, added up."""
+        return sum(self._shared[node, other] for other in others)
+
+    def add(self, replicas: Iterable[int]) -> None:
+        """Counts one more shard."""
+        self._shared.update(permutations(replicas, 2))

@@ -1,0 +1,112 @@
+"""How many nodes run on this host with `processes = "auto"`.
+
+The first start decides, by the cores, the memory and the disk that it finds. The folders `process-2`, ... in
+the data directory store the number, so a directory that was started with a number keeps that one.
+
+Invariant: once a node of the host exists, the number does not change by itself. A node that is not started
+takes its replicas with it, and a further one can only be taken back by a drain.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import re
+import shutil
+from collections.abc import Collection
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from holdfast_raft.platform.disk_errors import explain
+
+from holdfast_node.config import NODES_MAX, Config, ConfigError, processes
+from holdfast_node.monitoring import memory, spare_cpu
+from holdfast_node.node.data_directory import NODE
+
+log = logging.getLogger(__name__)
+
+MEMORY_BYTES: Final = 1536 << 20
+"""For each node. With less, its logs and buffers would take more than its keys."""
+DISK_BYTES: Final = 2 << 30
+"""For each node, besides its keys: docs/operations/disk.md."""
+KERNEL_SHARE: Final = 8
+"""One core in so many is left for the kernel's work on network and disk."""
+_HOSTS_MIN: Final = 3
+_FOLDER: Final = re.compile(r"process-([1-9][0-9]?)(?:\.reset-.*)?")  # `node reset` appends to the name
+
+
+class Room(NamedTuple):
+    """How many nodes fit, and what allows no more."""
+
+    nodes: int
+    bound: str
+
+
+def room(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = None) -> Room:
+    """What the cores and the memory allow now. cpus: those that it may run on; None: ask the system."""
+    cores = len(cpus or os.sched_getaffinity(0))
+    hosts = max(len(config.nodes), _HOSTS_MIN) + 1  # one more can join, to replace another
+    found = [Room(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
+    if (quota := spare_cpu.quota_cores(root)) is not None:
+        found.append(Room(int(quota), f"a CPU quota of {quota:.0%}"))
+    if (size := memory.shared_limit_bytes(root)) is not None:
+        found.append(Room(size // (config.memory_limit_bytes or MEMORY_BYTES), f"{size >> 20} MiB of memory"))
+    found.append(Room(NODES_MAX // hosts, f"the limit of {NODES_MAX} nodes in a cluster"))
+    return _least(*found)
+
+
+def settle(config: Config, fits: Room, *, shares_certificate: bool) -> Config:
+    """The configuration with a number in place of "auto". A first start stores it. Raises ConfigError."""
+    if not shares_certificate:
+        fits = _least(fits, Room(1, "a certificate that was issued with --id"))
+    try:
+        folders = _folders(config.data_dir)
+        if not any((folder / NODE).exists() for folder in (config.data_dir, *folders)):
+            return _first_start(config, fits, folders)
+    except OSError as problem:
+        raise ConfigError("data_dir", explain(problem, str(config.data_dir))) from None
+    stored = max(folders.values(), default=1)
+    if stored > fits.nodes:
+        log.warning(
+            "host.too_small processes=%d fit=%d: this host now has %s. All nodes start, because they hold"
+            " data. Enlarge the host, or drain and remove the last nodes and delete their folders",
+            stored, fits.nodes, fits.bound,
+        )  # fmt: skip
+    elif stored < fits.nodes:
+        log.info(
+            "host.has_room processes=%d fit=%d: the data directory keeps its number. To add nodes, start"
+            " once with `processes = %d`",
+            stored, fits.nodes, fits.nodes,
+        )  # fmt: skip
+    return replace(config, processes=stored)
+
+
+def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Config:
+    """The first node syncs the data directory when it creates itself, and with it these folders."""
+    if not (config.init or config.join):  # the node refuses the empty directory, and says why
+        return replace(config, processes=1)
+    config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    free = shutil.disk_usage(config.data_dir).free
+    fits = _least(fits, Room(free // DISK_BYTES, f"{free >> 20} MiB of free disk space"))
+    config = replace(config, processes=fits.nodes)
+    further = processes.of_host(config)[1:]
+    for folder in left_over:  # of a first start that failed
+        with contextlib.suppress(OSError):
+            folder.rmdir()
+    for node in further:
+        node.data_dir.mkdir(mode=0o700, exist_ok=True)
+    log.info("host.sized processes=%d: for %s. Later starts keep this number", *fits)
+    return config
+
+
+def _folders(data_dir: Path) -> dict[Path, int]:
+    """Those of the further processes, with their numbers."""
+    names = ((folder, _FOLDER.fullmatch(folder.name)) for folder in data_dir.glob("process-*"))
+    return {folder: int(name[1]) for folder, name in names if name}
+
+
+def _least(*rooms: Room) -> Room:
+    least = min(rooms, key=lambda each: each.nodes)
+    return least._replace(nodes=max(1, least.nodes))
