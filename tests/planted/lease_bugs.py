@@ -201,17 +201,4 @@ REQUEST_BUGS = (
         "The leader and one follower are cut off from the others, and the follower is read.",
         (Edit(BARRIERS, " and self._is_pair_enough:", ":"),),
     ),
-    Bug(
-        "request-before-own-entry",
-        "A new leader answers a follower's request before it has applied an entry of its own term.",
-        READS,
-        "Neither has learned of the last commit, and the first entry takes long.",
-        (
-            Edit(
-                BARRIERS,
-                "if group.is_leader and group.engine.is_leader and term",
-                "if group.engine.is_leader and term",
-            ),
-        ),
-    ),
 )

@@ -81,12 +81,14 @@ class Result:
 def run_chunk(chunk: Chunk) -> Result:
     """Runs the schedules of a chunk, and continues after failures."""
     gc.disable()
+    gc.freeze()  # the collections skip the modules
     result, began = Result(), time.perf_counter()
     for seed in range(chunk.first, chunk.first + chunk.count):
         if seed % GARBAGE_EVERY == 0:
             gc.collect()
         run_seed(seed, chunk.profile, chunk.replicas, result)
     result.seconds = time.perf_counter() - began
+    gc.unfreeze()
     gc.enable()
     return result
 

@@ -16,7 +16,14 @@ from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.encoding.commands import encode_batch
 from holdfast_raft.consensus.reads.leases import DRIFT
-from holdfast_raft.transport.messages import Heartbeats, IndexRequest, PeerMessage, RaftMessage, TimeoutNow
+from holdfast_raft.transport.messages import (
+    Commits,
+    Heartbeats,
+    IndexRequest,
+    PeerMessage,
+    RaftMessage,
+    TimeoutNow,
+)
 
 from tests.sim import violation as rule
 from tests.sim.book import WALL_MS
@@ -334,10 +341,10 @@ def _slow_heir(stage: Stage) -> None:
             for node in stage.cluster.others(heir):
                 stage.undo.append(lambda n=node, was=node.seconds["wal"]: n.seconds.update(wal=was))  # type: ignore[misc]
                 node.seconds["wal"] = (0.1, 0.2)
-            stage.read_at(stage.followers[1])
-            stage.later(0.005, 0.1, lambda: stage.read_at(stage.followers[1]))
+            stage.later(0.005, 0.05, lambda: stage.read_at(stage.followers[1]))
         return group.engine.is_leader
 
+    stage.tamper(lambda _, __, sent: None if isinstance(sent, Commits) else sent)
     _propose(stage, 1)
     stage.transfer(heir, 0.3)
     stage.rules.once.append(slow_down)

@@ -251,7 +251,7 @@ PROFILES["leases"] = Profile(
     scenes={"desert": 2, "proxy": 4, "last-followers": 3, "freeze-leader": 1, "suspend-leader": 1,
             "turn-back": 1, "late-timeout-now": 2, "late-request": 2, "slow-heir": 1, "freeze-midway": 1},
 )  # fmt: skip
-RESHAPES_EVERY = 11
+RESHAPES_EVERY = 19
 
 # Replicas of the schedules in a campaign that selects no number.
 REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)

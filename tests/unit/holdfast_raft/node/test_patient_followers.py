@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from holdfast_raft.consensus.replication import HELD_MAX
 from holdfast_raft.node.commit_notices import HEDGE_DELAY, PATIENT_DELAY
 from holdfast_raft.transport.messages import Appends, AppendsReply, Commits, PeerMessage
@@ -60,7 +61,7 @@ def test_a_patient_spare_gets_the_entries_of_all_groups_in_one_message() -> None
 
 
 def test_a_patient_spare_gets_entries_that_are_held_after_their_commit() -> None:
-    """A hedge has fed it; the next entry is held when its commit has passed, and no further write comes."""
+    """No call is planned for it, and no further write comes."""
     cluster = Patients()
     group, spare = cluster.head.group(), cluster.spare.number
     cluster.write(b"v")
@@ -86,10 +87,18 @@ def test_few_entries_wait_for_a_patient_spare() -> None:
     assert cluster.sent_to(cluster.spare.number, Appends)
 
 
-def test_a_read_at_a_patient_spare_needs_no_heartbeat() -> None:
-    """The spare gets the entries and the commit index with the answer to its request, and applies them."""
+@pytest.mark.parametrize("is_held", [True, False])
+def test_a_read_at_a_patient_spare_needs_no_heartbeat(is_held: bool) -> None:
+    """The spare lacks the entry. Or it lacks only its commit, and the row with that has a later entry."""
     cluster, done = Patients(), []
-    cluster.write(b"v")
+    outcome = cluster.propose(cluster.head, b"v")
+    if not is_held:
+        cluster.world.run_for(0.0001)
+        cluster.head.driver.call_in_turn(cluster.head.driver.commits.patients.run_all)
+    assert cluster.world.run_until(lambda: bool(outcome), AT_ONCE)
+    if not is_held:
+        cluster.world.pause(cluster.needed.number)
+        cluster.propose(cluster.head, b"later")
     group, deadline = cluster.spare.group(), cluster.spare.monotonic() + 1
 
     group.barrier(deadline, lambda index: group.wait_applied(index, deadline, done.append))

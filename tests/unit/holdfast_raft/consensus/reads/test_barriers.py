@@ -48,3 +48,18 @@ def test_a_late_request_confirms_nothing_else(terms_behind: int, replies: int) -
     assert sum(isinstance(getattr(message, "body", None), IndexReply) for message in sent) == replies
     assert (answers, group.has_lease()) == ([], False)
     assert group.staleness_ms() >= 140
+
+
+def test_a_new_leader_answers_a_request_only_after_the_first_entry_of_its_term() -> None:
+    """Until then its commit index may be lower than that of the leader before."""
+    cluster, old, heir, _ = settled()
+    asker, answers = cluster.others(old, heir)[0], []
+    old.group().transfer(heir.number, old.monotonic() + 1, lambda _: None)
+    assert cluster.world.run_until(lambda: heir.group().engine.is_leader, 1)
+    old.seconds["wal"] = asker.seconds["wal"] = (0.05, 0.05)
+    assert cluster.world.run_until(lambda: asker.group().leader == heir.number, 1)
+
+    asker.group().barrier(asker.monotonic() + 1, answers.append)
+
+    assert cluster.world.run_until(lambda: bool(answers), 1)
+    assert answers == [heir.group().journal.last_index]
