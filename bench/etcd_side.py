@@ -25,6 +25,8 @@ class Etcd:
     """A running etcd cluster."""
 
     name = "etcd"
+    settle_s = 0.3
+    """After a freeze of 5 s its members connect anew. A get that is sent meanwhile stops all gets for 7 s."""
 
     def __init__(self, processes: list[subprocess.Popen[bytes]], ports: list[int]) -> None:
         self._processes = processes

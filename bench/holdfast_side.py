@@ -31,6 +31,7 @@ class Holdfast:
     """A running Holdfast cluster."""
 
     name = "Holdfast"
+    settle_s = 0.0
 
     def __init__(self, cluster: ProcessCluster, generators: int) -> None:
         self.cluster = cluster

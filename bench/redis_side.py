@@ -38,6 +38,7 @@ class Redis:
     """A running primary with its replicas."""
 
     name = "Redis"
+    settle_s = 0.0
 
     def __init__(self, processes: list[subprocess.Popen[bytes]], ports: list[int]) -> None:
         self._processes = processes

@@ -27,6 +27,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple, Protocol
 
 from bench.driving import Run, added
+from bench.quiet import wait
 from bench.search import Search
 
 LEAD_IN_S = 0.2
@@ -43,7 +44,12 @@ class Driver(Protocol):
 
 
 class Side(Protocol):
-    """A running cluster. processes: those of its servers. terms: the term of each Raft group."""
+    """A running cluster. processes: those of its servers. terms: the term of each Raft group.
+
+    settle_s: how long it needs after a thaw before it is called.
+    """
+
+    settle_s: float
 
     def processes(self) -> list[int]: ...
 
@@ -122,6 +128,7 @@ def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set
         for name, (side_name, load, _) in row.items():
             side = sides[side_name]
             with thawed(side.processes()):
+                wait(side.settle_s)
                 terms[name] = side.terms()
                 drivers[name] = stack.enter_context(
                     side.driven(load, schedule.warmup, fill=side_name in empty)
@@ -134,6 +141,7 @@ def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set
                 rate = search.next_rate(runs[name]) if search else 0.0
                 # Generators run only while their servers do, or they would give up their connections.
                 with thawed(side.processes()), thawed(driver.processes()):
+                    wait(side.settle_s)
                     driver.measure(min(LEAD_IN_S, schedule.seconds), rate=rate)
                     runs[name].append(driver.measure(schedule.seconds, rate=rate))
                     if turn == turns - 1:

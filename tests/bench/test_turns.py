@@ -40,6 +40,8 @@ class Stage:
 class Part:
     """A side or its generator."""
 
+    settle_s = 0.0
+
     def __init__(self, stage: Stage, name: str, terms) -> None:
         self._stage, self._name, self._terms = stage, name, terms
 
