@@ -27,7 +27,7 @@ from holdfast_node.access.gate import LOCAL
 from holdfast_node.access.table import ENABLED, RESTORE, RESTORED, AccessTable, Rows
 from holdfast_node.backup.refusals import not_empty
 from holdfast_node.cache.policy import Consumer, Mirror
-from holdfast_node.feature_levels import LEASES_LEVEL, MIRRORS_LEVEL
+from holdfast_node.feature_levels import MIRRORS_LEVEL
 from holdfast_node.node.access_sync import SPREAD_S
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import namespaces
@@ -170,8 +170,6 @@ class CatalogCalls:
 
     async def _stage(self, leading: Leading, request: pb.StageNamespaceRequest) -> pb.StageNamespaceResponse:
         namespace = convert.namespace_asked(request.namespace, leading.state.level)
-        if leading.state.level < LEASES_LEVEL:  # they only make reads faster, so the data is worth more
-            namespace = namespace._replace(leases=False)
         if leading.state.level >= MIRRORS_LEVEL:
             mirror = Mirror.of(request.namespace.mirror).after_loss()
             namespace = namespace._replace(mirror=mirror, home=request.namespace.home)
