@@ -199,19 +199,17 @@ LABEL = Parsed("name=value", _label)
 ID = click.IntRange(min=1)
 
 
-class CountOrAuto(_ParamType):
+class CountOrAuto(click.IntRange):
     """A number from 1, or the word `auto`."""
 
-    name = "N|auto"
-
     def __init__(self, most: int) -> None:
-        self._counts = click.IntRange(1, most)
+        super().__init__(1, most)
 
     def get_metavar(self, *_: object, **__: object) -> str:
-        return self.name
+        return "N|auto"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         try:
-            return value if value == "auto" else self._counts.convert(value, param, ctx)
+            return value if value == "auto" else super().convert(value, param, ctx)
         except click.BadParameter:
-            self.fail(f"{value!r} is neither auto nor a number from 1 to {self._counts.max}", param, ctx)
+            self.fail(f"{value!r} is neither auto nor a number from 1 to {self.max}", param, ctx)

@@ -49,6 +49,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast.v1.DeviceRecord.Mark restored_ms": 5,
     "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
     "messages holdfast_node.v1.DiskReport": 5,
+    "messages holdfast_node.v1.Report machine": 5,
     "messages holdfast_node.v1.MemoryReport disk": 5,
     "messages holdfast_node.v1.MemoryReport cache_bounds": 5,
     "messages holdfast_node.v1.MemoryReport.CacheBoundsEntry": 5,

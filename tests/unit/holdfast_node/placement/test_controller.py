@@ -421,6 +421,14 @@ def test_the_latest_report_of_a_leader_counts() -> None:
     assert (world.controller.loads().shards[2].leader, world.controller.loads().shards[2].keys) == (1, 5)
 
 
+def test_the_planner_learns_the_machine_of_a_node() -> None:
+    """From its report."""
+    world = World()
+    world.controller.receive_report(1, Report(101, 1 << 30, (), machine="m"))
+
+    assert world.controller.loads().node(1).machine == "m"
+
+
 def test_the_planner_remembers_reported_loads_while_it_leads() -> None:
     """With the spare CPU of each node. After a change of the leader they would be out of date."""
     world = World()

@@ -199,7 +199,7 @@ def test_a_paused_balance_transfers_no_leadership():
 
 @pytest.mark.parametrize("hosts", [3, 4])
 def test_hosts_of_sixteen_cores_share_the_work_and_no_shard(hosts):
-    """With 14 nodes on each and two shards for each node, as docs/operations/capacity.md advises."""
+    """With 14 nodes on each and two shards for each node."""
     world = grown(hosts, 28 * hosts, 0)
     for number, (port, host) in enumerate(product(range(7401, 7414), range(1, hosts + 1)), hosts + 1):
         world.state.apply(c.JoinNode(f"10.0.0.{host}:{port}", 5000 + number))

@@ -85,6 +85,24 @@ def test_a_new_namespace_is_reported_when_its_shards_have_leaders(tmp_path: Path
     assert on_node(tmp_path, scenario) == [0]
 
 
+def test_a_shard_for_each_node_needs_a_hashed_namespace_and_no_number(tmp_path: Path) -> None:
+    """The answer repeats the wish, which tells a caller that the node knows it."""
+
+    async def scenario(stub: Any) -> None:
+        def create(*, hashed: bool, shards: int = 0) -> Any:
+            wanted = pb.Namespace(name="new", hashed=hashed)
+            return stub.CreateNamespace(
+                pb.CreateNamespaceRequest(namespace=wanted, shards=shards, shard_per_node=True)
+            )
+
+        assert (await refused(create(hashed=False))).field == "shard_per_node"
+        assert (await refused(create(hashed=True, shards=2))).field == "shard_per_node"
+        made = await create(hashed=True)
+        assert (made.namespace.shards, made.shard_per_node) == (1, True)
+
+    on_node(tmp_path, scenario)
+
+
 def test_a_split_just_after_a_load_takes_the_new_middle(tmp_path: Path) -> None:
     """The latest report is that of an empty shard, and then that of a smaller one."""
 
