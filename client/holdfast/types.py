@@ -87,16 +87,17 @@ class ServedDirectly(Served):
 
 
 class ServedByLease(Served):
-    """No field either."""
+    """`by_lease` is no field either."""
 
     __slots__ = ()
     by_lease = True
 
 
-class ServedDirectlyByLease(ServedDirectly, ServedByLease):
-    """Both."""
+class ServedDirectlyByLease(ServedDirectly):
+    """The same on the direct path."""
 
     __slots__ = ()
+    by_lease = True
 
 
 class ServedFromMemory(Served):

@@ -145,7 +145,7 @@ def test_a_mirror_gets_keys_devices_and_settings_and_then_each_change(regions):
         shop.touch("k3", ttl_ms=3_600_000)
         fleet.devices.update("d1", desired={"mode": "off"})
         eventually(lambda: not shop.get("k2"), "the key expires")
-    eu("namespace set shop --budget 100MiB --max-keys 100000")
+    eu("namespace set shop --budget 100MiB --max-keys 100000 --leases")
     become_equal(eu, us, "shop")
     become_equal(eu, us, "fleet")
     with us.client("shop") as shop, us.client("fleet") as fleet:
@@ -153,6 +153,7 @@ def test_a_mirror_gets_keys_devices_and_settings_and_then_each_change(regions):
         assert fleet.devices.get("d1").desired == {"mode": "off"}
         assert fleet.devices.get_schema() == {"type": "object"}
     eventually(lambda: us("namespace show shop")["budget_bytes"] == 100 << 20, "the settings arrive")
+    assert us("namespace show shop")["leases"]
     assert us("namespace show shop")["max_keys"] == 100_000
     assert us.is_read_only("shop")
 

@@ -136,7 +136,7 @@ class _Job:
         pace, problem = Pace.of(theirs), next(iter(pages.problems.values()), self._fenced(theirs.mirror))
         status = None
         try:
-            theirs.leases &= self._mirror.can_have_leases
+            theirs.leases = theirs.leases and self._mirror.can_have_leases
             # A cluster without its placement leader counts no shards.
             if theirs.shards and ours.shards and (changes := differences(theirs, ours)):
                 await self._mirror.admin.set_namespace(
