@@ -7,7 +7,7 @@ module of their own.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from holdfast_raft.consensus.election import Timing
@@ -15,7 +15,6 @@ from holdfast_raft.consensus.engine import Engine
 from holdfast_raft.consensus.leadership import Leadership
 from holdfast_raft.consensus.log import Journal, LogLimits
 from holdfast_raft.consensus.proposals import AppliedDone
-from holdfast_raft.consensus.reads.leases import Leases
 from holdfast_raft.errors import RaftError
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import RunJob
@@ -56,6 +55,17 @@ class Notices(Protocol):
     @property
     def patients(self) -> Delayed: ...
     def tell(self, peer: int, group: int, term: int, commit_index: int) -> None: ...
+
+
+class Promises(Protocol):
+    """What the node has promised, and was promised; see reads/leases.py."""
+
+    wanted: set[int]
+
+    def promise(self, groups: Iterable[int]) -> None: ...
+    def promised_until(self, group: int) -> float: ...
+    def forget(self, group: int) -> None: ...
+    def holds(self, group: int, others: tuple[int, ...], led_since: float) -> bool: ...
 
 
 class DiskState(Protocol):
@@ -164,7 +174,6 @@ class GroupContext(Protocol):
     timing: Timing
     rng: random.Random
     committed: CommittedIndexes
-    leases: Leases
     post: Post
     store: SnapshotStore
     files: RunJob
@@ -175,6 +184,8 @@ class GroupContext(Protocol):
 
     @property
     def commits(self) -> Notices: ...
+    @property
+    def leases(self) -> Promises: ...
     @property
     def rows(self) -> Rows: ...
     @property
