@@ -118,7 +118,8 @@ class Replication:
         group, node, first = self._group, self._node, progress.next
         journal, engine = group.journal, group.engine
         entries = journal.from_index(first, APPEND_BYTES_MAX, node.log_limits.append_entries)
-        commands, size, last, term = [], 0, first - 1, engine.term
+        commands: list[bytes] = []
+        size, last, term = 0, first - 1, engine.term
         for command, last, _ in entries:  # noqa: B007 - the last one stays
             commands += (command,)
             size += len(command)
