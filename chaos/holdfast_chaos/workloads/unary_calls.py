@@ -19,7 +19,8 @@ from typing import Any, Final
 
 import grpc
 import holdfast
-from holdfast._shared.network.channels import Channels, describe, refusal_of
+from holdfast._shared.network.channels import describe, refusal_of
+from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
@@ -34,6 +35,12 @@ from holdfast.v1.cache_pb2_grpc import CacheStub
 ATTEMPTS: Final = 2
 """Of a call that may be repeated. Each gets an equal share of its time."""
 CONNECT_PAUSE_S: Final = 0.02
+CHANNEL_OPTIONS: Final = (
+    ("grpc.initial_reconnect_backoff_ms", 50),  # the default of 1 s is longer than an election
+    ("grpc.min_reconnect_backoff_ms", 1_000),  # in fact the timeout of a connection attempt
+    ("grpc.max_reconnect_backoff_ms", 500),
+    ("grpc.use_local_subchannel_pool", 1),
+)
 
 
 async def connect(endpoints: str, *, timeout_s: float, session: bytes | None, **_: Any) -> holdfast.Client:
@@ -54,8 +61,8 @@ class UnaryBackend:
 
     def __init__(self, endpoints: str) -> None:
         self.token = Token()
-        self._addresses = endpoints.split(",")
-        self._channels = Channels(find_credentials(None, endpoints))
+        credentials = find_credentials(None, endpoints)
+        self._channels = [_channel(each, credentials and credentials()) for each in endpoints.split(",")]
         self._session = os.urandom(16)
         self._writes = itertools.count(1)
         self._ahead_ms = 0.0  # the cluster's clock, against the wall clock
@@ -104,8 +111,7 @@ class UnaryBackend:
         A write to a dead node would only add an unknown outcome, which weakens the checkers.
         """
         while time.monotonic() < deadline:
-            channels = map(self._channels.channel, self._addresses)
-            if ready := [c for c in channels if c.get_state(True) is grpc.ChannelConnectivity.READY]:
+            if ready := [c for c in self._channels if c.get_state(True) is grpc.ChannelConnectivity.READY]:
                 return CacheStub(random.choice(ready))
             await asyncio.sleep(CONNECT_PAUSE_S)
         return None
@@ -119,7 +125,16 @@ class UnaryBackend:
 
     async def close(self) -> None:
         """Closes the connections."""
-        await self._channels.close()
+        for channel in self._channels:
+            await channel.close(None)
+
+
+def _channel(address: str, credentials: Credentials | None) -> grpc.aio.Channel:
+    """One of grpcio, as users of stubs have. The SDK's own channels cannot be told to connect."""
+    if credentials is None:
+        return grpc.aio.insecure_channel(address, CHANNEL_OPTIONS)
+    ca, cert, key, _ = credentials.pem
+    return grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(ca, key, cert), CHANNEL_OPTIONS)
 
 
 def request_of(namespace: str, operation: pb.Operation) -> Any:
