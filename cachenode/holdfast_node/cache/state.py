@@ -443,7 +443,7 @@ class State:
             session = self._sessions.open_idempotent(run.session, until, stamp_ms)
             each = plain_puts.as_operations(ops) if isinstance(ops, Columns) else ops
             return [self._apply_idempotent(*pair, session) for pair in zip(each, run.operations, strict=True)]
-        if type(ops) is Columns:
+        if isinstance(ops, Columns):
             until = min(max(ops.not_afters), stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX)
             session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
             results = plain_puts.apply(self._space, self._sessions, session, ops, self._apply_once)
