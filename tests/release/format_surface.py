@@ -42,6 +42,13 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.NamespaceMetadata leases": 5,
     "messages holdfast_node.v1.PlacementNamespace leases": 5,
     "messages holdfast_node.v1.PlacementSetNamespace leases": 5,
+    "messages holdfast_raft.v1.Heartbeats leased": 5,
+    "messages holdfast_raft.v1.HeartbeatReplies promise_ms": 5,
+    # These go to each peer whose program knows the level.
+    "messages holdfast_raft.v1.Appends": 5,
+    "messages holdfast_raft.v1.AppendsReply": 5,
+    "messages holdfast_raft.v1.Message appends": 5,
+    "messages holdfast_raft.v1.Message appends_reply": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
     "messages holdfast.v1.DeviceRecord hidden_versions": 5,
     "messages holdfast.v1.DeviceRecord.Mark fallbacks": 5,
