@@ -68,6 +68,22 @@ def failing(code: int, calls: tuple[str, ...], times: int = 1 << 30) -> Callable
     return fail
 
 
+def test_half_a_snapshot_of_an_earlier_leader_does_not_prevent_own_snapshots() -> None:
+    """That leader stays connected, and the next one has the entries that the follower lacks."""
+    cluster = Cluster(seed=5, log_limits=ON_REQUEST)
+    leader, other, behind = behind_the_log(cluster)
+    behind.seconds["files"] = (0.2, 0.2)
+    cluster.rejoin(behind)
+    assert cluster.world.run_until(lambda: receiving(behind) is not None, 1)
+    leader.group().transfer(other.number, leader.monotonic() + 1, lambda _: None)
+    cluster.world.run_for(0.1)
+    cluster.settle()
+
+    behind.group().want_snapshot()
+
+    assert cluster.world.run_until(lambda: behind.group().own_snapshot() is not None, 20)
+
+
 def test_a_new_leader_continues_when_a_follower_finishes_the_old_leaders_snapshot() -> None:
     """The follower reports the finished snapshot to the current leader, so a majority of two can continue."""
     cluster = Cluster(seed=5, log_limits=OFTEN)

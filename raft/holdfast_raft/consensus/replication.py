@@ -292,7 +292,10 @@ class Replication:
     # ---- follower: receiving a snapshot --------------------------------------------------------------
 
     def is_receiving(self) -> bool:
-        """Whether a leader's snapshot is on its way in."""
+        """Whether a leader's snapshot is on its way in. Drops a part of one that the log has passed."""
+        receiving = self._receiving
+        if receiving is not None and not receiving.finishing and receiving.index <= self._group.commit_index:
+            self._abort_receiving()
         return self._receiving is not None
 
     def take_chunk(self, leader: int, chunk: SnapshotChunk) -> None:
