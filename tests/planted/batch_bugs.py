@@ -34,7 +34,7 @@ BATCH_BUGS = (
         what="calls of different users share a batch, which runs with the rights of the first",
         rule="Rights",
         shown_by="two users with different rights call in one turn of the event loop",
-        edits=(Edit(GATEWAY, "(who :=", "not (who :="),),
+        edits=(Edit(GATEWAY, "consumer, who", "consumer, not who"),),
     ),
     Bug(
         name="row-loses-identity",

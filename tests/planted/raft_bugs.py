@@ -202,7 +202,7 @@ RAFT_BUGS = (
     ),
     Bug(
         "row-after-any-term",
-        "For a row, a follower compares only the index of its last entry, not the term.",
+        "For a row, a follower compares only the index of its last entry, not the term. Probes are rows too.",
         "docs/design/replication.md#the-steady-state",
         "A leader that was cut off with entries of its own returns, and its log is as long as the new one's.",
         (
@@ -210,6 +210,12 @@ RAFT_BUGS = (
                 "holdfast_raft.consensus.engine",
                 "        if index != journal.last_index or prev_term != journal.last_term:\n",
                 "        if index != journal.last_index:\n",
+            ),
+            # Otherwise a row follows only a probe that has compared the terms.
+            Edit(
+                "holdfast_raft.consensus.replication",
+                "progress.phase is _REPLICATE and not bulk",
+                "entries and not bulk",
             ),
         ),
     ),
