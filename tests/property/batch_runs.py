@@ -39,7 +39,7 @@ from tests import counted_time
 from tests.property.batch_nodes import ENTRIES, RIGHTS, STEP_S, Node, Nodes
 from tests.unit.holdfast_node.scripted import WALL_MS
 
-SEEDS = 40
+SEEDS = 60
 ROUND_SIZES = (1, 1, 1, 12, 12, 16, 16, 20)
 PATIENT_S = 3.0
 TIMEOUTS_S = (0.004, 0.015, 0.03, PATIENT_S, 4.0, 30.0, 30.0, 30.0)

@@ -192,7 +192,7 @@ class GrpcConnection:
     # ---- output ----
 
     def flush_soon(self) -> None:
-        """Sends the output in the next pass of the loop."""
+        """Sends the output together with what else this pass of the loop makes."""
         if not self._is_flush_due:
             self._is_flush_due = True
             self.port.calls.flush_soon(self)

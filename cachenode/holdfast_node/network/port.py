@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
@@ -14,6 +13,7 @@ from holdfast_node.network.pacer import Pacer
 from holdfast_node.network.pauses import Pauses
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.methods import Handler, Methods
+from holdfast_node.requests.stages import SEND, Stages
 from holdfast_node.web.site import Site
 
 
@@ -40,18 +40,18 @@ class Flushable(Protocol):
 class Calls:
     """The open calls of all ports. Each connection sends the output of one pass of the loop together."""
 
-    __slots__ = ("_loop", "_unflushed", "open", "share", "streaming")
+    __slots__ = ("_stages", "_unflushed", "open", "share", "streaming")
 
-    def __init__(self) -> None:
+    def __init__(self, stages: Stages) -> None:
         self.open = self.streaming = 0
         self.share = 1.0  # of the limit on streaming calls; less while memory is short
-        self._loop = asyncio.get_running_loop()
+        self._stages = stages
         self._unflushed: list[Flushable] = []
 
     def flush_soon(self, connection: Flushable) -> None:
         """Call this once until the connection is flushed."""
         if not self._unflushed:
-            self._loop.call_soon(self._flush)
+            self._stages.soon(SEND, self._flush)
         self._unflushed.append(connection)
 
     def _flush(self) -> None:

@@ -93,7 +93,7 @@ class Server:
         self._opening: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._main: Port | None = None
-        self.calls, self.received, self.untaken = Calls(), Received(context.now), Untaken()
+        self.calls, self.received, self.untaken = Calls(context.stages), Received(context.now), Untaken()
         self._has_warned = self._is_draining = False
 
     def open(self, methods: Methods, for_devices: Methods, direct: Handler, site: Site) -> None:

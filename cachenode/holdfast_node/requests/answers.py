@@ -66,6 +66,11 @@ class Answers:
         self._check: asyncio.TimerHandle | None = None
         self._check_at = math.inf
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no reply waits."""
+        return not (self._replies or self._large)
+
     def add(self, reply: Reply) -> None:
         """Appends a reply."""
         self._replies.append(reply)
@@ -120,7 +125,8 @@ class Answers:
             self._unsent.hold(self, size_bytes, self._context.now())
         if self._ticket is not None and self._ticket.granted:
             self._leave_queue()
-        self._renew_ticket()
+        if self._large or self._ticket is not None:
+            self._renew_ticket()
 
     def release(self) -> None:
         """Releases the memory of the last response."""

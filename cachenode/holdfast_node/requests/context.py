@@ -22,6 +22,7 @@ from holdfast_node.quotas.tenants.tenants import Tenant, Tenants
 from holdfast_node.quotas.tenants.watches import Watches
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.outbox import Outboxes
+from holdfast_node.requests.stages import Stages
 from holdfast_node.requests.unsent import Unsent
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing.slow import SlowOperations
@@ -80,6 +81,7 @@ class NodeContext:
     buffers_share: float = 1.0
     slow: SlowOperations = field(default_factory=SlowOperations)
     tracer: Tracer | None = None
+    stages: Stages = field(default_factory=Stages)
     tenants: Tenants = field(init=False)
     _has_formed: asyncio.Event = field(default_factory=asyncio.Event)
 

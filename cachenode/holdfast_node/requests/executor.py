@@ -31,6 +31,7 @@ from holdfast_node.cache.estimates import answers_values, too_large
 from holdfast_node.cache.op import (
     DELETE,
     GET,
+    GET_MANY,
     KEY_AT,
     LEVEL_AT,
     MIRROR_STEP,
@@ -53,6 +54,7 @@ from holdfast_node.tracing.spans import Span
 
 _LEVELS = (None, *Level)
 _SESSION = int(Level.SESSION)
+_COLUMNS = (GET_MANY, PUT_MANY)
 
 How = tuple[Any, ...]
 """Level, bound_ms and or_linearizable: a slice of an Op, which is the cheapest way to get them."""
@@ -264,7 +266,8 @@ class Executor:
             if isinstance(op, DecodeError):
                 batch.refuse_sequences(messages.sequences_of((encoded,)), messages.refusal_of(op))
                 continue
-            by_key = shards[bisect_right(starts, op[KEY_AT]) - 1] if op[KEY_AT] else None
+            key = op[KEY_AT] or (op.kind in _COLUMNS and _key_for_all(starts, op))
+            by_key = shards[bisect_right(starts, key) - 1] if key else None
             shard = by_key or self._shard_of(batch, op)
             if shard is None:
                 continue
@@ -414,6 +417,13 @@ class Executor:
         if gate.awaits_leader or caller.is_cleared or not rights.permit_all(ops, skip):
             return error(Reason.STOPPED, "the rights may have changed while the read waited: try again")
         return None
+
+
+def _key_for_all(starts: Sequence[bytes], op: Op) -> bytes:
+    """A key of these columns; empty if they are in several shards."""
+    assert op.many is not None
+    first, last = min(op.many.keys), max(op.many.keys)
+    return first if first is last or bisect_right(starts, first) == bisect_right(starts, last) else b""
 
 
 def take_apart(

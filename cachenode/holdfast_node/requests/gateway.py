@@ -24,7 +24,8 @@ import itertools
 import math
 import os
 import random
-from collections.abc import Callable, Iterable
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from holdfast._shared import retry
@@ -46,9 +47,11 @@ from holdfast_node.requests.answers import Answers
 from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply
+from holdfast_node.requests.parts import divided
 from holdfast_node.requests.peer_links import PeerLinks
 from holdfast_node.requests.queued import returned_bytes
-from holdfast_node.requests.request import Answered, Asked, QueuedRequest, Request, RequestBatch
+from holdfast_node.requests.request import Answered, Asked, Part, QueuedRequest, Request, RequestBatch
+from holdfast_node.requests.stages import ANSWER, START
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing import slow
@@ -109,13 +112,44 @@ class Gateway:
     def submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
         """Starts an operation. Raises HoldfastError.
 
-        `done` is called once, in a later turn, unless the call ends first. It must not raise.
+        `done` is called once, after this has returned, unless the call ends first. It must not raise.
         """
         try:
             return self._submit(asked, call, done)
         except HoldfastError as refusal:
             self._count_refusal(asked, refusal)
             raise
+
+    def submit_parts(self, asked: Asked, parts: Sequence[Part]) -> None:
+        """Starts a GetMany or PutMany whose rows are sorted into parts, each within one shard.
+
+        It is decoded, checked and admitted once. Then each part is a request with one attempt, and ends by
+        itself. Raises HoldfastError, and then none has started.
+        """
+        assert asked.is_once, "a further attempt would decode all rows again"
+        context, namespace = self._context, asked.namespace
+        _, call, done = parts[0]
+        whole = self._admitted(asked, call, done)
+        self._sequence += len(parts)
+        self._executor.check(call.caller, namespace, whole.op)
+        tenant, who = whole.tenant, call.caller.batch_key(namespace)
+        (starts, shards), is_cut_off = context.routing.row(namespace), context.is_cut_off()
+        ends = [part[0] for part in parts]
+        made = divided(asked.operation, whole.op, ends) if len(parts) > 1 else ((whole.data, whole.op),)
+        for (_, call, done), (data, op) in zip(parts, made, strict=True):
+            assert op.many is not None
+            request = Request(asked, call, done, self._expire)
+            request.data, request.op, request.units, request.tenant = data, op, whole.units, tenant
+            request.size_bytes, request.rows = len(data), len(op.many.keys)
+            self._begin(request)
+            shard = shards[bisect_right(starts, op.many.keys[0]) - 1]
+            if tenant.queue.is_needed:
+                self._enqueue(request)
+            elif shard is None or is_cut_off:
+                self._attempt_first(request)
+            else:
+                request.entry = shard.entry
+                self._join(request, self._choose(request, shard), who)
 
     def checked(self, asked: Asked, call: Call) -> Op:
         """Decodes a write that will be submitted in parts, and checks the right. Raises HoldfastError."""
@@ -137,6 +171,20 @@ class Gateway:
             self._context.count_refusal(asked.namespace, refusal)
 
     def _submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
+        request = self._admitted(asked, call, done)
+        if is_queued := request.tenant.queue.is_needed and not (call.is_forwarded and call.caller.is_node):
+            self._executor.check(call.caller, asked.namespace, request.op)
+        else:
+            self._attempt(request)
+        self._begin(request)
+        if is_queued:
+            self._enqueue(request)
+        return request
+
+    def _admitted(
+        self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]
+    ) -> Request:
+        """The decoded request, if the node has room for it. Raises HoldfastError."""
         context, operation = self._context, asked.operation
         if context.gate.is_active:
             call.caller.enter(asked.namespace)
@@ -160,19 +208,19 @@ class Gateway:
             context, tenant, size, rows, int(1000 * (call.deadline - call.began))
         ):
             raise refusal
-        if is_queued := tenant.queue.is_needed and not (call.is_forwarded and call.caller.is_node):
-            self._executor.check(call.caller, asked.namespace, request.op)
-        else:
-            self._attempt(request)
-        context.hold(tenant, rows, size)
-        if not (asked.session or request.op.level):
-            self._under_way[request.op.sequence] = None
-        request.deadline = (math.floor(call.deadline / TIMER_S) + 1.2) * TIMER_S
-        self._deadlines.add(request)
-        if is_queued:
-            work = QueuedRequest(request, context.now(), self._attempt_first, self._refuse_later)
-            tenant.queue.enter(work, may_go_first=True)
         return request
+
+    def _begin(self, request: Request) -> None:
+        """Counts it as unanswered, until `cancel`."""
+        self._context.hold(request.tenant, request.rows, request.size_bytes)
+        if not (request.asked.session or request.op.level):
+            self._under_way[request.op.sequence] = None
+        request.deadline = (math.floor(request.call.deadline / TIMER_S) + 1.2) * TIMER_S
+        self._deadlines.add(request)
+
+    def _enqueue(self, request: Request) -> None:
+        work = QueuedRequest(request, self._context.now(), self._attempt_first, self._refuse_later)
+        request.tenant.queue.enter(work, may_go_first=True)
 
     def _attempt_first(self, request: Request) -> None:
         """The queue may call this during `submit`, which must not end the request."""
@@ -248,26 +296,32 @@ class Gateway:
 
     def _attempt(self, request: Request) -> None:
         """Adds the request to the batch for the node that should answer it. Raises the final error."""
-        context, (namespace, operation, session, token, answered_below, _, _) = self._context, request.asked
-        caller = request.call.caller
+        context, caller = self._context, request.call.caller
+        namespace, operation, session = request.asked[:3]
         self._executor.check(caller, namespace, request.op)
         shard = self._locate(request)
         if context.is_cut_off():
             self._check_alone(request, shard)
         address = self._choose(request, shard)
-        left_ms = max(0, int(1000 * (request.call.deadline - context.now())))
         if self._may_stamp(request):
+            left_ms = _left_ms(request.call, context.now())
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
             request.data, request.op = restamped(operation, request.op, not_after_ms)
             if session:  # after the clock was read: a pause can begin at any moment
                 _check_recent(request.call, context.now())
-        op = request.op
+        self._join(request, address, caller.batch_key(namespace))
+
+    def _join(self, request: Request, address: str, who: tuple[str, str, str]) -> None:
+        """Adds the request to an open batch, or to a new one. who: the `batch_key` of its caller."""
+        context, op, call = self._context, request.op, request.call
+        namespace, _, session, token, answered_below, _, _ = request.asked
         # Writes that return values are apart, because a lack of memory for one refuses the later ones.
         # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
-        is_plain_read = op.level and not token
-        kind = None if is_plain_read else (answers_values(op), op.many is None, left_ms.bit_length())
+        kind = None
+        if token or not op.level:
+            kind = answers_values(op), op.many is None, _left_ms(call, context.now()).bit_length()
         consumer = op.consumer if op.feature else 0
-        key = address, namespace, session, token, kind, consumer, (who := caller.batch_key(namespace))
+        key = address, namespace, session, token, kind, consumer, who
         batch = self._open.get(key)
         if (
             batch is None
@@ -278,7 +332,7 @@ class Gateway:
             batch = self._open[key] = RequestBatch(
                 address,
                 who[0],
-                caller,
+                call.caller,
                 namespace,
                 session or self.session,
                 self._answers.add,
@@ -287,7 +341,7 @@ class Gateway:
                 tag=next(self._tags),
             )
             if not self._collected:
-                self._loop.call_soon(self.flush)
+                context.stages.soon(START, self._flush)
             self._collected.append(batch)
         batch.requests[op.sequence] = request
         batch.size_bytes += len(request.data)
@@ -366,8 +420,8 @@ class Gateway:
             return self._context.stamp_ms(shard)
         return self._remote_stamp_ms(request.entry.group)
 
-    def flush(self) -> None:
-        """Starts the batches of this turn. It is called by itself in the next one."""
+    def _flush(self) -> None:
+        """Starts the batches of this turn."""
         batches, self._collected, self._open = self._collected, [], {}
         for batch in batches:
             if batch.session == self.session:
@@ -394,7 +448,7 @@ class Gateway:
         """Not at once: the shard is in the middle of its turn."""
         if not self._has_answers:
             self._has_answers = True
-            self._loop.call_soon(self._take_answers)
+            self._context.stages.soon(ANSWER, self._take_answers)
 
     def _take_answers(self) -> None:
         self._has_answers = False
@@ -408,6 +462,8 @@ class Gateway:
                     reply.batch, answers, is_large=size_bytes > limits.UNARY_FREE_BYTES, reply=reply
                 )
             self._answers.release()
+            if self._answers.is_empty:
+                return
         self._take_answers_soon()
 
     def on_answers(
@@ -522,7 +578,8 @@ class Gateway:
             self.cancel(request)
             return
         try:
-            if request.units != self._context.routing.hashed_by(request.asked.namespace):
+            units = self._context.routing.hashed_by(request.asked.namespace)
+            if request.units != units and not request.asked.is_once:  # `_run` refuses a part instead
                 self._decode(request)
             self._attempt(request)
         except HoldfastError as problem:
@@ -608,6 +665,10 @@ class Gateway:
         if self._context.slow.admits(request.asked.namespace, began, now):
             parts = [(slow.RETRY if request.attempt_count else slow.QUEUE, now)]
             self._context.slow.add(request.timed(failure.reason.name, began, parts))
+
+
+def _left_ms(call: Call, now: float) -> int:
+    return max(0, int(1000 * (call.deadline - now)))
 
 
 def _check_recent(call: Call, now: float) -> None:

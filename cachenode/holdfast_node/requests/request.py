@@ -49,6 +49,10 @@ class Answered(NamedTuple):
     result: pb.Result
 
 
+Part = tuple[int, Call, Callable[[Answered | HoldfastError], None]]
+"""Some rows of columns: the number of the row after them, their call, and what receives their outcome."""
+
+
 class Request:
     """One operation, through all its attempts.
 

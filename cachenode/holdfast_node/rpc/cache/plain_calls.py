@@ -1,7 +1,7 @@
 """A shorter way for the most frequent calls: the plain Gets and Puts of one turn become columns.
 
-The calls of one caller and shard are the rows of one GetMany or PutMany, as in the SDK. The state of a
-request, its decoding and most of protobuf's objects are then paid once for all of them.
+The calls of one caller are the rows of one GetMany or PutMany, with a part for each shard. Decoding, rights
+and admission are then paid once for all of them, and the state of a request once for each shard.
 
 Invariants:
 - This way makes one attempt. A call that it cannot answer takes the general way, which retries it and makes
@@ -15,9 +15,8 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
-from operator import attrgetter
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
@@ -39,7 +38,8 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import General
-from holdfast_node.requests.request import Answered, Asked
+from holdfast_node.requests.request import Answered, Asked, Part
+from holdfast_node.requests.stages import COLLECT
 from holdfast_node.rpc import errors
 
 ROWS_MIN: Final = 3
@@ -61,6 +61,9 @@ _KEY_FIELD: Final = [b"\x0a" + bytes((size,)) for size in range(128)]
 
 Row = tuple[Any, ...]
 """Key, request and call. A put also has value, time to live and request id."""
+OfShard = tuple[int, list[Row]]
+"""A group, and rows for it."""
+Answer = Callable[[General, Answered | HoldfastError], None]
 
 
 @lru_cache(maxsize=256)
@@ -90,27 +93,30 @@ class _PlainCalls(ABC):
         self._under_way: Counter[str] = Counter()  # columns, by namespace
         self._latest: set[int] = set()  # the groups that owe an answer to the latest columns
         self._timer: asyncio.Handle | None = None
+        self._is_flush_due = False
 
     @abstractmethod
     def _prefixes(self, rights: KeyRights, namespace: str) -> tuple[bytes, ...]:
         """Of the keys that may take this way."""
 
     @abstractmethod
-    def _ask(self, namespace: str, shared: Any, group: int, rows: list[Row], general: General) -> None:
-        """Starts the operation for the rows of one shard."""
+    def _ask(self, namespace: str, shared: Any, shards: list[OfShard], general: General) -> None:
+        """Starts the operation for these rows."""
 
     def _begin(self, shared: tuple[Any, Any, object], row: Row, general: General) -> None:
-        if self._under_way and _namespace_of(shared[0]) not in self._under_way:
+        if not self._under_way or _namespace_of(shared[0]) not in self._under_way:
             self._flush_soon(general)  # it does not wait for the columns of other namespaces
-        elif self._timer is None:
-            later = partial(self._loop.call_later, COLLECT_S) if self._under_way else self._loop.call_soon
-            self._timer = later(self._flush_when_due, general, self._context.now())
+        elif self._timer is None and not self._is_flush_due:
+            self._timer = self._loop.call_later(COLLECT_S, self._flush_when_due, general, self._context.now())
         self._rows[shared] = [row]
 
     def _flush_soon(self, general: General) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_soon(self._flush, general)
+            self._timer = None
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._context.stages.soon(COLLECT, partial(self._flush, general))
 
     def _flush_when_due(self, general: General, since: float) -> None:
         now, shards = self._context.now(), len(self._latest)
@@ -119,25 +125,35 @@ class _PlainCalls(ABC):
             if deadline - now >= pacing.HURRIED_S:
                 self._timer = self._loop.call_later(COLLECT_S, self._flush_when_due, general, since)
                 return
-        self._flush(general)
+        self._flush_soon(general)
 
     def _flush(self, general: General) -> None:
-        collected, self._rows, self._timer, self._latest = self._rows, {}, None, set()
+        collected, self._rows, self._is_flush_due, self._latest = self._rows, {}, False, set()
         for (name, shared, _), rows in collected.items():
             if len(rows) < ROWS_MIN or self._context.feature_level < COLUMNS_LEVEL:
                 _each(rows, general)
                 continue
             namespace = _namespace_of(name)
-            for group, of_shard in self._by_shard(namespace, self._permitted(namespace, rows, general)):
-                rows_max = self._rows_max(namespace)
-                for at in range(0, len(of_shard), rows_max):
-                    # Also a single row: as an operation of its own it would need another frame and entry.
-                    part = of_shard[at : at + rows_max]
-                    if group:
-                        self._ask(namespace, shared, group, part, general)
-                    else:
-                        _each(part, general)
-        self._gateway.flush()
+            for shards in self._operations(namespace, self._permitted(namespace, rows, general)):
+                if shards[0][0]:
+                    self._ask(namespace, shared, shards, general)
+                else:
+                    _each(_rows_of(shards), general)
+
+    def _operations(self, namespace: str, rows: list[Row]) -> Iterator[list[OfShard]]:
+        """The parts of each. Also a single row is a part: alone it would need another frame and entry."""
+        rows_max, room = self._rows_max(namespace), ROWS_MAX
+        shards: list[OfShard] = []
+        for group, of_shard in self._by_shard(namespace, rows):
+            for at in range(0, len(of_shard), rows_max):
+                part = of_shard[at : at + rows_max]
+                if (size := len(part)) > room:
+                    yield shards
+                    shards, room = [], ROWS_MAX
+                shards.append((group, part))
+                room -= size
+        if shards:
+            yield shards
 
     def _rows_max(self, namespace: str) -> int:
         """Full columns are more than a piece. Under a low limit they would use up many seconds at once."""
@@ -155,7 +171,7 @@ class _PlainCalls(ABC):
             _each([row for row in rows if not row[0].startswith(prefixes)], general)
         return permitted
 
-    def _by_shard(self, namespace: str, rows: list[Row]) -> list[tuple[int, list[Row]]]:
+    def _by_shard(self, namespace: str, rows: list[Row]) -> list[OfShard]:
         """The rows of each group. Group 0: the namespace is unknown."""
         routing = self._context.routing
         if (sole := routing.sole(namespace)) is not None:
@@ -166,41 +182,52 @@ class _PlainCalls(ABC):
             found.setdefault(entry.group if entry else 0, []).append(row)
         return list(found.items())
 
-    def _submit(
-        self,
-        asked: Asked,
-        group: int,
-        rows: list[Row],
-        general: General,
-        done: Callable[[General, Answered | HoldfastError], None],
-    ) -> None:
-        """The operation has the earliest deadline of its rows. The others then go on alone."""
-        first = min([row[2] for row in rows], key=attrgetter("deadline"))
-        together = Call(first.caller, first.began)
-        together.deadline, together.waits_since, owing = first.deadline, first.waits_since, self._latest
-        if self._context.tracer is not None:
-            together.spans = tuple([span for row in rows if row[2].spans for span in row[2].spans])
-
-        def ended(found: Answered | HoldfastError) -> None:
-            together.end()
-            owing.discard(group)
-            self._under_way[asked.namespace] -= 1
-            if not self._under_way[asked.namespace]:
-                del self._under_way[asked.namespace]
-                if self._timer is not None:
-                    self._flush_soon(general)
-            if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
-                done(partial(self._go_on_unless_late, asked.namespace, found, general), found)
-            else:
-                done(general, found)
-
+    def _submit(self, asked: Asked, shards: list[OfShard], general: General, answers: list[Answer]) -> None:
+        """A part has the earliest deadline of its rows. The others then go on alone."""
+        namespace, owing, is_traced, end = asked.namespace, self._latest, self._context.tracer is not None, 0
+        parts: list[Part] = []
+        for (group, rows), answer in zip(shards, answers, strict=True):
+            first = rows[0][2]
+            for row in rows:
+                end += 1
+                if row[2].deadline < first.deadline:
+                    first = row[2]
+            together = Call(first.caller, first.began)
+            together.deadline, together.waits_since = first.deadline, first.waits_since
+            if is_traced:
+                together.spans = tuple([span for row in rows if row[2].spans for span in row[2].spans])
+            ended = partial(self._ended, namespace, owing, group, together, general, answer)
+            parts.append((end, together, ended))
         try:
-            self._gateway.submit(asked, together, ended)
+            self._gateway.submit_parts(asked, parts)
         except HoldfastError as refusal:
-            done(general, refusal.with_traceback(None))
+            for answer in answers:
+                answer(general, refusal.with_traceback(None))
         else:
-            self._under_way[asked.namespace] += 1
-            owing.add(group)
+            self._under_way[namespace] += len(parts)
+            owing.update([group for group, _ in shards])
+
+    def _ended(
+        self,
+        namespace: str,
+        owing: set[int],
+        group: int,
+        together: Call,
+        general: General,
+        answer: Answer,
+        found: Answered | HoldfastError,
+    ) -> None:
+        together.end()
+        owing.discard(group)
+        self._under_way[namespace] -= 1
+        if not self._under_way[namespace]:
+            del self._under_way[namespace]
+            if self._timer is not None:
+                self._flush_soon(general)
+        if isinstance(found, HoldfastError) and retry.may_pass(found.reason):
+            answer(partial(self._go_on_unless_late, namespace, found, general), found)
+        else:
+            answer(general, found)
 
     def _go_on_unless_late(
         self, namespace: str, problem: HoldfastError, general: General, data: bytes, call: Call
@@ -260,14 +287,14 @@ class PlainGets(_PlainCalls):
     def _prefixes(self, rights: KeyRights, _: str) -> tuple[bytes, ...]:
         return rights.read
 
-    def _ask(self, namespace: str, shared: bytes, group: int, rows: list[Row], general: General) -> None:
-        get = _level_of(shared)
+    def _ask(self, namespace: str, shared: bytes, shards: list[OfShard], general: General) -> None:
+        get, rows = _level_of(shared), _rows_of(shards)
         if get is None or not self._context.unsent.has_room:  # one large value would hold up the other rows
             _each(rows, general)
             return
         operation = pb.Operation(get_many=pb.GetMany(keys=[row[0] for row in rows], get=get))
         asked = Asked(namespace, operation, is_once=True)
-        self._submit(asked, group, rows, general, partial(self._answer, rows))
+        self._submit(asked, shards, general, [partial(self._answer, part) for _, part in shards])
 
     def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
         if isinstance(found, HoldfastError):
@@ -299,7 +326,8 @@ class PlainGets(_PlainCalls):
                 self._context.unsent.hold(call, size, now)
                 call.on_end(partial(self._context.unsent.release, call))
             call.finish(found_head + varint(len(item)) + item)
-        _each(rows[len(revisions) :], general)  # a GetMany ends with the value that reaches 1 MiB
+        if len(revisions) < len(rows):  # a GetMany ends with the value that reaches 1 MiB
+            _each(rows[len(revisions) :], general)
 
 
 class PlainPuts(_PlainCalls):
@@ -346,17 +374,18 @@ class PlainPuts(_PlainCalls):
         """The audit log names the connection of each write, which rows do not have."""
         return () if self._context.gate.settings_of(namespace).audit_writes else rights.write
 
-    def _ask(self, namespace: str, shared: Any, group: int, rows: list[Row], general: General) -> None:
+    def _ask(self, namespace: str, shared: Any, shards: list[OfShard], general: General) -> None:
         gateway, session, answered_below = self._gateway, shared[0], 0
-        keys, _, calls, values, ttls, names = zip(*rows, strict=True)
+        keys, _, _, values, ttls, names = zip(*_rows_of(shards), strict=True)
         sequences: Sequence[int]
         if session:
             sequences, not_afters = [name.sequence for name in names], [name.not_after_ms for name in names]
             answered_below = max([name.answered_below for name in names])
         else:
-            sequences, start_ms = gateway.reserve(len(rows)), gateway.stamp_ms(group)
-            now = self._context.now()
-            not_afters = [start_ms + int(1000 * (call.deadline - now)) for call in calls]
+            sequences, not_afters = gateway.reserve(len(keys)), []
+            for group, rows in shards:
+                start_ms, now = gateway.stamp_ms(group), self._context.now()
+                not_afters += [start_ms + int(1000 * (row[2].deadline - now)) for row in rows]
         columns = pb.PutMany(
             keys=keys,
             values=values,
@@ -366,8 +395,13 @@ class PlainPuts(_PlainCalls):
         )
         operation = pb.Operation(sequence=sequences[0], put_many=columns)
         asked = Asked(namespace, operation, session or gateway.session, b"", answered_below, is_once=True)
-        own = None if session else (sequences, not_afters)
-        self._submit(asked, group, rows, general, partial(self._answer, rows, own))
+        answers: list[Answer] = []
+        end = 0
+        for _, rows in shards:
+            start, end = end, end + len(rows)
+            own = None if session else (sequences[start:end], not_afters[start:end])
+            answers.append(partial(self._answer, rows, own))
+        self._submit(asked, shards, general, answers)
 
     def _answer(
         self,
@@ -419,6 +453,10 @@ def _is_valid(name: pb.RequestId) -> bool:
     session = name.session
     is_free = len(session) == limits.SESSION_ID_BYTES and not session.startswith(IDEMPOTENT)
     return is_free and name.answered_below <= name.sequence
+
+
+def _rows_of(shards: list[OfShard]) -> list[Row]:
+    return [row for _, rows in shards for row in rows]
 
 
 def _each(rows: list[Row], general: General) -> None:

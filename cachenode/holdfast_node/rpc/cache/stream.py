@@ -360,7 +360,7 @@ class CacheStream:
         while True:
             await self._wake.wait()
             self._wake.clear()
-            while True:
+            while self._notices or not self._answers.is_empty:
                 response, answered = self._next_response()
                 if not response:
                     break

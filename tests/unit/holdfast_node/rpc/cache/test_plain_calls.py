@@ -18,6 +18,7 @@ from holdfast_node.devices.reads import DeviceReads
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.executor import Executor
+from holdfast_node.requests.gateway import Gateway
 from holdfast_node.rpc.cache import plain_calls
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
@@ -128,6 +129,36 @@ def test_columns_and_the_general_way_give_the_same(tmp_path: Path, monkeypatch: 
     assert len(in_rows) == 2
     assert min(in_rows) > 100
     assert not rows
+
+
+def test_the_rows_of_many_shards_are_decoded_together_and_answered_apart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each call gets its own value, from its own shard. 200 rows fill two operations."""
+    made, decoded, create, decode = [], [], Handlers.__init__, Gateway._decode
+    monkeypatch.setattr(Handlers, "__init__", lambda self, *more: made.append(self) or create(self, *more))
+    monkeypatch.setattr(Gateway, "_decode", lambda self, request: decoded.append(0) or decode(self, request))
+    keys = [b"%d/%d" % (n % 5, n) for n in range(200)]
+    puts = [pb.PutRequest(key={"key": key}, put={"value": key}).SerializeToString() for key in keys]
+    gets = [pb.GetRequest(key={"key": key}).SerializeToString() for key in keys]
+
+    async def main() -> list[Any]:
+        async with one_node(
+            config_of(tmp_path, namespaces=[{"name": "default", "splits": [*"1234"]}])
+        ) as node:
+            for first in "01234":
+                await led(node, first)
+            decoded.clear()
+            return [await together(made[0], "Put", puts), await together(made[0], "Get", gets)]
+
+    written, read = asyncio.run(main())
+
+    assert [(got.item.value, got.item.revision) for got in read] == [
+        (key, put.revision) for key, put in zip(keys, written, strict=True)
+    ]
+    groups = [response.header.token.entries[0].group for response in written + read]
+    assert (len(set(groups)), groups) == (5, groups[:5] * 80)
+    assert len(decoded) == 4
 
 
 def puts_through(peers: Peers, tmp_path: Path) -> list[Any]:

@@ -1,0 +1,56 @@
+"""Runs the stages of unary calls in their order, within one pass of the event loop.
+
+Each stage collects work, so it must not run at once. With a callback of its own, each would take a pass.
+
+Invariant: a stage runs at most once in a pass. Work for a later stage joins the present pass; work for the
+same or an earlier one waits for the next. So stages that feed each other do not stall the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import cached_property
+from typing import Final
+
+COLLECT: Final = 0
+"""Plain calls become operations."""
+START: Final = 1
+"""Batches go to the executor, or to a link."""
+ANSWER: Final = 2
+"""Replies become responses."""
+SEND: Final = 3
+"""Connections write their output."""
+
+
+class Stages:
+    """See the module docstring."""
+
+    def __init__(self) -> None:
+        self._waiting: list[list[Callable[[], None]]] = [[] for _ in range(SEND + 1)]
+        self._is_due = False
+
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
+
+    def soon(self, stage: int, act: Callable[[], None]) -> None:
+        """Calls `act` once, after the present callback or stage."""
+        self._waiting[stage].append(act)
+        if not self._is_due:
+            self._is_due = True
+            self._loop.call_soon(self._run)
+
+    def _run(self) -> None:
+        waiting = self._waiting
+        for stage, acts in enumerate(waiting):
+            if acts:
+                waiting[stage] = []
+                for act in acts:
+                    try:
+                        act()
+                    except Exception as problem:  # noqa: BLE001 - as the loop does for a callback
+                        self._loop.call_exception_handler({"message": f"{act} failed", "exception": problem})
+        self._is_due = any(waiting)
+        if self._is_due:
+            self._loop.call_soon(self._run)
