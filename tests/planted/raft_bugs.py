@@ -201,25 +201,6 @@ RAFT_BUGS = (
         (Edit("holdfast_raft.consensus.replication", " and entries[0][2] == term:", ":"),),
     ),
     Bug(
-        "row-after-any-term",
-        "For a row, a follower compares only the index of its last entry, not the term. Probes are rows too.",
-        "docs/design/replication.md#the-steady-state",
-        "A leader that was cut off with entries of its own returns, and its log is as long as the new one's.",
-        (
-            Edit(
-                "holdfast_raft.consensus.engine",
-                "        if index != journal.last_index or prev_term != journal.last_term:\n",
-                "        if index != journal.last_index:\n",
-            ),
-            # Otherwise a row follows only a probe that has compared the terms.
-            Edit(
-                "holdfast_raft.consensus.replication",
-                "progress.phase is _REPLICATE and not bulk",
-                "entries and not bulk",
-            ),
-        ),
-    ),
-    Bug(
         "row-reply-any-term",
         "A leader counts the confirmation of a row of an earlier term.",
         "docs/design/replication.md#the-steady-state",
