@@ -72,6 +72,7 @@ from holdfast_node.recovery.service import RecoveryService
 from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
+from holdfast_node.requests.stages import REPLICATE, Stages
 from holdfast_node.rollouts.service import RolloutsService
 from holdfast_node.rpc import convert, health_service, pages, reflection
 from holdfast_node.rpc.cache.service import CacheService
@@ -130,7 +131,7 @@ class NodeParts:
         self._fatal = fatal
         self._stack = stack
         self._loop = asyncio.get_running_loop()
-        self._clock = SystemClock()
+        self._clock, self._stages = SystemClock(), Stages()
         self._traffic = Traffic()
         self._wal = stored[1]
         self._directory = directory
@@ -225,6 +226,7 @@ class NodeParts:
             node=self.config.node,
             routing=self._core.routing,
             traffic=self._traffic,
+            stages=self._stages,
             now=self._clock.monotonic,
             wall_ms=self._clock.wall_ms,
             address_of=self._core.addresses.address,
@@ -315,7 +317,7 @@ class NodeParts:
     def _make_driver(self, stored: tuple[Disk, Wal, CommittedIndexes]) -> Driver:
         disk, wal, committed = stored
         store = SnapshotStore(disk)
-        runner = AsyncioRunner(self._loop)
+        runner = AsyncioRunner(self._loop, partial(self._stages.soon, REPLICATE))
         self._directory_check = disk_watch.DirectoryCheck(self.config.data_dir, NODE)
         self._stack.callback(self._directory_check.close)
         self._stack.callback(self._close_threads, runner)

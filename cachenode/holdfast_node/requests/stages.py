@@ -17,9 +17,11 @@ COLLECT: Final = 0
 """Plain calls become operations."""
 START: Final = 1
 """Batches go to the executor, or to a link."""
-ANSWER: Final = 2
+REPLICATE: Final = 2
+"""Raft has its turn."""
+ANSWER: Final = 3
 """Replies become responses."""
-SEND: Final = 3
+SEND: Final = 4
 """Connections write their output."""
 
 

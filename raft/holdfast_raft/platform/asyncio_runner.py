@@ -59,13 +59,16 @@ class _Worker:
 class AsyncioRunner:
     """A `Runner` on the given loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, soon: Callable[[Callable[[], None]], object] | None = None
+    ) -> None:
+        """soon: in place of the loop's `call_soon`, for an owner that orders the work of a pass."""
+        self._loop, self._soon = loop, soon or loop.call_soon
         self._wal = _Worker("holdfast-wal", loop)
         self._files = _Worker("holdfast-files", loop)
 
     def soon(self, act: Callable[[], None]) -> None:
-        self._loop.call_soon(act)
+        self._soon(act)
 
     def later(self, delay: float, act: Callable[[], None]) -> Callable[[], None]:
         return self._loop.call_later(math.ceil(delay / TIMER_STEP_S) * TIMER_STEP_S, act).cancel
