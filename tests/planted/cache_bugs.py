@@ -39,7 +39,7 @@ CACHE_BUGS = (
             Edit(  # replicas that receive the entry make the same mistake
                 "holdfast_node.cache.encoding.commands",
                 "decode_plain_puts(messages, run.operations, units) if",
-                "None if",
+                "None and decode_plain_puts if",
             ),
         ),
     ),

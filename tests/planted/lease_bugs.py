@@ -35,7 +35,7 @@ LEASE_BUGS = (
         "A process starts without promises.",
         RULES,
         "The leader's last follower restarts quickly while another one asks for votes.",
-        (Edit(GROUP, "        self._candidacy.keep_earlier_promise()\n", ""),),
+        (Edit(GROUP, "self._candidacy.keep_earlier_promise()", "pass  # no promise"),),
     ),
     Bug(
         "promise-assumed",
@@ -52,7 +52,7 @@ LEASE_BUGS = (
         "A group whose leases were just switched on uses the promises that other groups have asked for.",
         RULES,
         "A leader of two groups is cut off while one has no leases, which are then switched on.",
-        (Edit(LEASES, "asked.groups.intersection(accepted),", "frozenset(accepted),"),),
+        (Edit(LEASES, "asked.groups.intersection(accepted),", "frozenset(accepted),  # asked or not"),),
     ),
     Bug(
         "lease-renewed-by-rounds",
@@ -105,14 +105,14 @@ LEASE_BUGS = (
         "A leader serves by its lease while it has committed entries that it has not applied.",
         RULES,
         "It tells its followers of a commit at once, as for a Seal, and is frozen before it has applied it.",
-        (Edit(GROUP, " and engine.applied_index == engine.commit_index\n", "\n"),),
+        (Edit(GROUP, " and engine.applied_index == engine.commit_index\n", "  # applied or not\n"),),
     ),
     Bug(
         "lease-before-own-entry",
         "A new leader serves by its lease before it has applied an entry of its own term.",
         RULES,
         "It has not learned of the last commit, and its first entry takes longer than a heartbeat.",
-        (Edit(GROUP, "is_current = self.is_leader and ", "is_current = "),),
+        (Edit(GROUP, "is_current = self.is_leader and engine.is_leader", "is_current = engine.is_leader"),),
     ),
     Bug(
         "lease-by-time-of-tick",
@@ -145,14 +145,14 @@ LEASE_BUGS = (
         "A leader judges its lease only by the wall clock.",
         CLOCKS,
         "It is cut off, and its wall clock goes back.",
-        (Edit(LEASES, "elapsed < until_elapsed and ", ""),),
+        (Edit(LEASES, IS_RUNNING, "is_running = from_wall_ms <= wall_ms < until_wall_ms"),),
     ),
     Bug(
         "lease-without-drift",
         "A lease lasts as long as its promises.",
         CLOCKS,
         "The leader's clock is slower than those of its followers, and it is cut off.",
-        (Edit(LEASES, "promise_ms / (1 + DRIFT)", "promise_ms"),),
+        (Edit(LEASES, "promise_ms / (1 + DRIFT)", "promise_ms / 1"),),
     ),
     Bug(
         "request-feeds-lease",
@@ -199,6 +199,6 @@ REQUEST_BUGS = (
         "A follower's request confirms the leader also in a group of five.",
         READS,
         "The leader and one follower are cut off from the others, and the follower is read.",
-        (Edit(BARRIERS, " and self._is_pair_enough:", ":"),),
+        (Edit(BARRIERS, " and self._is_pair_enough:", ":  # in any group"),),
     ),
 )

@@ -189,7 +189,7 @@ RAFT_BUGS = (
             Edit(
                 "holdfast_raft.consensus.engine",
                 "leader_commit if leader_commit < index else index",
-                "leader_commit",
+                "leader_commit  # however far",
             ),
         ),
     ),
@@ -198,7 +198,7 @@ RAFT_BUGS = (
         "A leader sends entries of earlier terms in a row, which gives them its own term.",
         "docs/design/replication.md#the-steady-state",
         "A follower is behind when the leader changes.",
-        (Edit("holdfast_raft.consensus.replication", " and entries[0][2] == term:", ":"),),
+        (Edit("holdfast_raft.consensus.replication", " and entries[0][2] == term:", ":  # of any term"),),
     ),
     Bug(
         "row-reply-any-term",
