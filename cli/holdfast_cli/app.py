@@ -81,7 +81,7 @@ GROUPS: dict[str, dict[str, tuple[ModuleType, str]]] = {
         "txn": (txn, "Runs a transaction described in a JSON file."),
         "watch": (watch, "Prints changes to keys as they happen."),
         "history": (history, "Shows who changed a key, when, and from what to what."),
-        "load": (load, "Writes the keys in a JSON Lines or CSV file."),
+        "load": (load, "Writes the keys of a file or of a running Redis."),
         "warm": (warm, "Adds missing keys from a database, a file or a cluster."),
         "sample-settings": (sample_settings, "Generates sample data for `holdfast load`."),
         "consumer": (consumer, "Keeps the changes of a namespace until they are confirmed."),

@@ -446,9 +446,9 @@ async def test_requests_share_a_budget_and_old_ones_give_way(node, monkeypatch, 
 @beside_another_caller
 async def test_a_request_is_counted_as_long_as_its_handler_has_it(node, monkeypatch):
     """A reset does not free it earlier, and a response that is not taken does not keep it longer."""
-    counted, flush = [], Gateway.flush
+    counted, flush = [], Gateway._flush
     monkeypatch.setattr(
-        Gateway, "flush", lambda self: (counted.append(node.port.received.bytes), flush(self))
+        Gateway, "_flush", lambda self: (counted.append(node.port.received.bytes), flush(self))
     )
     client, body = await node.connect(h2.preface(window=0)), put_of(8000)
     client.send(h2.headers(1, call_block(PUT)), h2.data(1, body), h2.reset(1))

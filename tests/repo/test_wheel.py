@@ -42,7 +42,7 @@ VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_ENDPOINTS", "VARIABLES[field]"}  # th
 # All settings of a node, from file, environment or flag. Add a new one only after checking that no value
 # within its bounds weakens a safety rule of the guard, the WAL or reads.
 JUDGED = {
-    "web.mode", "web.hosts",
+    "web.mode", "web.hosts", "shared_port",
     "cluster_id", "node", "join", "weight",
     "data_dir", "address", "advertise", "http_address", "zone", "init", "log_level", "log_format",
     "raft.election_min_ms", "raft.election_max_ms", "raft.heartbeat_ms",

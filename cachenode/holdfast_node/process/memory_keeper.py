@@ -18,7 +18,7 @@ import asyncio
 import gc
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -42,6 +42,7 @@ GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
 """More than a node can take in. Between two checks it must not fill the memory for logs."""
 CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
 QUIET_GROWTH_BYTES: Final = limits.MIB
+SHARDS_A_STEP: Final = 32
 SILENT_S: Final = 3.0
 """A node that has not reported for this long counts as down."""
 TRIM_SHARE: Final = 0.75
@@ -118,7 +119,8 @@ class MemoryKeeper:
         """Checks until it is cancelled."""
         trimmed_at = 0.0
         while True:
-            self.check()
+            for _ in self._check():
+                await asyncio.sleep(0)
             own, now = self._core.agent.memory, self._driver.clock.monotonic()
             if own.used_bytes > TRIM_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
                 trimmed_at = now
@@ -151,6 +153,11 @@ class MemoryKeeper:
 
     def check(self) -> None:
         """Does one round."""
+        for _ in self._check():
+            pass
+
+    def _check(self) -> Iterator[None]:
+        """In steps, because calls wait meanwhile. Each takes about a millisecond with 50 shards."""
         core, now = self._core, self._driver.clock.monotonic()
         shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
         by_node: dict[int, list[Footprint]] = defaultdict(list)
@@ -169,7 +176,9 @@ class MemoryKeeper:
             self._publish(own, [node for node in by_node if node != core.node])
             self._fit_buffers(max(0, use.limit_bytes - use.used_bytes))
         self._reports, self._checked_at, self._shard_count = reports, now, max(1, len(shards))
-        for shard in shards:
+        for number, shard in enumerate(shards):
+            if number % SHARDS_A_STEP == 0:
+                yield
             self._give_bound(shard)
 
     def _give_bound(self, shard: Shard) -> None:
@@ -310,11 +319,12 @@ def _footprints(shard: Shard) -> list[Footprint]:
 def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
     """The bound that suits the memory and the disk of all nodes of the shard."""
     state, before, group = shard.state, shard.memory_bound, shard.entry.group
-    full = next(((node, report) for node, report in reports if report.is_full), None)
+    full = next(iter([each for each in reports if each[1].is_full]), None)
     budget, why, is_by_disk = None, "", False
     if state.policy.eviction.evicts:
-        node, report = min(reports, key=lambda each: _cache_budget(shard, each[1]))
-        budget = _steady(max(1, _cache_budget(shard, report)), state.byte_count, before.budget_bytes)
+        budgets = _cache_budgets(shard, reports)
+        node, report = reports[budgets.index(least := min(budgets))]
+        budget = _steady(max(1, least), state.byte_count, before.budget_bytes)
         why = "" if budget is None else report.shortage(node)
         is_by_disk = budget is not None and isinstance(report, DiskReport)
     elif full is not None:
@@ -323,7 +333,7 @@ def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
         # The leader keeps its bound, so that the room which deletes make can be used at once.
         budget = (before.budget_bytes if shard.is_leader else None) or max(state.byte_count, small, 1)
         why = report.shortage(node)
-    history = min(report.history_bytes_max for _, report in reports)
+    history = min([report.history_bytes_max for _, report in reports])
     return MemoryBound(
         budget,
         _steady(history, state.history_bytes, before.history_bytes),
@@ -334,13 +344,16 @@ def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
     )
 
 
-def _cache_budget(shard: Shard, report: MemoryReport | DiskReport) -> int:
-    """The budget at which an evicting shard takes all the memory, or disk space, that a node allows it."""
-    if isinstance(report, MemoryReport):
-        most, size = report.cache_bound(shard.entry.namespace), _footprints(shard)[0].size_bytes + 1
-    else:
-        most, size = report.cache_bytes_max, disk_footprints(shard.state)[0].size_bytes
-    return most * (shard.state.byte_count + 1) // size
+def _cache_budgets(shard: Shard, reports: _Reports) -> list[int]:
+    """The budget at which an evicting shard takes all the memory, or disk space, that each report allows."""
+    counted, namespace = shard.state.byte_count + 1, shard.entry.namespace
+    in_memory, on_disk = _footprints(shard)[0].size_bytes + 1, disk_footprints(shard.state)[0].size_bytes
+    return [
+        report.cache_bound(namespace) * counted // in_memory
+        if isinstance(report, MemoryReport)
+        else report.cache_bytes_max * counted // on_disk
+        for _, report in reports
+    ]
 
 
 def _queue_bound(shard: Shard, full: MemoryReport | DiskReport | None, shard_count: int) -> int | None:

@@ -127,9 +127,7 @@ class NodeParts:
         self.config = config
         self.displaced: DirectoryRefusedError | None = None
         self.restart_reason = ""  # why it shuts down by itself
-        self._stopping = stopping
-        self._fatal = fatal
-        self._stack = stack
+        self._stopping, self._fatal, self._stack = stopping, fatal, stack
         self._loop = asyncio.get_running_loop()
         self._clock, self._stages = SystemClock(), Stages()
         self._traffic = Traffic()

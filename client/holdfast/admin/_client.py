@@ -103,14 +103,7 @@ class AdminClient:
             raise invalid("unit_separator", f"must be one byte, not {unit_separator!r}")
         policy = "default" if eviction is None else eviction
         set_settings(wanted, policy, limits, budget_bytes, replicas, strict_ttl, leases)
-        starts = sorted(key_bytes(cut, "cuts") for cut in several(cuts, "cuts", "keys"))
-        if hashed and starts:
-            raise invalid("cuts", "a hashed namespace is split by hash: pass shards= instead")
-        if shards == "auto" and not hashed:
-            raise invalid("shards", '"auto" needs hashed=True')
-        count = len(starts) + 1 if shards is None else 0 if shards == "auto" else number(shards, "shards")
-        if not hashed and count != len(starts) + 1:
-            raise invalid("shards", f"{count} shards need hashed=True, or {count - 1} keys in cuts=")
+        count, starts = _first_shards(shards, cuts, hashed=hashed)
         flag(exist_ok, "exist_ok")
         request = pb.CreateNamespaceRequest(
             namespace=wanted, shards=count, cuts=starts, shard_per_node=not count
@@ -420,3 +413,18 @@ async def open_admin(given: Settings) -> AdminClient:
             raise error(Reason.DEADLINE, problem.message + source) from None
         raise
     return client
+
+
+def _first_shards(
+    shards: int | Literal["auto"] | None, cuts: Iterable[str | bytes], *, hashed: bool
+) -> tuple[int, list[bytes]]:
+    """How many a new namespace has (0: one for each node), and where those after the first begin."""
+    starts = sorted(key_bytes(cut, "cuts") for cut in several(cuts, "cuts", "keys"))
+    if hashed and starts:
+        raise invalid("cuts", "a hashed namespace is split by hash: pass shards= instead")
+    if shards == "auto" and not hashed:
+        raise invalid("shards", '"auto" needs hashed=True')
+    count = len(starts) + 1 if shards is None else 0 if shards == "auto" else number(shards, "shards")
+    if not hashed and count != len(starts) + 1:
+        raise invalid("shards", f"{count} shards need hashed=True, or {count - 1} keys in cuts=")
+    return count, starts

@@ -98,8 +98,7 @@ class Driver:
         """
         self.me = me
         self.clock = clock
-        self.store = store
-        self.rng = rng
+        self.store, self.rng = store, rng
         self.timing = timing or Timing()
         self.log_limits = log_limits or LogLimits()
         self.committed = committed or CommittedIndexes()

@@ -11,10 +11,12 @@ from holdfast_raft.v1 import peer_pb2 as pb
 
 from tests.fuzz.protobufs import filled
 
+ROWS = {"appends": {"heads": [1, 2, 3, 2, 3, 1], "commands": [b"a"]}, "appends_reply": {"rows": [1, 2, 4, 0]}}
 SEEDS = [
     pb.Envelope(messages=[filled(pb.Message(group=1, term=2), kind.name)]).SerializeToString()
     for kind in pb.Message.DESCRIPTOR.oneofs_by_name["kind"].fields
-]
+    if kind.name not in ROWS
+] + [pb.Envelope(messages=[{name: rows}]).SerializeToString() for name, rows in ROWS.items()]
 
 
 def check(data: bytes) -> bool:

@@ -46,6 +46,7 @@ def test_the_halves_of_a_shard_are_bounded_from_their_start() -> None:
     cluster = KeptCores(eviction="noevict")
     cluster.limit(SMALL, 3)
     assert cluster.is_refused_within(20)
+    cluster.until(lambda: all(node.hosted(SOURCE).memory_bound.budget_bytes for node in cluster.on()))
 
     cluster.seal()
 

@@ -63,4 +63,4 @@ def test_a_bridge_that_cannot_learn_the_list_stops(nodes, step, reason):
     nodes.answer = error(reason, "no")
 
     with pytest.raises(RetryError, match="cannot learn which are revoked"):
-        asyncio.run(getattr(nodes.known, step)())
+        asyncio.run(nodes.known.load() if step == "load" else nodes.known.follow(print))
