@@ -456,8 +456,8 @@ class State:
                 if type(op) is Op and op.not_after > until:
                     until = op.not_after if op.not_after < latest else latest  # noqa: FURB136 - no call
             session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
-            if ops and type(first := ops[0]) is Op and first.many is not None and len(ops) == 1:
-                return [self._apply_once(first, session)]
+            if ops and type(only := ops[0]) is Op and only.many is not None and len(ops) == 1:
+                return [self._apply_once(only, session)]
             return overwrites(self._space, self._sessions, session, ops, self._apply_once)
         return [self._apply_operation(op) for op in ops]
 
