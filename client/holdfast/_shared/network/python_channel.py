@@ -71,11 +71,12 @@ class _PlainHeaders:
 
     header_table_size = 0
 
-    def encode(self, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
+    def encode(self, headers: Iterable[tuple[bytes | str, bytes | str]]) -> bytes:
         block = bytearray(b"\x20")  # the table has the size 0, whatever the peer allows
         for header in headers:
             block.append(0x10)
-            for text in header:
+            for given in header:
+                text = given.encode() if isinstance(given, str) else given  # h2 4.1 passes on what it gets
                 block.append(min(len(text), 127))
                 if (rest := len(text) - 127) >= 0:
                     while rest >= 128:
