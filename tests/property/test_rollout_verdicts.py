@@ -333,3 +333,58 @@ async def test_devices_whose_documents_are_deleted_stay_in_the_count(world):
 
     assert (found.state, dict(found.counts)) == ("running", {"deleted": 1})
     assert dict((await ended(world, "it", "undo")).counts) == {"deleted": 1}
+
+
+async def tried(world, name, change, **report):
+    """The device fetches a new rollout, and answers a second later. Returns the counts at its end."""
+    await world.start(name, change, **ALL)
+    await world.work(name, 1)
+    await fetch(world)
+    await asyncio.sleep(1)
+    await send(world, **report)
+    return dict((await world.work(name)).counts)
+
+
+@in_world
+async def test_a_device_that_has_cleared_a_value_may_change_it_later(world):
+    """It has run the value, so this is no refusal."""
+    await world.update("d", desired={"x": 1}, reported={"x": 1})
+    acknowledgement = {"desired": {"x": None}, "reported": {"x": 2}, "from_device": True}
+    assert await tried(world, "it", {"x": 2}, **acknowledgement) == {"succeeded": 1}
+
+    await send(world, desired={"x": 7}, reported={"x": 7}, from_device=True)
+
+    assert [*await world.outcomes("it", "overridden")] == ["d"]
+
+
+@in_world
+async def test_a_write_by_hand_takes_over_a_field_that_the_device_has_refused(world):
+    """Or the device would count against a standing rollout for ever."""
+    await world.update("d", desired={"x": 1}, reported={"x": 1})
+    assert await tried(world, "it", {"x": 2}, desired={"x": 3}, from_device=True) == {"failed": 1}
+
+    await world.update("d", desired={"x": 2})
+
+    assert [*await world.outcomes("it", "overridden")] == ["d"]
+
+
+@in_world
+async def test_a_deletion_succeeds_with_a_default_that_an_earlier_rollout_has_replaced(world):
+    """Only the deleted value shows that the device keeps it."""
+    await world.update("d", desired={"x": 1}, reported={"x": 1})
+    await tried(world, "set", {"x": 5}, reported={"x": 5})
+
+    assert await tried(world, "unset", {"x": None}, reported={"x": 1}) == {"succeeded": 1}
+
+
+@in_world
+async def test_a_report_from_before_the_fetch_confirms_no_deletion(world):
+    """The device did not know of it yet."""
+    await world.update("d", desired={"x": 5}, reported={"x": 3})
+    await world.start("it", {"x": None}, **ALL)
+    await world.work("it", 1)
+    await send(world, reported={"x": 4})
+    await fetch(world)
+    await send(world, reported={"other": 1})
+
+    assert dict((await world.work("it")).counts) == {"kept": 1}

@@ -119,7 +119,7 @@ class MemoryKeeper:
         """Checks until it is cancelled."""
         trimmed_at = 0.0
         while True:
-            for _ in self._check():
+            for _ in self.check():
                 await asyncio.sleep(0)
             own, now = self._core.agent.memory, self._driver.clock.monotonic()
             if own.used_bytes > TRIM_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
@@ -151,13 +151,8 @@ class MemoryKeeper:
         took_s = self._driver.clock.monotonic() - began
         self._collect_at = began + max(TRIM_EVERY_S, COLLECT_REST * took_s)
 
-    def check(self) -> None:
-        """Does one round."""
-        for _ in self._check():
-            pass
-
-    def _check(self) -> Iterator[None]:
-        """In steps, because calls wait meanwhile. Each takes about a millisecond with 50 shards."""
+    def check(self) -> Iterator[None]:
+        """Does one round, in steps, because calls wait meanwhile."""
         core, now = self._core, self._driver.clock.monotonic()
         shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
         by_node: dict[int, list[Footprint]] = defaultdict(list)

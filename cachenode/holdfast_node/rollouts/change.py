@@ -234,12 +234,13 @@ class Change:
         if unsure := [path for path in marks.unconfirmed(document.record) if path in deleted]:
             return Verdict(Outcome.KEPT, f"it has not confirmed the deletion of {patches.where(unsure[0])}")
         reported, stamps = document.values("reported"), document.section("reported").stamps()
-        for mark in document.record.marks[:]:
+        for mark in reversed(document.record.marks[:]):
             for path, depth, predecessor, _ in marks.fields_of(mark) if mark.HasField("fetched_ms") else ():
                 actual = patches.at(reported, path)
                 if path in deleted and depth == len(path) and None not in (predecessor, actual):
+                    deleted.remove(path)  # earlier marks have set it
                     times_ms = [it.time_ms for at, it in stamps.items() if at[:depth] == path]
-                    is_old = max(times_ms, default=0) < document.record.created_ms + mark.given_ms
+                    is_old = max(times_ms, default=0) <= document.record.created_ms + mark.fetched_ms
                     if is_old or patches.agrees(predecessor, actual):
                         return Verdict(Outcome.KEPT, _report_text(reported, path))
         return None

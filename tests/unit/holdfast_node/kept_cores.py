@@ -28,7 +28,7 @@ class KeptCore(Core):
         keeper = MemoryKeeper(self.core, self, self.measure, lambda _: True, lambda _: None, disk)
 
         def check() -> None:
-            keeper.check()
+            list(keeper.check())
             driver.call_later(0.05, check)
 
         check()

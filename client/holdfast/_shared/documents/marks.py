@@ -142,14 +142,19 @@ def take_over(
     for mark in document.record.marks[:]:
         fields = fields_of(mark)
         for at, each in enumerate(fields[:]):
+            if not any(overlap(each.path, path) for path in by_hand):
+                continue
             is_open = each.holder == Holder.ROLLOUT and each.path in untried and mark.HasField("fetched_ms")
-            if is_open and any(overlap(each.path, path) for path in by_hand):
-                if from_device:
-                    fields[at] = each._replace(predecessor=None, holder=Holder.DEVICE)
-                else:
-                    fields.append(doubt(each.path))
-                store_fields(mark, fields)
-                document.must_be_stored = True
+            if is_open and from_device:
+                fields[at] = each._replace(predecessor=None, holder=Holder.DEVICE)
+            elif is_open:
+                fields.append(doubt(each.path))
+            elif each.holder == Holder.DEVICE and not from_device:
+                fields[at] = each._replace(holder=Holder.HAND)
+            else:
+                continue
+            store_fields(mark, fields)
+            document.must_be_stored = True
     document.must_be_stored |= _lose(document.record.marks[:], by_hand)
     for mark in document.record.marks[:]:
         before = restored_of(mark)
@@ -234,14 +239,21 @@ def trusted_report(record: DeviceRecord, doubted: Collection[Path] = ()) -> Json
 
 
 def unreported(record: DeviceRecord) -> list[Path]:
-    """The fields of rollouts that the device has fetched, but does not report as desired."""
-    paths = [path for mark in record.marks[:] if mark.HasField("fetched_ms") for path in paths_of(mark)]
-    if not paths:
-        return paths
-    desired, reported = _values(record.desired), _values(record.reported)
-    return [
-        path for path in paths if not patches.agrees(patches.at(desired, path), patches.at(reported, path))
-    ]
+    """The fields of rollouts that the device has fetched, but does not report as desired.
+
+    Where `desired` has no value, as after a deletion, that means that it still reports the one from before.
+    """
+    fetched = [mark for mark in record.marks[:] if mark.HasField("fetched_ms")]
+    fields = [each for mark in fetched for each in fields_of(mark) if each.holder == Holder.ROLLOUT]
+    desired, reported = (_values(record.desired), _values(record.reported)) if fields else ({}, {})
+
+    def is_unreported(field: Field) -> bool:
+        wanted, actual = patches.at(desired, field.path), patches.at(reported, field.path)
+        if wanted is None:
+            return actual is not None and patches.agrees(field.predecessor, actual)
+        return not patches.agrees(wanted, actual)
+
+    return [each.path for each in fields if is_unreported(each)]
 
 
 def unfetched(record: DeviceRecord) -> list[Mark]:
