@@ -262,6 +262,7 @@ def test_the_example_services_answer_during_an_outage(tmp_path):
     if not postgres.IS_INSTALLED:
         pytest.skip("PostgreSQL is not installed, so only SQLite is tested: apt-get install postgresql")
     options = "--caches holdfast --faults killed-worker --workers 2 --rate 10 --outage 1 --calm 2"
+    options += " --follow default"
     done = subprocess.run(
         [sys.executable, "-m", "bench.outages", *options.split(), "--together", "--out", tmp_path],
         cwd=ROOT,

@@ -14,11 +14,14 @@ from holdfast_cli.files.problems import FileError
 from holdfast_cli.files.redis import connections, servers, urls, values
 
 from tests.integration.process_cluster import eventually
+from tests.repo.sources import ROOT
 from tests.unit.holdfast_cli.console import Console
 
+# .ci/tools installs a current one.
+SERVER = shutil.which("redis-server", path=ROOT / ".cache/redis/bin") or shutil.which("redis-server")
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not shutil.which("redis-server"), reason="apt-get install redis-server"),
+    pytest.mark.skipif(not SERVER, reason="apt-get install redis-server"),
 ]
 HOUR_MS = 3_600_000
 MIB = 1 << 20
@@ -49,7 +52,7 @@ def start(tmp_path, monkeypatch):
         home = tmp_path / str(len(processes))
         home.mkdir()
         (home / "conf").write_text("\n".join([f"port {port}", "bind 127.0.0.1", *lines, ""]))
-        command = ["redis-server", str(home / "conf"), *flags]
+        command = [SERVER, str(home / "conf"), *flags]
         processes.append(subprocess.Popen(command, cwd=home, stdout=subprocess.DEVNULL))
         client = redis.Redis("127.0.0.1", port, protocol=2, retry=None)
         client.url, client.port, client.process = f"redis://127.0.0.1:{port}", port, processes[-1]

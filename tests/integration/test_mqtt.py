@@ -217,15 +217,23 @@ def test_a_report_that_changes_nothing_still_gets_the_delta(broker, devices):
     assert devices.get("quiet").heard_ms
 
 
-def test_a_device_that_only_subscribes_gets_the_delta_that_it_has_missed(broker, devices):
-    """It may be an undo. The witness shows that the change was published before the device came."""
+def test_a_device_that_only_subscribes_gets_the_undo_that_it_has_missed(cluster, broker, devices):
+    """The witness shows that the undo was published before the device returned."""
+    devices.update("late", {"a": 0}, reported={"a": 0})
+    with Device(broker, "late") as late:
+        cluster.run("rollout start late a=1 -n fleet --device late")
+        late.next("update/delta", where=lambda body: body["state"])
+        late.report("1", {"a": 1})
+    with cluster.connect(cluster.token, namespace="fleet") as client:
+        client.rollouts.undo("late")
+    eventually(lambda: devices.get("late").delta == {"a": 0}, "the undo is stored")
     with Device(broker, "early") as witness:
-        devices.update("late", {"a": 1})
         for value in (1, 2):
             devices.update("early", {"a": value})
             witness.next("update/delta")
+
     with Device(broker, "late") as late:
-        assert late.next("update/delta")["state"] == {"a": 1}
+        assert late.next("update/delta")["state"] == {"a": 0}
 
 
 def test_a_rollout_starts_the_deadline_only_of_devices_that_got_its_change(cluster, broker, devices):

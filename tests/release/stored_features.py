@@ -7,6 +7,7 @@ mirrors is a second cluster of one node. The entries of Django's cache are here 
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -14,6 +15,7 @@ from datetime import date
 from typing import Any, Final
 
 import holdfast
+from django.core.cache import CacheKeyWarning
 from holdfast.django import HoldfastCache
 
 from tests.integration.process_cluster import ProcessCluster, eventually
@@ -134,7 +136,8 @@ def _write_limits(cluster: ProcessCluster, when: str) -> None:
 
 @contextmanager
 def django_cache(cluster: ProcessCluster, when: str) -> Iterator[HoldfastCache]:
-    with connect(cluster, ORDERS) as client:
+    with connect(cluster, ORDERS) as client, warnings.catch_warnings():
+        warnings.simplefilter("ignore", CacheKeyWarning)  # one key is too long for memcached
         options = {"CLIENT": client, "CACHE_TIMEOUT": WITHIN_S, "FOLLOW_TRANSACTIONS": False}
         yield HoldfastCache(None, {"KEY_PREFIX": f"{when}:site", "OPTIONS": options})
 

@@ -49,9 +49,11 @@ class FaultRunner:
     async def run(self, plan: Sequence[Planned]) -> None:
         """Runs the whole schedule."""
         under_way: dict[asyncio.Task[None], str] = {}
+        # On a busy machine the clients start late, and a run without operations before its faults is void.
+        earliest_s = self._recorder.now_s + (plan[0].begin_s / 2 if plan else 0.0)
         async with asyncio.TaskGroup() as group:
             for number, fault in enumerate(plan, 1):
-                await asyncio.sleep(max(0.0, fault.begin_s - self._recorder.now_s))
+                await asyncio.sleep(max(0.0, max(fault.begin_s, earliest_s) - self._recorder.now_s))
                 # If healing takes longer than planned, the next faults are delayed too.
                 beside = sum(earlier.end_s > fault.begin_s for earlier in plan[: number - 1])
                 while len(under_way) > beside or fault.name in under_way.values():

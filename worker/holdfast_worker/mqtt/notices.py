@@ -241,13 +241,13 @@ class Notices:
     ) -> asyncio.Future[bool] | None:
         """Sends delta and document, if the device has a delta or a change to fetch. Raises HoldfastError.
 
-        was_asked: by a request of the device. is_greeting: it has connected, and most have no delta.
+        was_asked: by a request of the device. is_greeting: only a change to fetch, or an undo, counts.
         Returns the last message that it has published.
         """
         if is_greeting:  # this read sends nothing, so it must not displace one that does
             found = await self._client.devices._call(pb.DevicesGetRequest(device=device), None)
             document = found.document if found.document.unfetched else None
-            is_greeting = document is not None or found.document.delta in ("", "{}")
+            is_greeting = document is not None or not await self._is_undoing(found.document)
         if not is_greeting:
             document = await self._read(device, fetch=False)
         if is_offer := document is not None and document.unfetched:
@@ -261,6 +261,14 @@ class Notices:
             self._send(previous, current, differing, token)
             return self._send_change(previous, current)
         return self._send(None, current, differing, token) if differing or is_offer else None
+
+    async def _is_undoing(self, document: pb.DeviceDocument) -> bool:
+        """Whether its delta may be that of an undo, which a device that only subscribes would miss."""
+        if document.delta in ("", "{}"):
+            return False
+        found = await self._client.get(document.device)
+        marks = Document(document.device, found.value or b"", found.revision, 0).record.marks
+        return any(mark.withdrawn and mark.restored for mark in marks)
 
     async def _read(self, device: str, *, fetch: bool) -> pb.DeviceDocument | None:
         """None: there is none, or a later one is sent in its place."""
