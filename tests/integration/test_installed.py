@@ -159,9 +159,10 @@ def pythons(version: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("version", OTHERS)
 def test_the_wheel_runs_a_cluster_and_passes_tests_with_other_pythons(
-    version: str, tmp_path: Path, wheel: str
+    version: str, tmp_path: Path, wheel: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each version that the package names as supported, if the machine has it."""
+    monkeypatch.setenv("HYPOTHESIS_STORAGE_DIRECTORY", str(tmp_path / "hypothesis"))  # not in the checkout
     python = next(pythons(version), None)
     if python is None:
         pytest.skip(f"not tried with Python {version}: run .ci/tools, with micromamba on the PATH")
