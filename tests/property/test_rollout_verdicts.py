@@ -7,7 +7,9 @@ import json
 
 import pytest
 from holdfast._shared.documents import methods
+from holdfast._shared.documents.document import Document
 from holdfast.v1 import devices_pb2
+from holdfast_worker.mqtt.contacts import may_be_will
 
 from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
 from tests.property.rollout_steps import ALL, OSLO, answer, ended, fleet, in_world
@@ -388,3 +390,22 @@ async def test_a_report_from_before_the_fetch_confirms_no_deletion(world):
     await send(world, reported={"other": 1})
 
     assert dict((await world.work("it")).counts) == {"kept": 1}
+
+
+@in_world
+async def test_a_report_may_be_a_last_will_however_late_it_comes(world):
+    """A broker notices a dead connection only after its keepalive, which may exceed all deadlines."""
+
+    async def is_doubted():
+        document = Document("d", *await world.keys.read(b"d"), world.keys.now_ms)
+        return may_be_will(document, {"connected": False})
+
+    await world.update("d", desired={"x": 1})
+    await world.start("it", {"x": 2}, heard_again=True, **ALL)
+    await world.work("it", 1)
+    await send(world, reported=await fetch(world))
+    await asyncio.sleep(10 * DEADLINE_S)
+    assert await is_doubted()
+
+    await send(world, reported={"battery": 1})
+    assert not await is_doubted()

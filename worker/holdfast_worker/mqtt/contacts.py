@@ -24,16 +24,25 @@ from holdfast_worker.mqtt.records import Records
 
 def may_be_will(document: Document, report: Json) -> bool:
     """Whether a rollout listens, and the report names neither its fields nor one that an undo waits for."""
-    age_ms, asked, is_listening = document.now_ms - document.record.created_ms, [], False
+    asked, is_listening = [], False
     for mark in document.record.marks[:]:
         if mark.withdrawn:
             asked += marks.paths_of(mark, marks.Holder.UNCONFIRMED)
-        elif mark.HasField("fetched_ms") and (not mark.answered or age_ms < mark.fetched_ms + mark.listen_ms):
+        elif mark.HasField("fetched_ms") and (not mark.answered or _awaits_contact(document, mark)):
             is_listening = True
             asked += marks.paths_of(mark)
     return is_listening and not any(
         marks.overlap(at, path) for at in patches.fields(report) for path in asked
     )
+
+
+def _awaits_contact(document: Document, mark: marks.Mark) -> bool:
+    """With `heard_again`: until the device was heard long after its report. A will may come at any time."""
+    if not mark.listen_ms:
+        return False
+    stamps, created_ms = document.section("reported").stamps(), document.record.created_ms
+    reported_ms = [stamps[path].time_ms for path in marks.paths_of(mark) if path in stamps]
+    return document.heard_ms < max([created_ms + mark.fetched_ms, *reported_ms]) + mark.listen_ms
 
 
 class Contacts:
