@@ -86,7 +86,7 @@ class Recall:
 
     def applied(self, journal: Journal, applied_index: int) -> None:
         """Notes the last entry that is applied and durable. Called for every write."""
-        index = journal.durable_index if journal.durable_index < applied_index else applied_index  # noqa: FURB136
+        index = min(journal.durable_index, applied_index)
         if index > self.noted and index >= self._notes_from:
             self._note(journal, index)
 
