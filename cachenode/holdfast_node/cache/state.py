@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange
@@ -333,7 +333,7 @@ class State:
         entry: bytes,
         decoded: Sequence[Sequence[Op]] | None = None,
         position: tuple[int, int] = (0, 0),
-    ) -> list[list[OpResult]]:
+    ) -> list[Sequence[OpResult]]:
         """Applies one entry and returns the results of each run's operations, in order.
 
         SEAL, ABORT and UNSEAL return one run with one result: error 0, or CONDITION_FAILED with a message if
@@ -384,11 +384,13 @@ class State:
         space.end_entry()
         return results
 
-    def apply_entry(self, entry: bytes, position: tuple[int, int]) -> list[list[OpResult]]:
+    def apply_entry(self, entry: bytes, position: tuple[int, int]) -> list[Sequence[OpResult]]:
         """As `apply`, for an entry that was not decoded before."""
         return self.apply(entry, None, position)
 
-    def _apply_frozen(self, entry: Entry, sealed: Sealed, position: tuple[int, int]) -> list[list[OpResult]]:
+    def _apply_frozen(
+        self, entry: Entry, sealed: Sealed, position: tuple[int, int]
+    ) -> list[Sequence[OpResult]]:
         """Applies an entry to a sealed state: only seal commands have an effect."""
         if entry.kind in _SEAL_COMMANDS:
             return self._apply_seal_command(entry, position)
@@ -401,7 +403,7 @@ class State:
             refusal = OpResult(int(Reason.BUSY), message=message, retry_after_ms=_UNDECIDED_RETRY_MS)
         return [[refusal] * len(run.operations) for run in entry.runs]
 
-    def _apply_seal_command(self, entry: Entry, position: tuple[int, int]) -> list[list[OpResult]]:
+    def _apply_seal_command(self, entry: Entry, position: tuple[int, int]) -> list[Sequence[OpResult]]:
         if entry.kind == commands.SEAL:
             assert entry.seal is not None, "decode_entry gives every SEAL a seal"
             problem = self._seal_state.seal(entry.seal, position)
@@ -431,7 +433,7 @@ class State:
                 space.set_policy(entry.policy)
                 space.follow_role(before)
 
-    def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | Columns) -> list[OpResult]:
+    def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | Columns) -> Sequence[OpResult]:
         stamp_ms = self._space.stamp_ms
         if run.author:
             first = len(self._space.history.events)
@@ -446,8 +448,7 @@ class State:
         if isinstance(ops, Columns):
             until = min(max(ops.not_afters), stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX)
             session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
-            results = plain_puts.apply(self._space, self._sessions, session, ops, self._apply_once)
-            return cast("list[OpResult]", results)  # callers only read it
+            return plain_puts.apply(self._space, self._sessions, session, ops, self._apply_once)
         if run.session:
             # An operation with a later not_after is refused, so it must not prolong the session.
             latest = stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX

@@ -81,7 +81,7 @@ def timeout_of(header: bytes) -> float | None:
     return None
 
 
-class GrpcCall(Call, Divisible):
+class GrpcCall(Call):
     """See the module docstring. It is its own `Call.stream`."""
 
     __slots__ = (
@@ -240,7 +240,7 @@ class GrpcCall(Call, Divisible):
             status = self._invalid(
                 f"grpc-encoding {self.encoding!r:.40} is unknown: use gzip", Code.UNIMPLEMENTED
             )
-            status.trailers += _ACCEPTED
+            status.trailers = status.trailers + _ACCEPTED
             raise status
         size_max, inflater = (
             self._owner.port.message_bytes_max,
@@ -436,6 +436,9 @@ class GrpcCall(Call, Divisible):
         elif self.held_bytes:
             self._drop_input()
         self.end()
+
+
+Divisible.register(GrpcCall)
 
 
 def _trailers(status: StatusError, left_s: float) -> Headers:

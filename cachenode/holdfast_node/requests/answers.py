@@ -145,6 +145,7 @@ class Answers:
             answers.stamp_ms = shard.stamp_ms()
             answers.leader = shard.leader or 0
         applied_index = reply.applied_index
+        results: Outcomes
         if isinstance(outcome, Read):
             taken = outcome.take(room, within=within)
             if isinstance(taken, HoldfastError):
@@ -294,7 +295,7 @@ def _put_last(reply: Reply) -> bool:
 
 def _next_results(reply: Reply, outcome: Outcomes, room: int, within: bool, alone: bool) -> Outcomes:
     """Selects the results of writes for the next response. Results with values may have to wait."""
-    found: Outcomes = []
+    found: list[OpResult | HoldfastError] = []
     for op, result in zip(reply.ops[reply.at :], outcome[reply.at :], strict=True):
         size = 0 if isinstance(result, HoldfastError) else value_bytes(result)
         # The values that a transaction has read may fill a message, so it gets one of its own.

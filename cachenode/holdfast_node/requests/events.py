@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -52,7 +53,7 @@ class Events:
         return self.size_bytes + len(self._field) + len(self.json)
 
 
-class Divisible:
+class Divisible(ABC):  # noqa: B024 - GrpcCall registers, because a compiled class has one base
     """A `Stream` to a client, which can send a message in pieces."""
 
     __slots__ = ()

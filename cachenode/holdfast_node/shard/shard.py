@@ -35,6 +35,7 @@ from holdfast_raft.errors import Busy, DiskFull
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.state_machine import Builder, UnknownEntry
 from holdfast_raft.status import GroupStatus
+from mypy_extensions import mypyc_attr
 
 from holdfast_node.cache.encoding.commands import (
     ABORT,
@@ -111,6 +112,7 @@ class ShardFigures:
     rounds: int
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)  # the simulator has one
 class Shard:
     """See the module docstring.
 
@@ -458,7 +460,7 @@ class Shard:
             self.traffic.evicted(cause, evicted - before[0])
         self.traffic.expiries += expired - before[1]
 
-    def _applied_sealed(self, data: bytes, results: list[list[OpResult]]) -> object:
+    def _applied_sealed(self, data: bytes, results: list[Sequence[OpResult]]) -> object:
         """The entry sealed the shard, or follows the Seal.
 
         In the second case all its operations are refused.

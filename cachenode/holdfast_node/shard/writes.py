@@ -96,7 +96,7 @@ assert PACK_KEYS_MAX <= limits.ENTRY_KEYS_MAX, "packing keeps the bound of an en
 assert QUEUE_BYTES_MAX >= 4 * limits.FRAME_BYTES_MAX, "the queue must hold several of the largest frames"
 assert QUEUE_OPERATIONS_MAX >= 4 * limits.FRAME_OPERATIONS_MAX, "and of the most packed ones"
 
-Outcomes = list[OpResult | HoldfastError]
+Outcomes = Sequence[OpResult | HoldfastError]
 WriteDone = Callable[[Outcomes | HoldfastError, int], None]
 
 _NOT_PROPOSED = error(Reason.INTERNAL, "an operation was left without an outcome; please report this")
@@ -140,7 +140,7 @@ class Write:
         self.is_held = False  # it was found unable to pass a frame that does
         self.proposed = 0  # how many operations
         self.entries_under_way = 0  # entries that hold some of them and have no outcome yet
-        self.outcomes: Outcomes | None = None  # collected only when the frame is more than one entry
+        self.outcomes: list[OpResult | HoldfastError] | None = None  # only of a frame of several entries
         self.settled = False
         self.times: EntryTimes | None = None  # of its latest entry
         self.behind: EntryTimes | None = None  # of a slow entry for which it has waited in the queue
@@ -456,7 +456,7 @@ class Writes:
             for part in parts:
                 self._failed(part, why)
             return
-        results: list[list[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
+        results: list[Sequence[OpResult]] = outcome.result  # of `Shard.apply`
         index = outcome.index
         shard = self._shard
         # A sealed shard has errors in the place of results.
@@ -468,7 +468,7 @@ class Writes:
             write = part.write
             write.entries_under_way -= 1
             if len(answers) == len(write.ops):
-                self._settle(write, answers, index)  # type: ignore[arg-type]  # results are outcomes
+                self._settle(write, answers, index)
             else:
                 self._collect(write, part, answers, index)
 

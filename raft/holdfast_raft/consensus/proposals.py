@@ -22,7 +22,7 @@ class Applied(NamedTuple):
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
     term: int
-    result: object
+    result: Any
 
 
 ProposalDone = Callable[[Applied | RaftError], None]
@@ -43,7 +43,7 @@ class Proposal(NamedTuple):
 
     term: int
     size_bytes: int
-    context: object
+    context: Any
     deadline: float
     done: ProposalDone
     times: EntryTimes
