@@ -5,7 +5,6 @@ SAFETY := $(foreach module,consensus/guard wal/wal consensus/reads/read_index co
 SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-leader,pause-follower,reshape \
   --time $(or $(CHAOS_SECONDS),90) --interval 2 --clients 3 --rate 150 --rate-min 20 $(if $(SEED),--seed $(SEED)) \
   $(if $(OUT),--out $(OUT)) $(ARGS)
-COMPILED := $(CURDIR)/.cache/compiled
 # Two workers for each core, because many tests wait for other processes. JOBS=0: no workers, as for --pdb.
 JOBS ?= $(shell $(PY) -c 'import os; print(min(16, 2 * len(os.sched_getaffinity(0))))')
 # The tests of a file share their cluster, so a file stays on one worker. tests/conftest.py orders the files.
@@ -36,10 +35,6 @@ test-slow: setup .venv/.compiled #: the tests that `make test` leaves out
 	$(PYTEST) -m slow $(ARGS)
 test-lowest: setup #: some of the tests, with the lowest versions that pyproject.toml permits, and with protobuf 6
 	.ci/lowest
-compiled: setup #: the compiled build, in 5 minutes of CPU: a wheel in .cache/compiled, unpacked there (needs a C compiler)
-	rm -rf $(COMPILED)
-	HATCH_BUILD_HOOKS_ENABLE=1 .venv/bin/uv build --wheel --python $(PY) --out-dir $(COMPILED)
-	$(PY) -m zipfile --extract $(COMPILED)/*.whl $(COMPILED)
 coverage: setup $(SAFETY) #: branches of raft/ its unit tests take; fails unless those of SAFETY are all taken
 	$(PY) -m coverage run -m pytest tests/unit/holdfast_raft $(ARGS)
 	$(PY) -m coverage report
@@ -143,6 +138,6 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
 	@touch $@
 
-.PHONY: compiled help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
+.PHONY: help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
   differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients

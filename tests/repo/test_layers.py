@@ -96,7 +96,7 @@ IMPURE = {
 
 # Library -> the modules that may import it.
 STOPS_AT = {
-    "pysyncobj": ("holdfast_raft.consensus.core", "holdfast_raft.consensus.engine"),
+    "pysyncobj": ("holdfast_raft.consensus.engine",),
     "prometheus_client": (
         "holdfast_worker.monitoring",
         "holdfast_node.monitoring.metrics",

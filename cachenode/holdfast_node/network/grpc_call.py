@@ -81,7 +81,7 @@ def timeout_of(header: bytes) -> float | None:
     return None
 
 
-class GrpcCall(Call):
+class GrpcCall(Call, Divisible):
     """See the module docstring. It is its own `Call.stream`."""
 
     __slots__ = (
@@ -240,7 +240,7 @@ class GrpcCall(Call):
             status = self._invalid(
                 f"grpc-encoding {self.encoding!r:.40} is unknown: use gzip", Code.UNIMPLEMENTED
             )
-            status.trailers = status.trailers + _ACCEPTED
+            status.trailers += _ACCEPTED
             raise status
         size_max, inflater = (
             self._owner.port.message_bytes_max,
@@ -436,9 +436,6 @@ class GrpcCall(Call):
         elif self.held_bytes:
             self._drop_input()
         self.end()
-
-
-Divisible.register(GrpcCall)
 
 
 def _trailers(status: StatusError, left_s: float) -> Headers:

@@ -211,7 +211,7 @@ class Http2:
     def release(self) -> None:
         """Drops unsent data, and the references to the owner, which would need the garbage collector."""
         self.is_over = True
-        self._accept, self.on_pong = _accept_nothing, None
+        self._accept, self.on_pong = lambda *_: None, None
         self._try(self._h2.terminate_connection)
 
     @staticmethod
@@ -220,7 +220,3 @@ class Http2:
             act(*arguments, **named)
         except ngh2.NGH2Error:
             return
-
-
-def _accept_nothing(*_: object) -> None:
-    pass

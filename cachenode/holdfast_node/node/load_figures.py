@@ -12,7 +12,8 @@ import time
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
+from weakref import WeakKeyDictionary
 
 from holdfast_node.shard.shard import Shard
 
@@ -21,19 +22,8 @@ HOT_SHARE = 0.5
 SAMPLES_MIN = 100
 REFRESH_EVERY = 2.0
 """Seconds for which the figures of a shard are reused: finding its middle key visits all its buckets."""
-FORGET_AFTER = 60.0
 CHANGE_SHARE = 0.1
 """The middle is found again sooner if the number or the size of the keys has changed by more than this."""
-
-
-class _Load(NamedTuple):
-    """The figures of a shard, and from what they were computed."""
-
-    at: float
-    operations: int
-    keys: int
-    size_bytes: int
-    figures: dict[str, Any]
 
 
 class LoadFigures:
@@ -53,7 +43,9 @@ class LoadFigures:
         self._cpu = cpu_seconds()
         self._busy = 0
         self._spare: int | None = None
-        self._loads: dict[int, _Load] = {}  # by group
+        # (time, operations at that time). Weak keys: both tables forget removed replicas.
+        self._seen: WeakKeyDictionary[Shard, tuple[float, int]] = WeakKeyDictionary()
+        self._cached: WeakKeyDictionary[Shard, tuple[float, int, int, dict[str, Any]]] = WeakKeyDictionary()
 
     def busy_percent(self) -> int:
         """Load of the node's loop, which uses one core, over the last second or so."""
@@ -72,22 +64,22 @@ class LoadFigures:
             self._busy = min(100, int(100 * (cpu - self._cpu) / (now - self._at)))
             self._at, self._cpu = now, cpu
             self._spare = self._spare_cpu(now)
-            self._loads = {group: load for group, load in self._loads.items() if now - load.at < FORGET_AFTER}
 
     def shard_load(self, shard: Shard) -> dict[str, Any]:
         """operations_per_s, middle, middle_by_load and hot_key of a shard that is led here."""
         now, keys, size = self._monotonic(), shard.state.key_count, shard.state.byte_count
-        group, rate = shard.entry.group, 0
-        if (known := self._loads.get(group)) is not None:
-            if now - known.at < REFRESH_EVERY:
-                if (
-                    abs(keys - known.keys) > CHANGE_SHARE * keys
-                    or abs(size - known.size_bytes) > CHANGE_SHARE * size
-                ):
-                    figures = known.figures | {"middle": shard.state.middle_key() or b""}
-                    known = self._loads[group] = known._replace(keys=keys, size_bytes=size, figures=figures)
-                return known.figures
-            rate = max(0, int((shard.operations - known.operations) / (now - known.at)))
+        known = self._cached.get(shard)
+        if known is not None and now - known[0] < REFRESH_EVERY:
+            at, old_keys, old_size, load = known
+            if abs(keys - old_keys) > CHANGE_SHARE * keys or abs(size - old_size) > CHANGE_SHARE * size:
+                load = load | {"middle": shard.state.middle_key() or b""}
+                self._cached[shard] = at, keys, size, load
+            return load
+        before = self._seen.get(shard)
+        self._seen[shard] = now, shard.operations
+        rate = 0
+        if before is not None and now > before[0]:
+            rate = max(0, int((shard.operations - before[1]) / (now - before[0])))
         by_load, hot = _halves(shard)
         load = {
             "operations_per_s": rate,
@@ -95,7 +87,7 @@ class LoadFigures:
             "middle_by_load": by_load,
             "hot_key": hot,
         }
-        self._loads[group] = _Load(now, shard.operations, keys, size, load)
+        self._cached[shard] = now, keys, size, load
         return load
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Generic, Protocol, TypeVar
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -57,31 +58,6 @@ class Routable(Protocol):
 H = TypeVar("H", bound=RoutableShard)
 
 
-class _Served(Generic[H]):
-    """What follows from a map and the local shards.
-
-    Attributes:
-        groups: local shards whose units agree with the map. Only these receive requests.
-        rows: for each namespace, where its shards start, and which of them are served here.
-        sole: namespaces whose only shard is here. They need no search.
-    """
-
-    def __init__(self, shard_map: ShardMap, local: dict[int, H]) -> None:
-        self.groups = {
-            group: shard
-            for group, shard in local.items()
-            if (entry := shard_map.group(group)) is None or entry.units == shard.entry.units
-        }
-        self.rows: dict[str, tuple[list[bytes], list[H | None]]] = {}
-        for each in shard_map.shards:
-            starts, shards = self.rows.setdefault(each.namespace, ([], []))
-            starts.append(each.range.start)
-            shards.append(self.groups.get(each.group))
-        self.sole = {
-            name: row[0] for name, (_, row) in self.rows.items() if len(row) == 1 and row[0] is not None
-        }
-
-
 class Routing(Generic[H]):
     """The shard map and the shards on this node.
 
@@ -98,9 +74,8 @@ class Routing(Generic[H]):
         self._local: dict[int, H] = {shard.entry.group: shard for shard in local}
         # The last result of live_map, and the leaders at that time.
         self._live: tuple[list[int | None], ShardMap] | None = None
-        self._served: _Served[H] | None = None
 
-    @property
+    @cached_property
     def map(self) -> ShardMap:
         """The published map, corrected by what local logs have decided since."""
         if self._unlaid:
@@ -167,11 +142,11 @@ class Routing(Generic[H]):
 
     def sole(self, namespace: str) -> H | None:
         """The local shard that serves all keys of the namespace, if there is one."""
-        return (self._served or self._derive()).sole.get(namespace)
+        return self._sole.get(namespace)
 
     def row(self, namespace: str) -> tuple[Sequence[bytes], Sequence[H | None]]:
         """The first place of each shard, ascending, and the local shards. None: `locate` has the error."""
-        return (self._served or self._derive()).rows.get(namespace) or ((b"",), (None,))
+        return self._rows.get(namespace) or ((b"",), (None,))
 
     def hashed_by(self, namespace: str) -> Units | None:
         """The units of a hashed namespace; None: it is not hashed, or unknown here."""
@@ -179,13 +154,13 @@ class Routing(Generic[H]):
 
     def locate(self, namespace: str, place: bytes) -> H | HoldfastError:
         """The local shard that serves `place`, or the error for the caller."""
-        sole = (self._served or self._derive()).sole.get(namespace)
+        sole = self._sole.get(namespace)
         if sole is not None:
             return sole
         entry = self.map.at(namespace, place)
         if entry is None:
             return self.unknown_namespace(namespace)
-        found = (self._served or self._derive()).groups.get(entry.group)
+        found = self._serving.get(entry.group)
         return self._not_here((entry,)) if found is None else found
 
     def locate_all(self, namespace: str, places: Iterable[bytes]) -> H | HoldfastError:
@@ -249,7 +224,7 @@ class Routing(Generic[H]):
             live = tuple(map(self.live_entry, entries))
             message = f"the keys are in {len(entries)} shards; an operation must stay inside one: {advice}"
             return error(Reason.CROSS_SHARD, message, shards=live)
-        found = (self._served or self._derive()).groups.get(entries[0].group)
+        found = self._serving.get(entries[0].group)
         return self._not_here(entries) if found is None else found
 
     def _not_here(self, entries: tuple[MapEntry, ...]) -> HoldfastError:
@@ -264,11 +239,33 @@ class Routing(Generic[H]):
         return error(Reason.WRONG_SHARD, message, shards=entries)
 
     def _changed(self) -> None:
-        self._live = self._served = None
+        self._live = None
+        for derived in ("map", "_serving", "_rows", "_sole"):
+            vars(self).pop(derived, None)
 
-    def _derive(self) -> _Served[H]:
-        self._served = _Served(self.map, self._local)
-        return self._served
+    @cached_property
+    def _serving(self) -> dict[int, H]:
+        """Local shards whose units agree with the map: only these receive requests."""
+        return {
+            group: shard
+            for group, shard in self._local.items()
+            if (entry := self.map.group(group)) is None or entry.units == shard.entry.units
+        }
+
+    @cached_property
+    def _rows(self) -> dict[str, tuple[list[bytes], list[H | None]]]:
+        """For each namespace: where its shards start, and which of them are served here."""
+        rows: dict[str, tuple[list[bytes], list[H | None]]] = {}
+        for entry in self.map.shards:
+            starts, shards = rows.setdefault(entry.namespace, ([], []))
+            starts.append(entry.range.start)
+            shards.append(self._serving.get(entry.group))
+        return rows
+
+    @cached_property
+    def _sole(self) -> dict[str, H]:
+        """Namespaces whose only shard is here: they need no search."""
+        return {name: row[0] for name, (_, row) in self._rows.items() if len(row) == 1 and row[0] is not None}
 
     def __repr__(self) -> str:
         return f"<Routing epoch {self.map.epoch}, {len(self._local)} of {len(self.map.shards)} shards here>"

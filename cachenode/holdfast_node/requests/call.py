@@ -122,7 +122,6 @@ class Call:
         "waits_since",
         "was_tried",
     )
-    __deletable__ = ("stream",)  # for mypyc
     stream: Stream
 
     def __init__(self, caller: Caller, now: float, timeout_s: float | None = None) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 
@@ -71,11 +72,11 @@ def proof_of(secret: str) -> bytes:
 class Caller:
     """The caller of one call or stream. Checks raise HoldfastError."""
 
+    _clearance: Clearance | None = None
+
     def __init__(self, gate: Gate, credentials: Credentials, is_proof: Callable[[bytes], bool]) -> None:
         """is_proof: whether a member has sent this in its hello."""
         self._gate = gate
-        self._claim: Claim | None = None
-        self._clearance: Clearance | None = None
         self._credentials = credentials
         self._is_proof = is_proof
         self._is_cleared = self._is_node = False
@@ -94,13 +95,8 @@ class Caller:
             raise error(Reason.STOPPED, "the calling node is not connected to this one")
         return self._is_node
 
-    @property
+    @cached_property
     def claim(self) -> Claim:
-        if self._claim is None:
-            self._claim = self._claimed()
-        return self._claim
-
-    def _claimed(self) -> Claim:
         if self.is_node:
             return _forwarded(self._credentials.acting_for, self._evidence)
         keys = ",".join(self.keys)
@@ -146,7 +142,7 @@ class Caller:
         if not self.is_node:
             return self
         other = Caller(self._gate, self._credentials, self._is_proof)
-        other._claim = _forwarded(forwarded_for.removesuffix(_CLEARED), evidence)
+        other.claim = _forwarded(forwarded_for.removesuffix(_CLEARED), evidence)
         other._is_cleared = forwarded_for.endswith(_CLEARED) and forwarded_for.count(":") == 2
         other._evidence = evidence
         other.check_forwarder()
@@ -183,7 +179,7 @@ class Caller:
         other = Caller(self._gate, self._credentials, self._is_proof)
         settings = self._gate.settings_of(namespace)
         is_named = settings.keep_authors or settings.audit_writes or self.claim.name == LOCAL
-        other._claim = self.claim if is_named else Claim(NODE)
+        other.claim = self.claim if is_named else Claim(NODE)
         other._is_cleared, other._clearance = True, clearance
         return other
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from abc import ABC
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -53,7 +52,7 @@ class Events:
         return self.size_bytes + len(self._field) + len(self.json)
 
 
-class Divisible(ABC):  # noqa: B024 - GrpcCall registers, because a compiled class has one base
+class Divisible:
     """A `Stream` to a client, which can send a message in pieces."""
 
     __slots__ = ()

@@ -26,8 +26,7 @@ import os
 import random
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from holdfast._shared import retry
 from holdfast._shared.network.channels import Channels
@@ -99,17 +98,16 @@ class Gateway:
 
     async def ask(self, asked: Asked, call: Call) -> Answered:
         """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
-        future: Any = self._loop.create_future()
-        request: Any = self.submit(asked, call, partial(_resolve, future))
+        future: asyncio.Future[Answered | HoldfastError] = self._loop.create_future()
+        request = self.submit(asked, call, lambda found: None if future.done() else future.set_result(found))
         try:
-            outcome: Answered | HoldfastError | None = await future
+            outcome = await future
             if isinstance(outcome, HoldfastError):
                 raise outcome
-            assert outcome is not None
             return outcome
         finally:
             self.cancel(request)
-            future = outcome = request = None  # the error refers to this frame
+            future = outcome = request = None  # type: ignore[assignment]  # the error refers to this frame
 
     def submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
         """Starts an operation. Raises HoldfastError.
@@ -667,11 +665,6 @@ class Gateway:
         if self._context.slow.admits(request.asked.namespace, began, now):
             parts = [(slow.RETRY if request.attempt_count else slow.QUEUE, now)]
             self._context.slow.add(request.timed(failure.reason.name, began, parts))
-
-
-def _resolve(future: asyncio.Future[Answered | HoldfastError], found: Answered | HoldfastError) -> None:
-    if not future.done():
-        future.set_result(found)
 
 
 def _left_ms(call: Call, now: float) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError
@@ -16,8 +16,7 @@ from holdfast_node.quotas.tenants.queue import CALL_COST, Piece, Work
 from holdfast_node.quotas.tenants.rates import Upkeep
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.caller import Caller
-from holdfast_node.requests.executor import Batch, Reply
+from holdfast_node.requests.executor import Batch
 from holdfast_node.requests.queued import upkeep_of
 from holdfast_node.tracing import slow
 
@@ -176,11 +175,9 @@ class RequestBatch(Batch):
 
     __slots__ = ("address", "forwarded_for", "forwarded_with", "is_started", "requests", "size_bytes")
 
-    def __init__(
-        self, address: str, forwarded_for: str, caller: Caller, namespace: str, session: bytes,
-        reply: Callable[[Reply], None], *, began: float, token: bytes, tag: int,
-    ) -> None:  # fmt: skip
-        super().__init__(caller, namespace, session, reply, began=began, token=token, tag=tag)
+    def __init__(self, address: str, forwarded_for: str, *arguments: Any, **named: Any) -> None:
+        """The other arguments are those of Batch."""
+        super().__init__(*arguments, **named)
         self.address = address
         self.forwarded_for = forwarded_for
         self.forwarded_with = self.caller.evidence() if address else ""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import cached_property
 from typing import Final
 
 COLLECT: Final = 0
@@ -30,19 +31,20 @@ class Stages:
     def __init__(self) -> None:
         self._waiting: list[list[Callable[[], None]]] = [[] for _ in range(SEND + 1)]
         self._is_due = False
-        self._loop: asyncio.AbstractEventLoop | None = None
+
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
 
     def soon(self, stage: int, act: Callable[[], None]) -> None:
         """Calls `act` once, after the present callback or stage."""
         self._waiting[stage].append(act)
         if not self._is_due:
             self._is_due = True
-            self._loop = self._loop or asyncio.get_running_loop()
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
         waiting = self._waiting
-        assert self._loop is not None
         for stage, acts in enumerate(waiting):
             if acts:
                 waiting[stage] = []

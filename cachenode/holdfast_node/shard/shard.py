@@ -35,7 +35,6 @@ from holdfast_raft.errors import Busy, DiskFull
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.state_machine import Builder, UnknownEntry
 from holdfast_raft.status import GroupStatus
-from mypy_extensions import mypyc_attr
 
 from holdfast_node.cache.encoding.commands import (
     ABORT,
@@ -112,7 +111,6 @@ class ShardFigures:
     rounds: int
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)  # the simulator has one
 class Shard:
     """See the module docstring.
 

@@ -456,7 +456,7 @@ class Writes:
             for part in parts:
                 self._failed(part, why)
             return
-        results: list[Sequence[OpResult]] = outcome.result  # of `Shard.apply`
+        results: list[Sequence[OpResult]] = outcome.result  # type: ignore[assignment]  # of `Shard.apply`
         index = outcome.index
         shard = self._shard
         # A sealed shard has errors in the place of results.

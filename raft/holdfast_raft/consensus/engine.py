@@ -1,9 +1,13 @@
-"""The consensus core: PySyncObj 0.3.17, behind a guard. Only this file and core.py know PySyncObj.
+"""The consensus core: PySyncObj 0.3.17, behind a guard. No other file knows PySyncObj.
 
 From PySyncObj we use only the term and vote state, the message handling of followers and candidates, and the
 step of becoming leader. Time, disk, network, snapshots, membership and the application are ours: the core's
 timers never fire, an adapter in place of its transport collects its answers, its journal writes our WAL, and
 every part that is not used raises.
+
+Python spells the core's private `__x` as `_SyncObj__x`; a subclass that defines that name replaces it.
+Because this reaches into private parts, the file is pinned by hash: import fails with any other syncobj.py,
+since every correction here was audited against exactly this text (docs/decisions/0002).
 
 Corrects, with guard.py: D1-D3, D5-D8, D12-D16, D20-D25, D30. Each has its test in
 tests/unit/holdfast_raft/consensus/test_engine_deviations.py.
@@ -11,21 +15,115 @@ tests/unit/holdfast_raft/consensus/test_engine_deviations.py.
 
 from __future__ import annotations
 
-from typing import Any, cast
+import hashlib
+from pathlib import Path
+from typing import Any, NoReturn, cast
 
-from pysyncobj import SyncObjConf
+import pysyncobj.syncobj as pysyncobj_module
+from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.node import Node
+from pysyncobj.transport import Transport as CoreTransport
 
-from holdfast_raft.consensus.core import CONF, Answers, Core
 from holdfast_raft.consensus.guard import Ballot, Broken, Extend, Mismatch, check_append, follower_commit
 from holdfast_raft.consensus.log import Entry, Journal
 from holdfast_raft.status import Role
 from holdfast_raft.transport.messages import Append, AppendReply, Vote
 
+AUDITED_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cfe4"
 REGULAR = b"\0"
 """First byte of a proposed entry (PySyncObj's command type REGULAR)."""
 
 _ROLES = {0: Role.FOLLOWER, 1: Role.CANDIDATE, 2: Role.LEADER}
+
+
+class UnauditedCoreError(ImportError):
+    """The installed PySyncObj is not the audited one."""
+
+
+def check_core(source: Path) -> None:
+    """Raises UnauditedCoreError unless `source` is the audited syncobj.py, byte for byte."""
+    found = hashlib.sha256(source.read_bytes()).hexdigest()
+    if found != AUDITED_SHA256:
+        raise UnauditedCoreError(
+            f"{source} has sha256 {found}. Holdfast works only with pysyncobj 0.3.17, whose file has sha256"
+            f" {AUDITED_SHA256}. Install it: pip install pysyncobj==0.3.17"
+        )
+
+
+check_core(Path(pysyncobj_module.__file__))
+
+
+class _NoPoller:
+    """Replaces the core's poller, which opens an epoll descriptor for each group and polls it."""
+
+    def subscribe(self, *_: object) -> None: ...
+    def unsubscribe(self, *_: object) -> None: ...
+    def poll(self, *_: object) -> None: ...
+
+
+# Globals of the PySyncObj module: it has no parameter for either.
+pysyncobj_module.createPoller = lambda _: _NoPoller()
+pysyncobj_module.createJournal = lambda journal: journal
+
+
+class _Answers(CoreTransport):  # type: ignore[misc]  # PySyncObj is not typed
+    """Takes the place of the core's transport and notes to which node it grants a vote."""
+
+    ready = True
+
+    def __init__(self) -> None:
+        super().__init__(None, None, [])
+        self.granted_to: int | None = None
+
+    def send(self, node: Node, message: dict[str, Any]) -> bool:
+        if message["type"] != "response_vote":
+            raise AssertionError(f"the core sent an unexpected {message['type']!r}")
+        self.granted_to = node.id
+        return True
+
+    def tryGetReady(self) -> None: ...  # noqa: N802 - PySyncObj's name
+    def addNode(self, node: Node) -> None: ...  # noqa: N802
+    def dropNode(self, node: Node) -> None: ...  # noqa: N802
+    def destroy(self) -> None: ...
+
+
+class _Core(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
+    """SyncObj, with the parts replaced that Holdfast does itself."""
+
+    def _SyncObj__generateRaftTimeout(self) -> float:  # noqa: N802
+        return float("inf")  # D17: election.py starts elections
+
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
+        """Called on becoming leader. The group sends entries in its next turn instead (D2, D23, D24)."""
+
+    def _SyncObj__sendNextNodeIdx(self, *_: object, **__: object) -> None:  # noqa: N802
+        """The engine replies to appends itself, with the term and the durable position (D5, D11)."""
+
+    def _SyncObj__parseChangeClusterRequest(self, _: bytes) -> None:  # noqa: N802
+        """D9, D10, D20: membership is fixed, and no command is unpickled."""
+
+    def _unused(self, *_: object, **__: object) -> NoReturn:
+        raise AssertionError("this part of PySyncObj is not used")
+
+    _onTick = _unused  # noqa: N815
+    _applyCommand = _unused  # noqa: N815
+    _checkCommandsToApply = _unused  # noqa: N815
+    _SyncObj__applyLogEntries = _unused
+    _SyncObj__doApplyCommand = _unused
+    _SyncObj__loadDumpFile = _unused
+    _SyncObj__tryLogCompaction = _unused
+    _SyncObj__changeCluster = _unused
+    _SyncObj__doChangeCluster = _unused
+
+
+_CONF = {
+    "autoTick": False,
+    "appendEntriesUseBatch": True,  # otherwise it opens a pipe for each group
+    "commandsWaitLeader": False,
+    "dynamicMembershipChange": False,
+    "fullDumpFile": None,
+    "useFork": False,
+}
 
 
 class Engine:
@@ -53,11 +151,11 @@ class Engine:
         self._members = frozenset(members)
         self.journal = journal
         self._nodes = {node: Node(node) for node in members}
-        self._answers = Answers()
-        self._core = Core(
+        self._answers = _Answers()
+        self._core = _Core(
             self._nodes[me],
             [node for member, node in self._nodes.items() if member != me],
-            SyncObjConf(journalFile=journal, **CONF),
+            SyncObjConf(journalFile=journal, **_CONF),
             nodeClass=Node,
             transport=self._answers,
         )
@@ -127,7 +225,7 @@ class Engine:
         """
         if term == self.term and self.journal.getVotedForNodeId() == candidate and not self.is_leader:
             return True  # D17: the candidate asks again because the reply was lost
-        self._answers.clear()
+        self._answers.granted_to = None
         self._deliver(
             candidate,
             {

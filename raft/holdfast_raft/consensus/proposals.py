@@ -22,7 +22,7 @@ class Applied(NamedTuple):
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
     term: int
-    result: Any
+    result: object
 
 
 ProposalDone = Callable[[Applied | RaftError], None]
@@ -43,7 +43,7 @@ class Proposal(NamedTuple):
 
     term: int
     size_bytes: int
-    context: Any
+    context: object
     deadline: float
     done: ProposalDone
     times: EntryTimes

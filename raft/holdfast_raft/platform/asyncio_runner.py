@@ -28,8 +28,8 @@ class _Worker:
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._jobs: queue.SimpleQueue[tuple[Job, Done] | None] = queue.SimpleQueue()
-        self._own_thread = threading.Thread(target=self._run, name=name, daemon=True)
-        self._own_thread.start()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
 
     def submit(self, job: Job, done: Done) -> None:
         self._jobs.put((job, done))
@@ -50,10 +50,10 @@ class _Worker:
         """Ends the thread after its remaining jobs. False: one of them does not end."""
         self._jobs.put(None)
         left = None
-        while self._own_thread.is_alive() and left != self._jobs.qsize():
+        while self._thread.is_alive() and left != self._jobs.qsize():
             left = self._jobs.qsize()
-            self._own_thread.join(patience_s)
-        return not self._own_thread.is_alive()
+            self._thread.join(patience_s)
+        return not self._thread.is_alive()
 
 
 class AsyncioRunner:

@@ -23,6 +23,7 @@ import socket
 import ssl
 import struct
 from collections.abc import Awaitable, Callable, Sequence
+from functools import cached_property
 from typing import Final, cast
 
 from holdfast_raft.transport.handshake_codec import WireError
@@ -109,7 +110,7 @@ class PeerStream(asyncio.Protocol):
         name = self._transport.get_extra_info("peername")
         return str(name[0]) if name else "?"
 
-    @property
+    @cached_property
     def certificate(self) -> Certificate | None:
         """The verified certificate of the other side, after its first envelope. None: plaintext."""
         chain = self._session and self._session.chain

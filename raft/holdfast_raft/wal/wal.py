@@ -30,8 +30,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32
 
-from mypy_extensions import mypyc_attr
-
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.wal.last_segment import make_end_durable
 from holdfast_raft.wal.live_ranges import GroupLog, Segment
@@ -86,7 +84,6 @@ _pack_head = HEAD.pack
 _pack_crc = CRC.pack
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)  # the simulator has one
 class Wal:
     """See the module docstring. Open it with `Wal.open`, and call its methods on the loop thread."""
 

@@ -81,14 +81,11 @@ class Bucket:
         """An arbitrary order, for the heap of expiry.py when two entries have the same mark."""
         return self.start < other.start
 
-    def __hash__(self) -> int:
-        """By identity. A compiled class with a comparison does not inherit that."""
-        return id(self) >> 4
-
     def shared_copy(self) -> Bucket:
         """The same keys for another state. The dict is shared until one of the two writes."""
-        other = Bucket(self.start, {}, self.due)
-        other.records, other.bytes = self.records, self.bytes
+        other = Bucket.__new__(Bucket)
+        other.start, other.records, other.bytes, other.due = self.start, self.records, self.bytes, self.due
+        other.ordered = None
         self.shared = other.shared = SHARED
         return other
 

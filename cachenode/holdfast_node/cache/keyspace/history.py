@@ -85,7 +85,7 @@ class Inherited:
         return count - look
 
     def __reversed__(self) -> Iterator[Change]:
-        yield from filter(lambda event: event[1] in self._keys, reversed(self.rest))
+        yield from (event for event in reversed(self.rest) if event[1] in self._keys)
         yield from reversed(self.kept)
 
     def pieces(self) -> list[Piece]:

@@ -230,7 +230,7 @@ class _PlainCalls(ABC):
             answer(general, found)
 
     def _go_on_unless_late(
-        self, namespace: str, problem: HoldfastError, general: General, data: Any, call: Call
+        self, namespace: str, problem: HoldfastError, general: General, data: bytes, call: Call
     ) -> None:
         """An attempt that gets no answer would hide the cause, and leave a refused put in doubt.
 
@@ -264,13 +264,13 @@ class PlainGets(_PlainCalls):
         try:
             end = 2 + data[1]
             at = 4 + data[3] if data[2] == _FIRST else 2
-            name, key, rest, tag = data[:at][4:], data[:end][at + 2 :], data[end:], data[at]
+            key, rest, tag = data[at + 2 : end], data[end:], data[at]
             is_plain = (
                 data[0] == _FIRST
                 and end < 130
                 and end - at - 2 == data[at + 1] == len(key) > 0
                 and (tag == _KEY or (tag == _KEY_TEXT and key.isascii()))
-                and name.isascii()
+                and data[4:at].isascii()
                 and len(rest) <= _REST_BYTES_MAX
             )
         except IndexError:
@@ -278,7 +278,7 @@ class PlainGets(_PlainCalls):
         if not is_plain or call.is_forwarded:
             general(data, call)
             return
-        shared = name, rest, call.caller.claim
+        shared = data[4:at], rest, call.caller.claim
         if (rows := self._rows.get(shared)) is not None:
             rows.append((key, data, call))
         else:
@@ -287,7 +287,7 @@ class PlainGets(_PlainCalls):
     def _prefixes(self, rights: KeyRights, _: str) -> tuple[bytes, ...]:
         return rights.read
 
-    def _ask(self, namespace: str, shared: Any, shards: list[OfShard], general: General) -> None:
+    def _ask(self, namespace: str, shared: bytes, shards: list[OfShard], general: General) -> None:
         get, rows = _level_of(shared), _rows_of(shards)
         if get is None or not self._context.unsent.has_room:  # one large value would hold up the other rows
             _each(rows, general)

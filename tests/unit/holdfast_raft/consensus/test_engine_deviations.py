@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pysyncobj.syncobj
 import pytest
-from holdfast_raft.consensus.core import UnauditedCoreError, check_core
-from holdfast_raft.consensus.engine import Engine
+from holdfast_raft.consensus.engine import Engine, UnauditedCoreError, check_core
 from holdfast_raft.consensus.guard import Broken
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.proposals import Applied
