@@ -21,6 +21,8 @@ logger = logging.getLogger(__name__)
 
 MARK_AFTER = 0.01
 """Seconds after its last sync at which an idle WAL writes a synced_to mark."""
+NOTE_EVERY = MARK_AFTER
+"""Seconds between two writes of the committed indexes. Each delays its sync. A mark is never too early."""
 
 
 class WalSync:
@@ -50,6 +52,7 @@ class WalSync:
         self._synced = synced
         self._fatal = fatal
         self._is_running = False
+        self._note_at = float("-inf")
 
     @property
     def is_idle(self) -> bool:
@@ -67,7 +70,9 @@ class WalSync:
             return
         self._is_running = True
         self.mark_at = float("inf")
-        note = self._committed.write_job() if self._committed.unwritten else None
+        note = None
+        if now >= self._note_at and self._committed.unwritten:
+            note, self._note_at = self._committed.write_job(), now + NOTE_EVERY
         run = job.run if note is None else partial(_in_order, note, job.run)
         self._on_wal_thread(run, lambda error: self._ended(job, now, error))
 

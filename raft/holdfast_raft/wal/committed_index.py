@@ -15,7 +15,7 @@ Invariants:
 - The file is a hint. Slots that are missing, damaged or from another WAL are ignored, and a failed write does
   not stop the node.
 
-Durability: a slot is written with the next sync of the WAL, usually within 10 ms, or if none is due, on
+Durability: a slot is written with a sync of the WAL, usually within 20 ms, or if none is due, on
 the file thread. From then on it survives kill -9. The loop never writes, because a disk that hangs would
 block it. The file is synced about once a second while it changes, so a power loss can lose the last second.
 During that sync (some ms) new values wait in memory, because a write would hold up the WAL. A lost value
