@@ -1,6 +1,7 @@
 """Repeats the crash runs and prints their figures: `python -m bench.failover [N]`.
 
     leader   kill -9 of the leader under load: time until writes succeed again
+    leases   the same in a namespace with leases
     all      kill -9 of all nodes under load, restart
     power    the same on disks that only keep synced data
     torn     the same, but some sectors of unsynced data survive
@@ -20,11 +21,12 @@ from pathlib import Path
 
 import holdfast
 
+from tests.integration import command_line
 from tests.integration.crash_runs import Run, end_all, kill_leader
 from tests.integration.process_cluster import running
 
 FORGETFUL = "tests.integration.forgetful_node"
-KINDS = ("leader", "all", "power", "torn")
+KINDS = ("leader", "leases", "all", "power", "torn")
 
 
 def say(line: str) -> None:
@@ -33,15 +35,18 @@ def say(line: str) -> None:
 
 async def repeat(kind: str, times: int) -> list[Run]:
     runs: list[Run] = []
-    module = "holdfast_node" if kind in {"leader", "all"} else FORGETFUL
+    module = "holdfast_node" if kind in {"leader", "leases", "all"} else FORGETFUL
     environment = {"HOLDFAST_TEST_TORN": "7"} if kind == "torn" else {}
     with (
         tempfile.TemporaryDirectory() as home,
         running(Path(home), module=module, environment=environment) as cluster,
     ):
+        if kind == "leases":
+            chosen = command_line.Holdfast(cluster.endpoints)("namespace", "set", "default", "--leases")
+            assert chosen.status == 0, chosen.err
         async with holdfast.connect(cluster.endpoints) as client:
             for number in range(times):
-                if kind == "leader":
+                if kind in {"leader", "leases"}:
                     run = await kill_leader(cluster, client, f"{number}/")
                 else:
                     how = signal.SIGKILL if kind == "all" else signal.SIGUSR1

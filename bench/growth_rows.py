@@ -19,7 +19,7 @@ SHARDS = 64
 SHARDED = {"shards-lget": PAIRINGS["lget-256"].load, "shards-put": PAIRINGS["put-256"].load}
 NODES = {"nodes-6": 6, "nodes-12": 12}
 NODE_SHARDS = 4
-NODE_RATE = 150
+NODE_RATE = 40
 """Calls a second for each node. Two cores must not be full with 12 nodes, or calls would share their work."""
 
 
