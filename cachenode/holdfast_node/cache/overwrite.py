@@ -6,7 +6,7 @@ in its value, but no other option.
 
 All other operations of the run go to the general path, in their order. The function accesses
 the internals of buckets, history and sessions directly, because the calls between them cost more than the
-work itself (docs/measurements.md).
+work itself (docs/reference/benchmarks.md).
 
 tests/property/test_overwrite.py checks that both paths give the same results.
 """

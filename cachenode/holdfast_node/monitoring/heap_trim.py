@@ -2,7 +2,7 @@
 
 glibc keeps free memory that lies between blocks in use. After a log had grown and was replaced by a snapshot,
 130 to 170 MB of a node with a million keys were free and still resident. A lower M_MMAP_THRESHOLD, with which
-each block is returned when it is freed, cost a fifth of all puts (docs/measurements.md). malloc_trim
+each block is returned when it is freed, cost a fifth of all puts. malloc_trim
 takes about 10 ms, in another thread. Other C libraries do not have it; there this does nothing.
 """
 

@@ -2,7 +2,7 @@
 
 Each thread runs its jobs in order. The WAL has its own thread because the handover to an executor takes
 longer: a sync takes 0.18 ms with an executor, 0.14 ms with this thread and 0.07 ms inline
-(docs/measurements.md).
+(docs/reference/benchmarks.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Removes large files in small steps.
 
 Deleting some hundred MiB in one step delays every sync on the same file system, by 0.1 to 0.25 s in a
-measurement (docs/measurements.md). The file system frees all blocks in one journal transaction, and the WAL's
+measurement. The file system frees all blocks in one journal transaction, and the WAL's
 sync waits for it. If the file is truncated step by step, no sync is delayed by more than a few ms. RocksDB
 limits its deletion rate for the same reason (delete_scheduler.cc).
 
