@@ -1,7 +1,7 @@
 """The limits that clients meet or replicas share, each with its unit and reason, and how they relate.
 
 Invariants:
-- The comment says what happens when a limit is reached; nothing hangs because of one.
+- The comment states what happens when a limit is reached; nothing hangs because of one.
 - Replicas apply entries by the limits of entries, exactly once and state. Changing one of these needs a new
   `commands.VERSION`; otherwise replicas of two releases would differ.
 

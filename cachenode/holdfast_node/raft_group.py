@@ -58,7 +58,7 @@ class RaftGroup(Protocol):
         ...
 
     def want_commits(self, for_s: float) -> None:
-        """For so long, somebody waits for this replica's state. Afterwards it may be a heartbeat behind."""
+        """For this time, somebody waits for this replica's state. Afterwards it may be a heartbeat behind."""
         ...
 
     def can_propose(self) -> bool:

@@ -193,7 +193,7 @@ class Options:
 
     @property
     def credentials(self) -> dict[str, Any]:
-        """The arguments of `holdfast.connect` that say whom to trust and who is calling."""
+        """The arguments of `holdfast.connect` that set the trusted CA and the caller."""
         return {"tls": self.tls, "api_token": self._api_token()}
 
     def _api_token(self) -> str | Path:
@@ -362,7 +362,7 @@ def exit_code_of(problem: HoldfastError) -> int:
 
 
 def explain(problem: HoldfastError) -> str:
-    """The error for a person: what is wrong, whether anything was changed, when to retry."""
+    """The error for a person: the problem, whether anything was changed, when to retry."""
     parts = [str(problem)]
     if problem.field and problem.field not in problem.message:
         parts.append(f"field {problem.field}")
@@ -419,7 +419,7 @@ def run(
 
 
 def note_age(ages_ms: Iterable[int | None]) -> None:
-    """Says how old the answers of a mirror may be. 0: from the primary; None or 2^32 - 1: not known."""
+    """Prints how old the answers of a mirror may be. 0: from the primary; None or 2^32 - 1: not known."""
     ages = set(ages_ms)
     if ages & {None, 2**32 - 1}:
         note("this cluster is not the primary, and may lack any number of changes")

@@ -9,7 +9,7 @@
     tls_ca = "/etc/ca.crt"       # optional, as tls_cert, tls_key, tls_server_name and token_file
 
 The file is $HOLDFAST_CONFIG, or holdfast/config.toml in $XDG_CONFIG_HOME or ~/.config. A change keeps
-everything else in it, and replaces it at once: another command reads the old or the new file.
+everything else in it, and replaces it atomically: another command reads the old or the new file.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from holdfast_cli.safe_files import locked, replace_file
 
 
 class Context(NamedTuple):
-    """A named cluster. None: the context does not say."""
+    """A named cluster. None: not set in the context."""
 
     name: str
     endpoints: str
@@ -46,7 +46,7 @@ class Context(NamedTuple):
 
 
 class Contexts(NamedTuple):
-    """What the file says. current: the name of the context that commands use; it may be missing."""
+    """The file's content. current: the name of the context that commands use; it may be missing."""
 
     path: Path
     current: str | None

@@ -50,7 +50,7 @@ def failure_fields(problem: click.ClickException) -> dict[str, Any]:
 
 
 def _details(cause: HoldfastError) -> dict[str, Any]:
-    """What the node said besides the reason. `revision` 0: the key does not exist."""
+    """The node's details besides the reason. `revision` 0: the key does not exist."""
     known = {"field": cause.field, "retry_after_ms": cause.retry_after_ms, "leader": cause.leader}
     revision = {"revision": cause.revision} if cause.reason is Reason.CONDITION_FAILED else {}
     return revision | {name: value for name, value in known.items() if value}

@@ -5,7 +5,7 @@ The packages of the command line name such modules with `load_on_use`. Import th
     from holdfast_cli.backup import store     # costs nothing
     store.Folder(...)                         # loads the module, and fsspec with it
 
-Importing a name from inside the module loads it at once, so types are imported under TYPE_CHECKING. A module
+Importing a name from inside the module loads it eagerly, so types are imported under TYPE_CHECKING. A module
 from elsewhere is named below, and imported from here.
 """
 
@@ -47,7 +47,7 @@ def on_use(name: str) -> ModuleType:
 
 
 class _SdkModule:
-    """Stands for a module of the SDK. Unlike `on_use` it puts nothing into sys.modules.
+    """A proxy for a module of the SDK. Unlike `on_use` it puts nothing into sys.modules.
 
     A generated module needs those that it imports to have run, since they register their messages.
     """

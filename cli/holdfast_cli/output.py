@@ -184,12 +184,12 @@ def print_rows(
     """Prints items as a JSON list, or as a table whose columns name their JSON fields.
 
     Args:
-        options: say which of the two.
+        options: choose which of the two.
         items: one for each row.
         columns: of the table.
         fields: makes the JSON fields of an item. Default: the items are their fields.
         document: the JSON output, if it is not the list.
-        empty: what to say in place of a table without rows.
+        empty: the text in place of a table without rows.
     """
     fields_of: Callable[[Any], Fields] = fields or dict
     rows = [(item, fields_of(item)) for item in items]

@@ -28,7 +28,7 @@ def locked(folder: Path) -> Iterator[None]:
 
 
 def replace_file(path: Path, data: bytes, mode: int = 0o600, *, syncs: bool = True) -> None:
-    """Writes a file as a whole. Raises OSError. syncs: False if the caller syncs many files at once."""
+    """Writes a file as a whole. Raises OSError. syncs: False if the caller syncs many files together."""
     with replacing(path, mode, syncs=syncs) as file:
         file.write(data)
 

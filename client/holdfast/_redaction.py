@@ -29,7 +29,7 @@ _FORMS: Final = (
     r"(AGE-SECRET-KEY-)\w+",
     r"()\beyJ[\w-]{8,512}\.[\w.-]{16,}",  # a JSON Web Token
     r"(?i)(\bBearer |\bauthorization\W{1,4}Basic )(?!auth)[\w.~+/=-]{12,}",
-    # The password of a URL, which may contain anything if nobody has escaped it.
+    # The password of a URL, which may contain anything if it was not escaped.
     rf"(:/{{1,2}}[^\s/:\[]{{0,128}}:)(?:(?! |{_PORT})[^\n'\"]{{1,128}}(?=@[\w.-]+[:/]))?\S{{0,512}}(?=@)",
     rf"(://(?!arn:)[^\s/:\[]{{0,128}}:)(?!{_PORT}|\*\*\*@)[^\s'\"]{{6,}}",
     r"(\w:)(?!/)[^\s:]{1,128}(?=@[\w.-]{1,253}:\d|@tcp\()",  # the same without a scheme

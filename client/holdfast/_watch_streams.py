@@ -303,7 +303,7 @@ def _watch_dropped(
 def _client_dropped(loop: asyncio.AbstractEventLoop, session: Session) -> None:
     """The program has dropped a client and all its watches without closing it. Runs in any thread."""
     if not session.closed and not session.process.is_inherited and not loop.is_closed():
-        # Not at once: the end of `asyncio.run` drops clients too, and would destroy the task.
+        # Deferred: the end of `asyncio.run` drops clients too, and would destroy the task.
         _call_soon(loop, loop.call_later, DROPPED_S, session.close_soon)
         message = (
             "a client was not closed: use `async with holdfast.connect(...) as client:` or"

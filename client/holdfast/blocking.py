@@ -184,7 +184,7 @@ class BlockingClient(Adapter[Client]):
 
 
 class _ClientPerProcess(BlockingClient):
-    """The client of `wait=False`. In each process it stands for a client that the first call there starts."""
+    """The client of `wait=False`. In each process it represents a client that the first call there starts."""
 
     def __init__(self, start: Callable[[], BlockingClient], namespace: str) -> None:
         self._birth = fork_guard.OwnerProcess()  # refuses to be pickled

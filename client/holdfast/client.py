@@ -5,7 +5,7 @@
         reading = await client.get("device/7/interval", level=holdfast.Level.SESSION)
 
 Invariant: every method ends by its deadline. It returns a result, or raises a HoldfastError whose `outcome`
-says whether the operation may have had an effect. Operations that run at the same time (`asyncio.gather`)
+shows whether the operation may have had an effect. Operations that run at the same time (`asyncio.gather`)
 have no defined order.
 
 The methods check arguments, submit operations to the session and name the results. `_bulk` carries out lists

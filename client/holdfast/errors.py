@@ -174,7 +174,7 @@ class TlsError(InvalidError):
 
 
 class InvalidTypeError(InvalidError, TypeError):
-    """An argument has a type the SDK does not accept. The message says what to write instead."""
+    """An argument has a type the SDK does not accept. The message shows what to write instead."""
 
 
 class DeadlineError(RefusedError, TimeoutError):

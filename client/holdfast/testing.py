@@ -15,7 +15,7 @@
             client.fail_next("put", Reason.BUSY)
             ...
 
-Time stands still until you call `advance`. `fail_next` simulates rare failures: refusals, and writes with an
+Time is frozen until you call `advance`. `fail_next` simulates rare failures: refusals, and writes with an
 unknown outcome, which may or may not take effect. The fake does not retry, so the failure reaches your
 program immediately.
 

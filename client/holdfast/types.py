@@ -111,8 +111,8 @@ class NearCache(NamedTuple):
     """Settings for `connect(near_cache=...)`: reads with `bound_ms` are served from this process's memory.
 
     Attributes:
-        prefixes: keys that begin with one of these are kept until they change; "" stands for all keys. The
-            client watches them, so it is told of every write to them. Of other keys only hot ones are kept,
+        prefixes: keys that begin with one of these are kept until they change; "" means all keys. The
+            client watches them, so it learns of every write to them. Of other keys only hot ones are kept,
             briefly.
         max_bytes: of keys, values and their bookkeeping.
     """

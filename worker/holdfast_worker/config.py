@@ -35,7 +35,7 @@ _BROKER_PORTS: Final = {"mqtt": 1883, "mqtts": 8883}
 
 
 class ConfigError(Exception):
-    """The message names the setting and what is wrong with it."""
+    """The message names the setting and its fault."""
 
 
 class Binding(NamedTuple):
@@ -46,7 +46,7 @@ class Binding(NamedTuple):
 
 
 def flag_table(key: str, given: str) -> tuple[str, dict[str, Any]]:
-    """The name and the settings that a flag's value [NAME=]ADDRESS stands for. key: as in GIVEN_AS."""
+    """The name and the settings that a flag's value [NAME=]ADDRESS expands to. key: as in GIVEN_AS."""
     named = _NAMED.fullmatch(given)
     return (named[1], {key: named[2]}) if named else (DEFAULT_DESTINATION, {key: given})
 

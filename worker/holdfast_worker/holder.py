@@ -44,7 +44,7 @@ SILENT_S: Final = 5.0
 """After so long without a report, the lag counts as growing."""
 PAUSE_FIRST_S, PAUSE_LAST_S = 0.25, 5.0
 HAND_OVER_S: Final = 30.0
-"""A job that has failed for so long is left to another worker, which may reach its destination."""
+"""A job that has failed for this long is left to another worker, which may reach its destination."""
 PROBLEM_CHARS_MAX: Final = 1000
 STATE_BYTES_MAX: Final = 512 << 10
 
@@ -207,7 +207,7 @@ class Holder:
         return run is not None and run.progress is not None
 
     def _fail(self, failure: BaseException) -> None:
-        """Whatever a kind raises concerns only its own job."""
+        """A kind's exception concerns only its own job."""
         self.failures += 1
         if isinstance(failure, RetryError | HoldfastError):
             self._enter("retrying", str(failure))
@@ -249,7 +249,7 @@ class Holder:
         due_at = 0.0
         while True:
             if self._published is None or self._published.phase != self.phase or time.monotonic() >= due_at:
-                with contextlib.suppress(HoldfastError):  # the worker says when the cluster does not answer
+                with contextlib.suppress(HoldfastError):  # the worker logs when the cluster does not answer
                     await self._publish()
                 due_at = time.monotonic() + PUBLISH_S
             await asyncio.sleep(TICK_S)

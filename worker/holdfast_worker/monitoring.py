@@ -64,7 +64,7 @@ class _Figures:
         yield self._expiries()
 
     def _expiries(self) -> Metric:
-        """Of each destination, so that a worker that stands by tells of its own certificate too."""
+        """Of each destination, so that a standby worker reports its own certificate too."""
         meaning = "When the certificate of a bridge or its broker, or the CA of that, expires."
         family = GaugeMetricFamily(MQTT_EXPIRY, meaning, labels=("destination", "of"))
         used = {holder.job.destination for holder in self._worker.holders.values() if holder.phase}

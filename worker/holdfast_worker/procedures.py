@@ -28,7 +28,7 @@ _UNTRIED: Final = ("waiting", "starting")
 
 
 class ProcedureError(Exception):
-    """A procedure has failed. The message says what it has left, and how to go on."""
+    """A procedure has failed. The message names what it has left, and the next step."""
 
     def __init__(self, message: str, cause: HoldfastError | None = None) -> None:
         super().__init__(message)
@@ -48,7 +48,7 @@ class UnfinishedError(ProcedureError):
 
 
 class Tracker:
-    """Finds a job, waits for its start, and says why it does not work.
+    """Finds a job, waits for its start, and explains why it does not work.
 
     Attributes:
         note: gets each sentence about progress, and each warning.
@@ -70,7 +70,7 @@ class Tracker:
         known = [each for each in await self.jobs.entries(namespace or None) if kind in {"", each.job.kind}]
         found = [entry for entry in known if entry.job.name == short]
         if len(found) > 1:
-            raise RequestError(f"say which job you mean: {', '.join(entry.job.path for entry in found)}")
+            raise RequestError(f"name the job you mean: {', '.join(entry.job.path for entry in found)}")
         if not found:
             names = ", ".join(entry.job.path for entry in known[:8]) or "none"
             raise ProcedureError(f"there is no {kind + ' ' if kind else ''}job {name!r}; there are: {names}")

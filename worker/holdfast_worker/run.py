@@ -11,9 +11,9 @@ Rules for a kind:
 - All jobs and their leases share one event loop, so blocking calls go to threads.
 - A pause counts as effective once the call has ended. So wait for your threads when you are cancelled, and
   give their calls time limits.
-- The lease decides who works, never whether an effect counts. A worker that was frozen goes on for a moment
+- The lease decides who works, never whether an effect counts. A worker that was frozen continues for a moment
   beside its successor, so each effect must be fenced where it lands.
-- The worker goes on after a recovery of the cluster. A kind that must not, keeps the incarnation and stops.
+- The worker continues after a recovery of the cluster. A kind that must not, keeps the incarnation and stops.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class RetryError(Exception):
 
 
 class StoppedError(Exception):
-    """The job cannot go on until an operator acts. The message says why, and which command helps."""
+    """The job cannot run until an operator acts. The message explains why, and which command helps."""
 
 
 async def _keep_in_memory(_state: dict[str, Any]) -> None:
@@ -91,7 +91,7 @@ class Run:
             raise RetryError("this worker no longer holds the job")
 
     def report(self, **changes: Any) -> None:
-        """Says that the job works, and changes the given fields of `Progress`. It costs no request.
+        """Reports that the job works, and changes the given fields of `Progress`. It costs no request.
 
         Call it only after something has succeeded, also if there was nothing to do: it ends the phase
         `retrying`, and the next failure has the shortest pause again. Others see it within a second.

@@ -1,4 +1,4 @@
-"""The worker: looks for jobs that nobody holds and that it can run, and gives each a `Holder`.
+"""The worker: looks for jobs without a holder that it can run, and gives each a `Holder`.
 
 It polls, because that needs no special case for a restore, a recovery or a change of its rights.
 """
@@ -38,7 +38,7 @@ POLL_S: Final = 0.5
 POLL_S_PER_JOB: Final = 0.0001
 """About five times what a stored job adds to a scan, so thousands of ended ones keep no worker busy."""
 ANNOUNCE_S: Final = 1.0
-"""Between the times at which it reads its configuration and its rights, and says that it runs."""
+"""Between the times at which it reads its configuration and its rights, and reports that it runs."""
 REMEMBERED_MS: Final = 15 * 60_000
 """For this long after it has died, the cluster reports it as lost."""
 YIELD_S, YIELD_S_MAX = 0.3, 1.0
@@ -140,7 +140,7 @@ class WorkerProcess:
         try:
             await jobs.client.put(self._key, msgspec.json.encode(self._me), ttl_ms=REMEMBERED_MS)
             self._set_problem("")
-        except HoldfastError as problem:  # the jobs that it holds go on, and may make room
+        except HoldfastError as problem:  # the jobs that it holds continue, and may make room
             self._set_problem(str(problem))
 
     def _reload(self) -> None:

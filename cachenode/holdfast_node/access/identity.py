@@ -34,7 +34,7 @@ class Certificate:
         common_name: the last one, as in etcd; empty if it has none.
         hosts: the DNS names and IP addresses among its alternative names.
         valid_until: when the first certificate of its chain expires.
-        ids: the nodes that its names stand for, or ANY_NODE.
+        ids: the nodes that its names cover, or ANY_NODE.
         why_no_node, why_no_user: what it lacks for each, apart from names; empty: nothing.
         device_uris: those of its alternative names that name a device.
     """
@@ -67,7 +67,7 @@ class Holder(NamedTuple):
 
 
 class Trust(NamedTuple):
-    """What a node's files and settings say. The CAs: by key, when the last copy of each expires."""
+    """From a node's files and settings. The CAs: by key, when the last copy of each expires."""
 
     node_names: Sequence[str]
     node_cas: Mapping[str, float]
@@ -165,7 +165,7 @@ def _as_node(certificate: Certificate, members: Mapping[int, str]) -> Holder:
 
 
 def covers(hosts: Collection[str], address: str) -> bool:
-    """Whether these names are valid for HOST:PORT. A wildcard stands for the first label (RFC 6125)."""
+    """Whether these names are valid for HOST:PORT. A wildcard matches the first label (RFC 6125)."""
     host = host_of(address)
     if ip_address := _ip_address(host):
         return ip_address in hosts

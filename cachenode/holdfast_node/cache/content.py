@@ -61,6 +61,6 @@ class Content(QueuedKeyspace, MirroredKeyspace):
             self.restart_history()
 
     def restart_history(self) -> None:
-        """No watch can continue, so whoever keeps copies of keys reads them again."""
+        """No watch can continue, so a client with copies of keys reads them again."""
         self.history, self._queued_events = History(), 0
         self.revision = self.history.oldest_revision = self.revision + 1

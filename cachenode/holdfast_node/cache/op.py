@@ -26,7 +26,7 @@ KIND_NAMES = (
 )  # fmt: skip
 READ_KINDS = frozenset((GET, SCAN, GET_MANY, TAKE))
 QUEUE_KINDS = frozenset((TAKE, CONFIRM))
-# Their range may go on beyond a shard. The shard in which it starts answers with a page.
+# Their range may extend beyond a shard. The shard in which it starts answers with a page.
 PAGED_KINDS = frozenset((SCAN, TAKE))
 
 # Op.presence: whether the key must exist.
@@ -126,7 +126,7 @@ class Op(NamedTuple):
     Attributes:
         sequence: >= 1; 0 in a Txn's steps.
         kind: GET .. MIRROR_STEP.
-        key: b'' for TXN, GET_MANY, PUT_MANY and whatever has a `range`.
+        key: b'' for TXN, GET_MANY, PUT_MANY and all kinds with a `range`.
         not_after: writes: the stamp, ms, after which the write must not take effect.
         check: writes: CRC-32 of the operation's bytes. It distinguishes a repeat from a reused sequence.
         value, ttl_ms: PUT, COMPARE_AND_SET, INCREMENT, TOUCH; ttl 0: does not expire.

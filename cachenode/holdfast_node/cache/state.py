@@ -145,7 +145,7 @@ class State:
         return self._space.used()
 
     def granted(self) -> Size:
-        """The shard's slice of each limit of its namespace; without a limit, what is used."""
+        """The shard's slice of each limit of its namespace; without a limit, the usage."""
         return self._space.granted()
 
     def growth(self, ops: Sequence[Op]) -> estimates.Growth:

@@ -12,7 +12,7 @@ class ConfigError(ValueError):
 
     Attributes:
         key: its dotted name, such as nodes[0].address, or an environment variable; empty for the whole file.
-        message: what is wrong with it, and what to do.
+        message: its fault, and what to do.
         others: further problems of the same configuration.
         place: where it is written, such as a line of the file; empty if not known.
     """

@@ -1,4 +1,4 @@
-"""Says what is wrong with a TOML file that cannot be parsed: the line, the column and the usual cause.
+"""Explains the fault of a TOML file that cannot be parsed: the line, the column and the usual cause.
 
 The parser reports where it gave up. The cause is usually on the line where that statement begins: text
 without quotes, a Windows path in "...", quotes from a word processor, or the notation of another format.

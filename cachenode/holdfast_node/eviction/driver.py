@@ -1,12 +1,12 @@
 """Drives the eviction of one replica: samples its reads, keeps its evictor, and proposes the entries.
 
 Invariants:
-- Read samples tell eviction which keys are in use. They are collected only near the budget, and followers
+- Read samples show eviction which keys are in use. They are collected only near the budget, and followers
   send theirs to the leader. For CLOCK they go into the log, at most TOUCH_KEYS_MAX keys every
   TOUCH_INTERVAL_MS.
 - With another policy the leader has an evictor while the shard is near its budget. It receives the samples,
   and names the victims of every entry with writes. A follower's samples leave soon after each entry.
-  Misses are sampled too: they tell a key that was loaded from one that is written to be read later.
+  Misses are sampled too: they separate a key that was loaded from one that is written to be read later.
 - An exception of an evictor stops nothing else: CLOCK evicts until the leader or the policy changes.
 
 shard/leader_tasks.py calls it in the shard's turns, and owns the timer and the proposals.
@@ -58,7 +58,7 @@ ADOPT_PAUSE_MIN, ADOPT_PAUSE_MAX = 0.001, 0.1
 # How often to check whether an evictor that knows all keys is still needed.
 REVIEW_EVERY = 0.1
 _NEVER = float("inf")
-# Samples between nodes need no stamp, so it tells their kind. Leaders below level 5 know only hits.
+# Samples between nodes need no stamp, so it holds their kind. Leaders below level 5 know only hits.
 _HITS, _MISSES = 0, 1
 # The kinds of its proposals.
 EVICT, _TOUCH = "evict", "touch"
@@ -257,7 +257,7 @@ class EvictionDriver:
             )
             return
         settle()
-        if choice.victims.is_all:  # the search goes on
+        if choice.victims.is_all:  # the search continues
             self._shard.request_turn()
         else:
             self._tasks.propose(EVICT, encode_evict, now)

@@ -127,7 +127,7 @@ class Evictor:
         return self._next_adopted is not None
 
     def follow(self, changes: list[Change]) -> None:
-        """Tells the policy what an entry has changed."""
+        """Passes to the policy what an entry has changed."""
         policy, overwritten, leaving = self.policy, self.overwritten, self._leaving
         self._overwrites += len(changes)
         for change in changes:
@@ -206,7 +206,7 @@ class Evictor:
         """As `_expected`, for any write. earlier: the keys that its entry writes before it."""
         policy, keys = self._state.policy, op.keys()
         if any(key in earlier or key in self._writing for key in keys):
-            return {}  # the state cannot tell whether its conditions will hold
+            return {}  # the state cannot predict whether its conditions will hold
         steps = [step for step in self._state.expected_steps(op) if step.kind in _STORING]
         sizes = {step.key: len(step.key) + len(step.value) + _OVERHEAD for step in steps}
         is_too_large = sum(sizes.values()) > policy.budget_bytes or len(sizes) > policy.limit.keys > 0

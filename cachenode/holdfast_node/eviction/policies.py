@@ -1,6 +1,6 @@
 """The eviction policies, by name.
 
-A policy is told what happens to keys, and names the next victim. It knows neither the shard nor its budget,
+A policy learns what happens to keys, and names the next victim. It knows neither the shard nor its budget,
 reads no clock, and gives the same victims for the same calls:
 
     policy.read(keys)          # hits
@@ -30,7 +30,7 @@ _TICKS = 128
 _READS_AN_ADD = 8
 _START = 1024
 _TIME_MAX = 2**31
-# Times are even. In a key's number the lowest bit says that it has been read.
+# Times are even. In a key's number the lowest bit means that it has been read.
 _READ = 1
 _PROBATION, _PROTECTED, _WAITING = 0, 1, 2
 
@@ -211,7 +211,7 @@ class Adaptive(Lru):
     A key that nobody has missed, such as a one-time code, has its use still ahead and cannot be loaded again.
     It waits for its first read as long as it would under LRU. Only when waiting keys exceed their share do
     they leave ahead of older keys that were read. One miss of such a key doubles the share, and it shrinks
-    slowly while they leave unread. So writes that nobody reads do not empty the cache.
+    slowly while they leave unread. So writes that are never read do not empty the cache.
     """
 
     # The probation's share of the bytes. A few keys always fit: a client may be about to use what it wrote.

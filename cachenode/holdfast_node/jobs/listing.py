@@ -40,7 +40,7 @@ class StoredJobs(NamedTuple):
 async def read_jobs(
     store: Store, prefixes: Iterable[str] = ("",), *, with_remains: bool = False
 ) -> StoredJobs:
-    """What the keys with these prefixes tell. store: of the namespace of jobs. Raises HoldfastError.
+    """From the keys with these prefixes. store: of the namespace of jobs. Raises HoldfastError.
 
     with_remains: also the jobs that have lost their definition but not their other keys, at revision 0.
     """
@@ -98,7 +98,7 @@ def abort_reason(entry: Entry) -> str:
 
 
 def may_read_job(grants: Grants, namespace: str, name: str) -> bool:
-    """Whether the caller could itself read all keys that tell of this job."""
+    """Whether the caller could itself read all keys that describe this job."""
     return all(_may_read(grants, key) for key in (WORKERS, *(f"{part}{namespace}/{name}" for part in PARTS)))
 
 

@@ -43,7 +43,7 @@ class Steps:
     async def everywhere(
         self, step: pb.MirrorStep, span: KeyRange = EVERYWHERE, changes: Sequence[pb.Change] = ()
     ) -> list[pb.MirrorStepResult]:
-        """As `in_order`, but the shards work at the same time, and go on if one of them fails."""
+        """As `in_order`, but the shards work at the same time, and continue if one of them fails."""
         places = self._places(changes)
 
         async def in_part(part: KeyRange) -> list[pb.MirrorStepResult]:

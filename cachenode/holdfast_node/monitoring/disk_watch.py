@@ -9,7 +9,7 @@ fails, the disk is suspended (holdfast_raft/node/disk_supervisor.py), as if it h
   named the cause by then, and the planner replaces only the replicas of a node that is down.
 
 The event loop makes a few calls on files itself. If one of them hangs, the node is silent, as if it were
-paused. A thread that touches no file then logs where the loop stands.
+paused. A thread that touches no file then logs where the loop is stuck.
 """
 
 from __future__ import annotations

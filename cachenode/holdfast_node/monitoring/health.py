@@ -59,7 +59,7 @@ class NodeFacts(NamedTuple):
         in_cluster: the placement group has contacted this process, and a majority of its nodes is connected.
         disk_shortage: message about missing disk space; empty if there is enough.
         warnings: problems that do not prevent serving.
-        knows_rights: it has a copy of the access table. Without one it serves nobody.
+        knows_rights: it has a copy of the access table. Without one it serves no call.
         doubts_rights: calls wait until the placement leader has confirmed that copy.
         disk_fault: why its disk is of no use; empty if it works.
     """

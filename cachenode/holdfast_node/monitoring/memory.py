@@ -124,7 +124,7 @@ def _of_groups(root: Path) -> Iterator[Use]:
 def _of_version_1(folder: Path, *, is_lowest: bool) -> Iterator[Use]:
     """The memory.stat of the lowest group also has the limits of groups that a container does not see.
 
-    Kernel memory is left out: this version does not tell how much of it can be dropped.
+    Kernel memory is left out: this version does not report how much of it can be dropped.
     """
     limit = min(_limits(folder / "memory.limit_in_bytes"), default=_NO_LIMIT)
     if is_lowest or limit < _NO_LIMIT:

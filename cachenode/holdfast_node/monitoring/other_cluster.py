@@ -1,7 +1,7 @@
 """Keeps track of nodes that belong to another cluster with the name of this one.
 
 The handshake recognises and refuses them (holdfast_raft/transport/handshake_rules.py), so the clusters do not
-mix. But clients reach both. No node can tell which one is wanted, so both keep serving and both report it.
+mix. But clients reach both. No node knows which one is wanted, so both keep serving and both report it.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ from holdfast_node.limits import KEY_OVERHEAD_BYTES, MIB
 
 KEYS: Final = 4000
 SHARD_KEYS_MIN: Final = 250
-"""A simulation of fewer keys says little."""
+"""A simulation of fewer keys proves little."""
 MODULUS: Final = 65_521
 """A prime. A CRC is linear, so its own bits are biased for keys that differ in a few digits."""
 BYTES_MAX: Final = 5 * MIB

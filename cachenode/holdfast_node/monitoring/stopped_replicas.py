@@ -1,7 +1,7 @@
 """Ends the process when a replica has stopped, so that its supervisor restarts it.
 
 A restart builds the replica again from its snapshot and log. That cures a fault of the state in memory. It
-does not cure an entry that cannot be applied, and such an entry stops every replica of its group at once.
+does not cure an entry that cannot be applied, and such an entry stops every replica of its group together.
 So that one shard cannot take the others down:
 
 - The node ends only while its other groups keep a majority without it. The members of the stopped group wait
@@ -45,7 +45,7 @@ class StoppedReplicas:
         self._safe_checks = 0
 
     def check(self) -> str:
-        """Call it every CHECK_S. Returns why the process must end now; '': it goes on."""
+        """Call it every CHECK_S. Returns why the process must end now; '': it continues."""
         groups = self._groups.values()
         stopped = next((group for group in groups if group.stopped and group.id not in self._staying), None)
         if stopped is None:

@@ -199,13 +199,13 @@ class NodeCertificates:
         return failures.explain(problem)
 
     def log_refusal(self, peer: str, problem: ssl.SSLCertVerificationError) -> None:
-        """A client's handshake has failed. Its alert says less than this."""
+        """A client's handshake has failed. Its alert has less detail than this."""
         now = time.monotonic()
         if now >= self._logged_at.get(problem.verify_code, -REFUSAL_LOG_S) + REFUSAL_LOG_S:
             self._logged_at[problem.verify_code] = now
             log.warning("tls.refused peer=%s: the client's certificate: %s", peer, problem.verify_message)
 
-    # ---- who is who ----
+    # ---- identities ----
 
     @property
     def own(self) -> Certificate:

@@ -36,7 +36,7 @@ from holdfast_node.requests.methods import Method
 from holdfast_node.web.exchange import OFF
 
 WRITE_AHEAD_BYTES: Final = 16 * limits.KIB
-"""A handler may go on while its stream has less than this to send."""
+"""A handler may continue while its stream has less than this to send."""
 UNCOUNTED_BYTES: Final = limits.KIB
 """A request up to this size is not counted. The limit on calls bounds their sum."""
 CANCELLED_S: Final = limits.TIMEOUT_MS_DEFAULT / 1000
@@ -184,7 +184,7 @@ class GrpcCall(Call, Divisible):
         self.refuse(error(Reason.BUSY, message, retry_after_ms=500))
 
     def refuse(self, problem: HoldfastError) -> None:
-        """The refusal says nothing about an earlier attempt of the gRPC client."""
+        """The refusal proves nothing about an earlier attempt of the gRPC client."""
         outcome = Outcome.UNKNOWN if self.is_repeated and self.method.refusal else Outcome.REFUSED
         self.fail(self._owner.port.methods.status_of(problem.under(outcome)))
 

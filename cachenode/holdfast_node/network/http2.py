@@ -41,7 +41,7 @@ class Stream(Protocol):
 
 
 class BrokenError(Exception):
-    """The connection cannot go on. farewell: the last bytes to send."""
+    """The connection cannot continue. farewell: the last bytes to send."""
 
     def __init__(self, why: str, farewell: bytes = b"") -> None:
         super().__init__(why)
@@ -196,7 +196,7 @@ class Http2:
         self._try(self._h2.ping, b"alive?..")
 
     def announce_goodbye(self) -> None:
-        """Tells the client to open no more streams."""
+        """Asks the client to open no more streams."""
         self._try(self._h2.send_shutdown_notice)
 
     def call_when_read(self, act: Callable[[], None]) -> None:
@@ -205,7 +205,7 @@ class Http2:
         self._try(self._h2.ping, b"goodbye.")
 
     def say_goodbye(self) -> None:
-        """Accepts no more streams. The connection is over when the open ones have ended."""
+        """Accepts no more streams. The connection ends when the open ones have ended."""
         self._try(self._h2.send_goaway)
 
     def release(self) -> None:

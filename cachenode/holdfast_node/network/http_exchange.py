@@ -181,7 +181,7 @@ class HttpExchange:
         return data
 
     def _ask_for_more(self) -> None:
-        """Lets the client go on if `has_room` has held it back."""
+        """Lets the client continue if `has_room` has held it back."""
         raise NotImplementedError
 
     async def paced(self, work: Callable[[], _T]) -> _T:
@@ -234,7 +234,7 @@ class HttpExchange:
         raise NotImplementedError
 
     def _send(self, data: bytes, *, is_last: bool) -> bool:
-        """Returns whether more may follow at once. If not, `wake_writer` is called later."""
+        """Returns whether more may follow now. If not, `wake_writer` is called later."""
         raise NotImplementedError
 
     def wake_writer(self) -> None:

@@ -86,7 +86,7 @@ class Listener:
         silent_max: int = SILENT_MAX,
         has_room: Callable[[], bool] = lambda: False,
     ) -> None:
-        """serve: takes over a connection, and is told whether it starts with TLS.
+        """serve: takes over a connection, and learns whether it starts with TLS.
 
         has_room: whether a silent connection beyond `silent_max` may stay.
         """

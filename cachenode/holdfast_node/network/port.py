@@ -74,7 +74,7 @@ class Port:
         ping_after_checks, close_after_checks: of a silent connection, and of one that takes no output either.
             In intervals of `limits.CHECK_S`.
         limits_streaming: whether `limits.NODE_STREAMING_CALLS_MAX` applies.
-        is_local: whoever connects is an administrator.
+        is_local: every caller is an administrator.
         trusts_nodes: a node may call for another user here.
     """
 

@@ -1,6 +1,6 @@
 """Brings the access table from the placement leader to every node, and onto its disk.
 
-Each node polls twice a second, and the leader sends each change at once. An update has only the rows that
+Each node polls twice a second, and the leader sends each change immediately. An update has only the rows that
 the node lacks, and travels on the control lane unless it is large. An answer also proves that the copy was
 current when the poll was sent. A node that gets none asks all nodes, which pass on what they have.
 
@@ -109,7 +109,7 @@ class AccessSync:
 
     @property
     def _can_miss(self) -> bool:
-        """Without a copy, the node serves nobody anyway."""
+        """Without a copy, the node serves no call anyway."""
         return self._has_tls and self._directory.stored_level >= ACCESS_LEVEL and bool(self._version)
 
     def _doubt(self) -> None:
@@ -124,7 +124,7 @@ class AccessSync:
         self._gate.trust_until(time.monotonic() + SPREAD_S if can_miss else math.inf)
 
     def _review_doubt(self, asked_s: float) -> None:
-        """Counts polls, not seconds: a pause of this process says nothing about the placement group."""
+        """Counts polls, not seconds: a pause of this process proves nothing about the placement group."""
         gate = self._gate
         if gate.awaits_leader:
             self._patience_s -= asked_s
@@ -184,7 +184,7 @@ class AccessSync:
             others = (node.id for node in core.addresses.nodes() if poll.is_unheard)
             for node in {*core.addresses.placement, *others}:
                 core.send(node, poll)
-        elif core.epoch:  # the placement leader says that there can be no rights yet
+        elif core.epoch:  # the placement leader reports that there can be no rights yet
             if not self._version:
                 self._gate.use(AccessTable())
             self._trust()
@@ -235,7 +235,7 @@ class AccessSync:
             self._pass_on(node)
 
     def _after_barrier(self, node: int, poll: AccessPoll, result: object) -> None:
-        if not isinstance(result, RaftError):  # not at once: the driver is in the middle of its turn
+        if not isinstance(result, RaftError):  # deferred: the driver is in the middle of its turn
             asyncio.get_running_loop().call_soon(self._send_update, node, poll.asked_us)
 
     def _pass_on(self, node: int) -> None:

@@ -6,7 +6,7 @@
     members.json     the incarnation of each other node, as first met
     access.table     this node's copy of users, roles and tokens
     recovery         the latest recovery in which this node took part, or by which it was given up
-    admin.sock       with TLS: whoever connects to it is an administrator
+    admin.sock       with TLS: every caller there is an administrator
     restarted        when the node last ended because a replica had stopped
     cluster.news     the cluster metadata that this node received last; a hint
     configured.json  the configured node addresses that the cluster already knew; a hint

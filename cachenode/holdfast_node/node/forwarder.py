@@ -26,7 +26,7 @@ from holdfast_node.access.gate import NODE
 from holdfast_node.node.grpcio_channels import GrpcioChannels
 
 NODE_KEY: Final = "holdfast-node"
-"""The header with a node's secret. On the direct path it stands in place of the word Bearer."""
+"""The header with a node's secret. On the direct path it replaces the word Bearer."""
 FOR_KEY: Final = "holdfast-for"
 WITH_KEY: Final = "holdfast-with"
 FORWARDED_KEY: Final = "holdfast-forwarded"

@@ -297,7 +297,7 @@ class NodeCore:
                 self._ledger.reported(self.controller, report.slices, self._clock.monotonic())
 
     def update_addresses(self) -> None:
-        """Tells clients a peer's new address from now on: it may lead before that is published."""
+        """Gives clients a peer's new address from now on: it may lead before that is published."""
         self.routing.update_addresses(self.addresses.corrected)
         for shard in self.local_replicas.shards.values():
             shard.update_addresses()

@@ -1,6 +1,6 @@
 """Converts plain values to protobuf messages and back, by the names of their fields.
 
-A value is a named tuple or a dataclass. The annotation of a field says how it is converted:
+A value is a named tuple or a dataclass. The annotation of a field decides how it is converted:
 
     a number, text or bytes     as it is
     an IntEnum                  its number; reading raises ValueError for an unknown one

@@ -28,7 +28,7 @@ from holdfast_node.v1 import snapshot_pb2
 
 FORMAT = 2
 LEVEL_FORMAT = 3
-"""Used above feature level 0. The level in the head then says what else the chunks may contain."""
+"""Used above feature level 0. The level in the head then decides what else the chunks may contain."""
 ROWS_PER_CHUNK = 64
 """Keeps chunks below 256 KiB: a plan with long keys takes some KiB."""
 _SIZE = struct.Struct("<I")

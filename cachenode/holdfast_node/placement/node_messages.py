@@ -103,7 +103,7 @@ class DiskReport(NamedTuple):
         return not self.is_out and self.kept_bytes + coming_bytes + 2 * size_bytes <= self.keys_bytes_max
 
     def shortage(self, node: int) -> str:
-        """What to say when the node has no room for more keys."""
+        """The message when the node has no room for more keys."""
         return (
             f"node {node} has no disk space for more keys: delete keys or a namespace, enlarge its disk, or"
             " add nodes"
@@ -466,7 +466,7 @@ def _read_order(message: pb.Order) -> Order:
 
 
 def _read_metadata(message: pb.ClusterMetadata) -> ClusterMetadata:
-    """Only the map says which namespaces are hashed."""
+    """Only the map shows which namespaces are hashed."""
     shards = map_of(message.map)
     spaces = (read(Namespace, each, hashed=bool(shards.hashed_by(each.name))) for each in message.namespaces)
     return read(ClusterMetadata, message, map=shards, namespaces=tuple(spaces))

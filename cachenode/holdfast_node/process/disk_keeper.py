@@ -152,7 +152,7 @@ def disk_footprints(state: State) -> list[Footprint]:
 
 
 def _of_silent(ceiling_bytes: int) -> DiskReport:
-    """What is known of a node that is down."""
+    """The state of a node that is down."""
     history_bytes = ceiling_bytes // division.HISTORIES
     return DiskReport(
         keys_bytes_max=ceiling_bytes, cache_bytes_max=ceiling_bytes, history_bytes_max=history_bytes

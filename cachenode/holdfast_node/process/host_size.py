@@ -85,7 +85,7 @@ def settle(config: Config, fits: Room, *, shares_certificate: bool) -> Config:
 
 def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Config:
     """The first node syncs the data directory when it creates itself, and with it these folders."""
-    if not (config.init or config.join):  # the node refuses the empty directory, and says why
+    if not (config.init or config.join):  # the node refuses the empty directory, and gives the reason
         return replace(config, processes=1)
     config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     free = shutil.disk_usage(config.data_dir).free

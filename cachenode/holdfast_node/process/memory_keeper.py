@@ -251,7 +251,7 @@ class MemoryKeeper:
             copied_bytes=copied_bytes,
             snapshot_rest=0 if long or hurries else _LOG_LIMITS.snapshot_rest,
         )
-        if driver.disk_is_full() or driver.disk.refusal:  # it takes no entries; the other replicas go on
+        if driver.disk_is_full() or driver.disk.refusal:  # it takes no entries; the other replicas continue
             return ()
         for number in long:
             groups[number].want_snapshot()

@@ -104,7 +104,7 @@ async def run(
             if ready is not None:
                 ready()
         await stopping.wait()
-        if server.displaced is not None:  # say nothing more: peers would take it for the other process
+        if server.displaced is not None:  # send nothing more: peers would take it for the other process
             raise StartRefusedError(str(server.displaced)) from server.displaced
         log.info("node.closing node=%d", config.node)
         await server.retire()

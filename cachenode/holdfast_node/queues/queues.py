@@ -226,7 +226,7 @@ class Queues:
 
 
 def abandon(tasks: list[asyncio.Task[Any]]) -> None:
-    """Cancels tasks whose results and errors nobody needs."""
+    """Cancels tasks whose results and errors are not needed."""
     for task in tasks:
         if not task.cancel() and not task.cancelled():
             task.exception()

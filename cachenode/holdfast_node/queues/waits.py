@@ -215,7 +215,7 @@ class QueueWaits:
             looks[look], shard.after_entry = None, waiters.after_entry
             shard.expect_readers()
             hung.append((shard, waiters, looks, look))
-            if after_confirm:  # a Take that gathers changes must go on now
+            if after_confirm:  # a Take that gathers changes must continue now
                 waiters.after_entry()
         try:
             done, _ = await asyncio.wait([woken, *others], timeout=timeout_s, return_when="FIRST_COMPLETED")

@@ -90,7 +90,7 @@ def is_full(ceiling_bytes: int, replicas: Sequence[Footprint], *, was_full: bool
 
 
 def cache_bytes_max(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
-    """The most that one evicting replica may take, if namespaces are not told apart."""
+    """The most that one evicting replica may take, if namespaces are not distinguished."""
     sizes = [replica.size_bytes for replica in replicas if replica.evicts]
     return fair_bound(_room_for_caches(ceiling_bytes, replicas), sizes)
 

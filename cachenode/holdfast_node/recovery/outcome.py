@@ -6,7 +6,7 @@ one with the most recent log wins, as in an election.
 
 Invariants:
 - The shards that are kept and the ranges that are rebuilt cover every namespace exactly once.
-- A shard is kept only if it needs no plan to go on: it has a majority, every surviving member has its
+- A shard is kept only if it needs no plan to continue: it has a majority, every surviving member has its
   replica, and none of their logs has a Seal.
 - A range is complete until a time that its own source has proven.
 """

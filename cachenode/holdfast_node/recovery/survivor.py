@@ -202,7 +202,7 @@ class Survivor:
         facts.revision = replica.state.revision
         facts.snapshot_bytes = replica.state.byte_count - RECORD_OVERHEAD * replica.state.key_count
         facts.policy.CopyFrom(policy_message(replica.state.policy))
-        # A sealed group goes on proving its age, while other groups take the writes.
+        # A sealed group keeps proving its age, while other groups take the writes.
         age_ms = group.age_ms() if sealed is None else None
         if age_ms is None and replica.state.stamp_ms:  # all earlier writes precede the last applied entry
             age_ms = self._driver.clock.wall_ms() - replica.state.stamp_ms

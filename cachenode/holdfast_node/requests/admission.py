@@ -155,7 +155,7 @@ class Queue:
             self._begin(ticket)
             return
         self._waiting.append(ticket)
-        if self._timer is None:  # not at once: further calls arrive in this pass of the loop
+        if self._timer is None:  # deferred: further calls arrive in this pass of the loop
             self._timer = self._loop.call_soon(self._start)
 
     def leave(self, ticket: Ticket) -> None:

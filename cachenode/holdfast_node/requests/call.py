@@ -160,7 +160,7 @@ class Call:
             self._at_end += (act,)
 
     def end(self) -> None:
-        """The call is over. Idempotent."""
+        """The call has ended. Idempotent."""
         acts, self._at_end, self.is_over = self._at_end, (), True
         for act in acts:
             act()

@@ -1,4 +1,4 @@
-"""Who is calling, and the checks and audit records of that caller's operations.
+"""The caller, and the checks and audit records of that caller's operations.
 
 In this order, a call is from:
 1. whoever a node forwards it for. A node proves itself by a secret whose hash it has sent in its hello, over

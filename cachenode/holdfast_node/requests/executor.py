@@ -134,7 +134,7 @@ class Reply:
         owed: bytes reserved for values in the results of writes.
         at: how many of `ops` have been encoded.
         large: how many at the end of `ops` are known to need memory for their results.
-        times: None: it was refused at once.
+        times: None: it was refused immediately.
     """
 
     __slots__ = ("applied_index", "at", "batch", "large", "ops", "outcome", "owed", "shard", "times")
@@ -441,7 +441,7 @@ def take_apart(
                 context.gate.enabled and batch.caller.lacks(namespace, op, context.key_offset(namespace))
             ):
                 data[at : at + 1], has_changed = rows_of(data[at]), True
-                if batch.spans and op.sequence in batch.spans:  # they go on with the first row
+                if batch.spans and op.sequence in batch.spans:  # they continue with the first row
                     batch.spans[pb.Operation.FromString(data[at]).sequence] = batch.spans.pop(op.sequence)
     return has_changed
 

@@ -24,7 +24,7 @@ _CONTINUED: Final = bytes(range(128, 256))
 
 
 class TooManyFieldsError(WireError):
-    """The text says what the limit is."""
+    """The text names the limit."""
 
 
 def parse(kind: type[M], data: bytes, fields_max: int = REQUEST_FIELDS_MAX) -> M:

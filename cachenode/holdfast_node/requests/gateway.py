@@ -167,7 +167,7 @@ class Gateway:
         return request.op
 
     def _count_refusal(self, asked: Asked, refusal: HoldfastError) -> None:
-        if not asked.is_once:  # otherwise its caller goes on
+        if not asked.is_once:  # otherwise its caller continues
             self._context.count_refusal(asked.namespace, refusal)
 
     def _submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
@@ -445,7 +445,7 @@ class Gateway:
     # ---- answers ----
 
     def _take_answers_soon(self) -> None:
-        """Not at once: the shard is in the middle of its turn."""
+        """Deferred: the shard is in the middle of its turn."""
         if not self._has_answers:
             self._has_answers = True
             self._context.stages.soon(ANSWER, self._take_answers)
@@ -630,7 +630,7 @@ class Gateway:
             reason = wire.failure(result.error).reason.name if result.HasField("error") else ""
             self._note_attempt(request, batch, reply, reason, now)
         elif reply is not None and now >= request.call.deadline:
-            # It has expired before its batch. Only this reply tells what it was waiting for.
+            # It has expired before its batch. Only this reply shows what it was waiting for.
             self._note_attempt(request, batch, reply, Reason.DEADLINE.name, request.call.deadline)
 
     def _note_attempt(

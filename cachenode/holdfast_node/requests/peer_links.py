@@ -61,7 +61,7 @@ class PeerLinks:
     def __init__(
         self, channels: Channels, session: bytes, sender: Sender, now: Callable[[], float], wall_ms: int
     ) -> None:
-        """session: this node's own. wall_ms: stands for the clocks of groups until one has answered."""
+        """session: this node's own. wall_ms: used as the clocks of groups until one has answered."""
         self.channels = channels
         self.session = session
         self.sender = sender
@@ -140,7 +140,7 @@ class PeerLink(Link):
     def push(self, batch: RequestBatch) -> None:
         """Queues a frame."""
         if not self._takes_tags and any(request.op.kind == PUT_MANY for request in batch.requests.values()):
-            # Such a node may answer each row alone. The rows go on as operations of their own.
+            # Such a node may answer each row alone. The rows continue as operations of their own.
             self._owner.sender.on_lost(batch, "it runs an earlier release")
         elif batch.session != self.session and not self._takes_tags:
             self._owner.send(batch, batch.session)
@@ -149,7 +149,7 @@ class PeerLink(Link):
             self._wake_up()
 
     def _has_frame(self) -> bool:
-        # Without tags, two calls with one request id cannot be told apart. One place stays free for a ping.
+        # Without tags, two calls with one request id cannot be separated. One place stays free for a ping.
         frames_max = max(1, self._window - 1) if self.session == self._owner.session else 1
         return self.ready and bool(self._waiting) and self._in_flight < frames_max
 

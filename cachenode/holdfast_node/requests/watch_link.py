@@ -33,7 +33,7 @@ Serve = Callable[[Stream], Awaitable[None]]
 async def relay(forwarder: Forwarder, gate: Gate, address: str, stream: Stream) -> None:
     """Lets another node serve the stream.
 
-    This node calls for itself, and checks the rights of its callers. So the stream stands still while the
+    This node calls for itself, and checks the rights of its callers. So the stream pauses while the
     other node has newer rights.
     """
     call = forwarder.channel(address).stream_stream(wire.WATCH)(metadata=forwarder.metadata())

@@ -1,4 +1,4 @@
-"""The devices of one rollout: reads them in pages, says where each stands, and writes those of a step."""
+"""The devices of one rollout: reads them in pages, judges each, and writes those of a step."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ class Fleet:
         return Verdict(Outcome.WAITING)
 
     async def candidate(self, document: Document, rank_max: int) -> Verdict | None:
-        """As `verdict`, but None unless the device waits and has at most this rank. It judges nobody."""
+        """As `verdict`, but None unless the device waits and has at most this rank. It judges no device."""
         change, mark = self.change, marks.find(document, self.change.id)
         has_it = mark is not None and not mark.withdrawn
         if has_it or rank_of(document, self.began_ms) > rank_max or not change.selects(document):
@@ -184,7 +184,7 @@ class Fleet:
                 await step.check()  # a document that was replaced has lost the mark of a later step
             try:
                 return await self._act(document, mark, step.number, step.action)
-            except InvalidError:  # its verdict says why
+            except InvalidError:  # its verdict has the reason
                 return False
 
         try:

@@ -296,7 +296,7 @@ def _put(key: bytes, value: object) -> Any:
 
 
 def awaited(found: pb.Rollout) -> str:
-    """What must happen before the rollout goes on. Empty: it has ended, or was not started."""
+    """What must happen before the rollout continues. Empty: it has ended, or was not started."""
     if found.state == "running":
         return _awaited_in_stage(found)
     if found.state == "undoing" and (count := found.counts.get("reverting", 0)):

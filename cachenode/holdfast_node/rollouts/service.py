@@ -67,7 +67,7 @@ class RolloutsService:
         if method == "start" and call.timeout_s is None:  # the usual 5 s are too short for a large fleet
             call.deadline = call.began + limits.TIMEOUT_MS_MAX / 1000
         store = self._store(namespace, call)
-        await store.read(b"\xff")  # tells whether the namespace exists, and is the primary
+        await store.read(b"\xff")  # shows whether the namespace exists, and is the primary
         if method == "start":
             self._check_namespace(namespace, is_primary=not store.age_ms)
         records = Records(self._store(JOBS_NAMESPACE, call), namespace)

@@ -18,7 +18,7 @@ COUNTERS: Final = 128
 WINDOW_S: Final = 0.4
 SAMPLES_MIN: Final = 3  # fewer are chance
 HOT_PER_S: Final = 500
-"""Clients are told about keys that are read so often."""
+"""Clients learn of keys that are read so often."""
 
 
 class HotKeys:

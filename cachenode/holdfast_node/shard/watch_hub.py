@@ -185,7 +185,7 @@ class WatchHub:
         return revision > self._source.revision
 
     def _proven(self, watcher: Watcher, point: tuple[int, int], problem: HoldfastError | None) -> None:
-        """The replica is up to date, or `problem` says why that is not known."""
+        """The replica is up to date, or `problem` explains why that is not known."""
         if watcher.closed:
             return
         if problem is not None:

@@ -30,7 +30,7 @@ BACKUP_AGE_S_MAX: Final = 30 * 3600
 
 
 def node_problems(nodes: Iterable[pb.Node], reports: Mapping[int, Report]) -> Iterable[Problem]:
-    """What nodes say about themselves, and their memory."""
+    """What nodes report about themselves, and their memory."""
     for node in nodes:
         if node.id not in reports:
             continue

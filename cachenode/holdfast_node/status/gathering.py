@@ -44,7 +44,7 @@ SETTLE_S: Final = 0.4
 """Nodes answer at slightly different times. So a split or a transfer of leadership can look like a shard
 without a leader. An outage that is new is looked at again after this time."""
 
-# Callers are told to ask less often as the answer grows, so that each costs a fixed share of a core.
+# Callers are advised to ask less often as the answer grows, so that each costs a fixed share of a core.
 # `python -m bench.open_page` measures it.
 REFRESH_MS_MIN: Final = 1000
 SHARD_MS, NAMESPACE_MS, NODE_MS = 4, 25, 50

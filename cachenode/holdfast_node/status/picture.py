@@ -1,4 +1,4 @@
-"""Joins what the nodes have answered into one picture of the cluster. Asks nobody.
+"""Joins what the nodes have answered into one picture of the cluster. Makes no call.
 
 A picture holds what an administrator may see. answer.py takes from it what a caller may see.
 """
@@ -33,7 +33,7 @@ class Report(NamedTuple):
 
     @property
     def disk(self) -> str:
-        """As Node.disk. Releases that give no figures do not tell."""
+        """As Node.disk. Releases that give no figures do not report it."""
         states = (state for state in ("fault", "full", "low") if f"disk-{state}" in self.answer.own_problems)
         return next(states, "ok" if self.answer.HasField("figures") else "")
 

@@ -1,7 +1,7 @@
 """Plain GET, HEAD, PUT and DELETE of a key, as calls of the service Cache. Conditions follow RFC 9110, 13.1.
 
 An ETag is the key's revision and a checksum of its value. The revision alone could confirm an outdated copy,
-because a namespace that is created again counts from 1. The revision 0 stands for an absent key.
+because a namespace that is created again counts from 1. The revision 0 means an absent key.
 
 Invariant: the shard decides every condition of a write, by the revision, so no update is lost.
 """
@@ -240,7 +240,7 @@ class _Key:
         put = pb.Put(value=put.value, ttl_ms=put.ttl_ms, if_revision=revision, if_present=must_exist)
         response = await self._call(pb.PutRequest, put=put, request_id=request_id)
         head = [*_head(response.header), ("etag", etag_of(response.revision, put.value))]
-        return Response(201 if revision == 0 else 204, head)  # only a condition tells that the key is new
+        return Response(201 if revision == 0 else 204, head)  # only a condition shows that the key is new
 
 
 def _query(request: Request) -> dict[str, str]:

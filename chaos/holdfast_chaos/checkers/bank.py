@@ -2,7 +2,7 @@
 
 Promise: all accounts of a bank are in one shard, so a transaction changes two of them in one step, and a page
 of a scan shows all of them at one moment. Rules:
-- *total*: the sum of all accounts never changes, at whatever consistency level it is read;
+- *total*: the sum of all accounts never changes, at any consistency level it is read;
 - *accounts*: a read shows exactly the accounts of the bank;
 - *overdrawn*: no balance is negative, unless the workload allows it;
 - *balance*: in a LINEARIZABLE read each balance fits the transfers: all acknowledged ones are included, those

@@ -95,7 +95,7 @@ class Admin:
     ) -> Response:
         """The answer of the first node that gives one. If all fail, raises the last error.
 
-        Unlike an operator's change, one of the harness goes on to the next node: it is to happen in a fault.
+        Unlike an operator's change, one of the harness moves on to the next node: it is to happen in a fault.
         """
         problem: Exception = TimeoutError("no node is running")
         for address in self._addresses().values():

@@ -4,7 +4,7 @@
         await cluster.start(init=True)
         cluster.links.cut(between({1}, {2, 3}))
 
-Invariant: all started processes have ended when the `async with` block is left, whatever happened in it.
+Invariant: all started processes have ended when the `async with` block is left, also after an error.
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ class Links:
         self._changed()
 
     def _changed(self) -> None:
-        """For a network that applies all cuts at once."""
+        """For a network that applies all cuts together."""
 
     @property
     def held(self) -> int:

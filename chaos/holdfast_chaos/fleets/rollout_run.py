@@ -31,7 +31,7 @@ DEADLINE_S: Final = 3
 GOOD_DEADLINE_S: Final = 20
 """It outlasts an election. The undo waits so long for the devices, which are off."""
 TAKEOVER_S: Final = 1.5
-"""So long a worker that has taken the bad rollout over can act before the run goes on."""
+"""So long a worker that has taken the bad rollout over can act before the run continues."""
 KILL_S: Final = 2
 """The rate of the good rollout leaves at least so much time for each kill."""
 GOOD_S_MIN: Final = 12
@@ -96,7 +96,7 @@ class _Steps:
             await fleet.settle()
 
     async def _after_undo(self, name: str, fleet: Fleet, seen: Seen) -> None:
-        """Records who is kept, and what the devices run, when those that are on have answered."""
+        """Records the kept devices, and what the devices run, when those that are on have answered."""
         await self._rest(name, seen)
         await fleet.settle()
 
@@ -142,7 +142,7 @@ class _Steps:
             await self._after_undo("good", fleet, seen)
 
     async def _read_back(self, seen: Seen, latest: str) -> None:
-        """Asks the nodes what the watch cannot tell: whether the writes have lasted, and their time."""
+        """Asks the nodes what the watch cannot show: whether the writes have lasted, and their time."""
         devices = self._client.devices
         seen.stored = (
             await patiently(partial(devices.count, "good-", where=f"desired/{FIELD}={GOOD}"))
@@ -169,7 +169,7 @@ class _Steps:
         self._say(f"the {name} rollout has started")
 
     async def _rest(self, name: str, seen: Seen) -> None:
-        """Waits until it ends or stands still, and records its status."""
+        """Waits until it ends or stalls, and records its status."""
         counts, since = dict[str, int](), time.monotonic()
         while True:
             status = await patiently(partial(self._client.rollouts.get, name))

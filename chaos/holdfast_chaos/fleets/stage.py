@@ -24,7 +24,7 @@ T = TypeVar("T")
 NAMESPACE: Final = "fleet"
 CALLS_AT_ONCE: Final = 128
 STALL_S_MAX: Final = 60.0
-"""A step that makes no progress for so long has failed."""
+"""A step that makes no progress for this long has failed."""
 
 
 class Programs(NamedTuple):
@@ -145,7 +145,7 @@ async def for_each(items: Iterable[T], act: Callable[[T], Awaitable[object]]) ->
 
 
 async def until(count: Callable[[], int], goal: int, what: str) -> None:
-    """Waits for a count to reach its goal. Raises TimeoutError if it stands still."""
+    """Waits for a count to reach its goal. Raises TimeoutError if it stalls."""
     clock = asyncio.get_running_loop().time
     last, since = count(), clock()
     while (now := count()) < goal:

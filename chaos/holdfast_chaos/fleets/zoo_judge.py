@@ -49,7 +49,7 @@ class Observed:
     """One seed.
 
     Attributes:
-        shows_log: the broker tells the bridge who is connected.
+        shows_log: the broker reports connections to the bridge.
         looks: the last one is from when all devices had returned.
         faults: when each began, and when all was running again.
         versions: what a device saw before and after its labels were set.

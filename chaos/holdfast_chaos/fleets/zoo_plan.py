@@ -1,4 +1,4 @@
-"""What a seed of the zoo stands for: its devices, its rollout, and what the operator does. Pure."""
+"""What a seed of the zoo generates: its devices, its rollout, and what the operator does. Pure."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ class _Wave:
             async def perform(seed: _Seed) -> None:
                 try:
                     await seed.perform()
-                except TimeoutError as problem:  # the other seeds go on
+                except TimeoutError as problem:  # the other seeds continue
                     seed.seen.failures = [*seed.seen.failures, str(problem)]
                 for animal in seed.animals:
                     lives[animal].cancel()

@@ -92,7 +92,7 @@ def _writes_of_txn(operation: Operation) -> tuple[KeyWrite, ...]:
 
 
 def puts_of(operation: Operation) -> tuple[tuple[str, Any], ...]:
-    """Every (key, value) that it tried to write, whatever the outcome."""
+    """Every (key, value) that it tried to write, with any outcome."""
     if operation.f == "put":
         return ((operation.key or "", operation.argument),)
     if operation.f == "txn":

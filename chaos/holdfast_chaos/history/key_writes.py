@@ -35,7 +35,7 @@ def source_of(
 ) -> int | None:
     """The earliest write, from position `first` on, that explains a value seen in a copy, if any.
 
-    Position -1 stands for the time before the first write, when the key was absent.
+    Position -1 means the time before the first write, when the key was absent.
     """
     if first < 0 and value is None:
         return -1

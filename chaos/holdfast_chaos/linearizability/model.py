@@ -1,6 +1,6 @@
 """The sequential model of a register: what a key does when operations come one after the other.
 
-A state holds what is known of the key: its value, the revision of that value, a lower bound for later
+A state holds the facts about the key: its value, the revision of that value, a lower bound for later
 revisions, and whether it can disappear by itself because it has a time to live. The server's revisions are an
 additional constraint: each write of a key gets a greater revision than all before it, so the model rejects an
 order in which they decrease.
@@ -34,7 +34,7 @@ INT64_MAX: Final = 2**63 - 1
 
 
 class State(NamedTuple):
-    """What is known of a key.
+    """The facts about a key.
 
     Attributes:
         value: None: the key does not exist.

@@ -123,7 +123,7 @@ async def hung_disk(fault: FaultContext) -> None:
 async def lost_directory(fault: FaultContext) -> None:
     """The data directory of the node that leads most groups is gone, replaced by a copy, or read-only.
 
-    The node must say so, and end once the directory is back. It is restarted on the original.
+    The node must report it, and end once the directory is back. It is restarted on the original.
     """
     node = fault.cluster.nodes[await fault.leader()]
     how = fault.rng.choice(("gone", "replaced", "read-only"))
@@ -146,7 +146,7 @@ async def lost_directory(fault: FaultContext) -> None:
 
 
 def _reports_loss(node: NodeProcess) -> bool:
-    """It ends at once if the WAL needs a new file."""
+    """It ends immediately if the WAL needs a new file."""
     with suppress(OSError):
         return "the data directory is lost" in node.ask("/readyz")[1]
     return not node.is_running

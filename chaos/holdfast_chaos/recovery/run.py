@@ -139,7 +139,7 @@ class _Run:
                     cluster.links.cut(between([lagging.number], [CLIENTS, *cluster.numbers]))
                 await self._load()
             self.facts["plan_open"] = await self._finds_open_plan()
-            for number in self._lost:  # all at once: a kill waits for the process
+            for number in self._lost:  # all together: a kill waits for the process
                 cluster.nodes[number].pause()
             self._seen.killed_ms = now_ms()
         finally:

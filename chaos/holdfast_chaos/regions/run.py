@@ -175,7 +175,7 @@ class _Operator:
         self._say(f"\n== eu is lost at {_clock(seen.failed_ms)} UTC: it is killed and cut off.")
 
     async def _measured_writes_arrive(self) -> None:
-        """Writes go on meanwhile. A measured one that is still missing then has an infinite lag."""
+        """Writes continue. A measured one that is still missing then has an infinite lag."""
         seen = self._seen
 
         def has_later_arrival() -> bool:

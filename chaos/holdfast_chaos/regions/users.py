@@ -67,7 +67,7 @@ class Users:
         await asyncio.gather(*self._calls)
 
     async def abandon(self) -> None:
-        """Stops them at once. The outcomes of their calls stay unknown."""
+        """Stops them immediately. The outcomes of their calls stay unknown."""
         await cancel([*self._tasks, *self._calls])
 
     async def _noted(self, key: str, value: str | None, call: Any) -> bool:
@@ -133,7 +133,7 @@ class Users:
             await asyncio.sleep(self._rng.uniform(0.5, 1.5) * DEVICE_PAUSE_S)
 
     async def _sync(self, client: holdfast.Client, device: _Device) -> None:
-        """Nobody changes the document between the sync and the comparison."""
+        """No client changes the document between the sync and the comparison."""
         changes = await client.devices.sync(device.name, device.point, {"online": True})
         self._seen.counts["syncs"] += 1
         self._seen.counts["syncs_with_a_point_of_the_other_region"] += device.asked not in (None, client)

@@ -54,7 +54,7 @@ async def connect(endpoints: str, *, timeout_s: float, session: bytes | None, **
 
 
 class UnaryBackend:
-    """Stands in for the SDK's session. It knows no shards."""
+    """Replaces the SDK's session. It knows no shards."""
 
     map: Final = ShardMap(0, ())
     token_full = False

@@ -128,7 +128,7 @@ class Callers:
         return True
 
     async def _wait(self, client: holdfast.Client, key: str, position: int) -> None:
-        """The key's writer goes on meanwhile."""
+        """The key's writer keeps writing."""
         try:
             await client.changes.wait(PREFIX + key)
         except HoldfastError as problem:

@@ -58,7 +58,7 @@ class Database:
         self._server.start(_SETTINGS)
 
     def restart(self) -> None:
-        """Starts the server anew, whatever its state."""
+        """Restarts the server from any state."""
         self.resume()
         self._server.stop()
         self.start()
@@ -76,7 +76,7 @@ class Database:
         self._paused = []
 
     async def kill(self) -> None:
-        """Kills all processes at once, and returns when they have ended."""
+        """Kills all processes together, and returns when they have ended."""
         self.pause()
         self._signal(signal.SIGKILL)
         killed, self._paused = self._paused, []

@@ -38,7 +38,7 @@ SHARDS_MAX: Final = 6
 LEASE_S: Final = 5.0
 """Of a job. A worker that is paused for longer loses it."""
 STALL_S_MAX: Final = 90.0
-"""A job that stores nothing for so long has failed."""
+"""A job that stores nothing for this long has failed."""
 RESHAPE_EVERY_S: Final = 2.0
 STALLS_MAX: Final = 10
 DEPARTURES_MIN: Final = 5

@@ -103,7 +103,7 @@ def whoami(options: Options) -> None:
 @click.option("--authors/--no-authors", default=None, help="Whether the history keeps who wrote, and when.")
 @click.option(
     "--refuse-after", metavar="DURATION|never",
-    help="A node refuses the namespace when it has not heard the placement leader for so long.",
+    help="A node refuses the namespace when it has not heard the placement leader for this long.",
 )  # fmt: skip
 @cluster_options
 def namespace(

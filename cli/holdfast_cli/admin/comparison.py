@@ -1,4 +1,4 @@
-"""Compares the replicas of every group, in batches. holdfast/_shared/status/digests.py says how.
+"""Compares the replicas of every group, in batches. holdfast/_shared/status/digests.py has the method.
 
 A node of 0.1.0 takes its digests at any index. Then the comparison is repeated until the indexes meet.
 """
@@ -25,12 +25,12 @@ from holdfast_cli.output import count_text
 from holdfast_cli.progress_display import ProgressDisplay
 
 POLL_INTERVAL_S = 0.2
-# While a node reads the states of a batch, it keeps them frozen: what is written meanwhile takes more memory.
+# While a node reads the states of a batch, it keeps them frozen: concurrent writes take more memory.
 BATCH_KEYS = 1_000_000
 BATCH_GROUPS = 50
 # Even without time left, a group whose replicas all answer is compared this often.
 ATTEMPTS_MIN = 3
-# A comparison that takes longer than this says what it does. On a terminal it always does.
+# A comparison that takes longer than this prints what it does. On a terminal it always does.
 QUIET_S = 2.0
 
 

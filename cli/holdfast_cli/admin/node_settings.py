@@ -76,7 +76,7 @@ def register(group: click.Group) -> None:
 
 
 def _set(options: Options, request: pb.SetNodeRequest, text: str) -> None:
-    """Changes a node. text: what to say if the server explains nothing."""
+    """Changes a node. text: the message if the server explains nothing."""
     done = ask(
         options, lambda admin: admin.set_node(request), writes=not request.dry_run, next_step=NEXT_STEP
     )

@@ -129,7 +129,7 @@ def node_fields(node: Node) -> Fields:
 
 
 def state_text(node: Node) -> str:
-    """Up or down, with what is wrong with its disk."""
+    """Up or down, with any fault of its disk."""
     return node_state(node) + (f",disk-{node.disk}" if node.disk not in ("", "ok") else "")
 
 

@@ -56,7 +56,7 @@ async def create(
 
 
 async def _record(admin: Connection, request: pb.RecordBackupRequest) -> None:
-    """Tells every node of a finished backup, for its metrics. A failure is only a warning."""
+    """Notifies every node of a finished backup, for its metrics. A failure is only a warning."""
     answers: list[pb.RecordBackupResponse | BaseException] = []
     with contextlib.suppress(HoldfastError):
         nodes, timeout_s = (await survey.nodes(admin))[0], min(admin.timeout_s, ENDPOINT_TIMEOUT_S)

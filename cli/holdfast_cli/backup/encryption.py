@@ -29,7 +29,7 @@ class NotAuthenticError(Exception):
 
 
 class Key:
-    """A secret of 32 bytes. id: tells keys apart, and may be shown."""
+    """A secret of 32 bytes. id: distinguishes keys, and may be shown."""
 
     def __init__(self, secret: bytes) -> None:
         try:

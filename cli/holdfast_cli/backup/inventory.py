@@ -2,7 +2,7 @@
 
 Invariants:
 - The clock of the machine that made a backup never decides alone which of two is later.
-- Where the choice would be a guess, `newest` says so, and `prune` keeps both.
+- Where the choice would be a guess, `newest` reports it, and `prune` keeps both.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def _time(each: Backup | Unusable) -> tuple[int, int]:
 def _is_after(one: Summary, other: Summary) -> bool:
     """Whether `one` is certainly the later of two backups of an incarnation.
 
-    The shards' logs and one clock must say so or, where the logs are equal, both clocks. The machine's clock
+    The shards' logs and one clock must show it or, where the logs are equal, both clocks. The machine's clock
     may be wrong, and that of an idle shard is behind after a restart.
     """
     shared = one.log_indexes.keys() & other.log_indexes.keys()
@@ -176,7 +176,7 @@ def prune(place: Folder, latest: Backup, keep: int) -> Pruned:
     """Keeps the newest backups that are like the latest one. Unfinished ones are deleted after a day.
 
     Backups of another incarnation stay, and so does the last full one before nearly empty ones: after a
-    disaster, the schedule must not replace what is needed to repair it.
+    disaster, the schedule must not replace the data needed to repair it.
     """
     own, found, done = latest.summary, survey(place)[::-1], Pruned([], [], [])
     older = [

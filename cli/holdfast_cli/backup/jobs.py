@@ -35,7 +35,7 @@ KEPT = "this cluster has jobs, so those of the backup are not restored"
 async def choose(
     connect: Connect, names: Mapping[str, str], known: pb.GetCatalogResponse
 ) -> tuple[Mapping[str, str], list[str]]:
-    """The names to restore, and what to tell the operator. Raises HoldfastError."""
+    """The names to restore, and notes for the operator. Raises HoldfastError."""
     if JOBS_NAMESPACE not in names.values():
         return names, []
     if names.get(JOBS_NAMESPACE) != JOBS_NAMESPACE:
@@ -53,7 +53,7 @@ async def choose(
 def of_other_namespaces(
     pages: Iterable[tuple[pb.Records, int]], names: Mapping[str, str], saved: pb.Catalog, present: pb.Catalog
 ) -> tuple[list[str], list[str]]:
-    """The paths of the jobs whose namespace's name will be that of another, and what to tell the operator.
+    """The paths of the jobs whose namespace's name will be that of another, and notes for the operator.
 
     The administrators of that one could read their settings, and resume them.
     """

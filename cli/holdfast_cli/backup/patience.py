@@ -31,7 +31,7 @@ T = TypeVar("T")
 async def patiently(admin: Connection, step: Callable[[int], Awaitable[T]], *, is_first: bool = False) -> T:
     """Repeats a step, which gets the number of its attempt, while its failure may pass.
 
-    is_first: silent endpoints end it at once. Later they have answered before, and may do so again.
+    is_first: silent endpoints end it immediately. Later they have answered before, and may do so again.
     """
     attempts: retry.Attempts | None = None  # its time starts at the first failure
     explain_at, patience_s = math.inf, PATIENCE_TIMEOUTS * admin.timeout_s

@@ -73,7 +73,7 @@ async def restore(
 ) -> dict[str, Any]:  # fmt: skip
     """Returns JSON fields.
 
-    names: of namespaces in the backup, with their new names; empty: all. users: None if no option says.
+    names: of namespaces in the backup, with their new names; empty: all. users: None if no option decides.
     """
     manifest, is_all = folder.manifest(), not names
     for name in names.keys() - manifest.namespaces:
@@ -129,7 +129,7 @@ def _keep_limits(work: _Work, present: pb.Catalog) -> list[str]:
 
 
 def _keep_consumers(work: _Work) -> list[str]:
-    """A namespace keeps its consumers only under its own name. Returns what to tell the operator."""
+    """A namespace keeps its consumers only under its own name. Returns notes for the operator."""
     notes = []
     for saved in work.manifest.catalog.namespaces:
         if work.names.get(saved.name) != saved.name:
@@ -197,7 +197,7 @@ class _Steps:
         self._epoch = 0
 
     async def check_empty(self, names: Collection[str]) -> None:
-        """A first look, which disturbs no client. `run` looks again when nobody can write any more."""
+        """A first look, which disturbs no client. `run` looks again when no client can write any more."""
         for replica in (await survey.replicas(self._admin)).found:
             name = replica.status.shard.namespace
             is_current = replica.role == "leader" and self._map.group(replica.group)

@@ -75,7 +75,7 @@ class Folder:
 
     Attributes:
         key: of all that is written and read here, except summaries. None: no encryption.
-        named_cluster, named_ms: what its name says; empty and 0 if it is not that of a backup.
+        named_cluster, named_ms: from the folder's name; empty and 0 if it is not that of a backup.
     """
 
     def __init__(self, url: str, key: Key | None = None) -> None:
@@ -131,7 +131,7 @@ class Folder:
 
     def manifest(self) -> Manifest:
         needed = self.summary().key_id
-        if needed is None and self.key:  # whoever can write to the place could have made it
+        if needed is None and self.key:  # anybody who can write to the place could have made it
             raise CommandError(f"{self.shown} is not encrypted: if you expect that, leave out --key-file")
         if needed and not self.key:
             raise CommandError(f"{self.shown} is encrypted: give the file with key {needed} in --key-file")

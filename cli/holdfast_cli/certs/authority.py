@@ -80,7 +80,7 @@ class Authority:
         if needing:
             raise CommandError(
                 f"an earlier CA has signed {', '.join(needing)}: run `holdfast certs renew` and install the"
-                " new files first, or delete those that nobody uses"
+                " new files first, or delete the unused ones"
             )
         _write_certificates(self.bundle, [ca])
 

@@ -1,4 +1,4 @@
-"""What only the folder of a CA can tell about devices at an MQTT broker: who is shut out, and who expires.
+"""What only the folder of a CA shows about devices at an MQTT broker: who is shut out, and who expires.
 
 A cluster revokes keys and names, but a broker needs serial numbers. So both cover only the folder's
 certificates, present and replaced.

@@ -181,5 +181,5 @@ def revoked_among(options: Options, certificates: Collection[Fields], folder: Pa
         if "endpoints" in options.given or options.context is not None:
             _remember(folder, _covered(_revocations(options), certificates))
     except CommandError as problem:
-        note(f"warning: the cluster did not tell which certificates are revoked: {problem.message}")
+        note(f"warning: the cluster did not report which certificates are revoked: {problem.message}")
     return {each["key"] for each in certificates if records.is_revoked(folder, each["key"])}

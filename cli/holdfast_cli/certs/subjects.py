@@ -17,7 +17,7 @@ BRIDGE = "holdfast-bridge"
 
 
 class Subject(NamedTuple):
-    """What the certificate of a device says. user: empty for the one that covers the device's name."""
+    """The fields of a device's certificate. user: empty for the one that covers the device's name."""
 
     common_name: str
     user: str

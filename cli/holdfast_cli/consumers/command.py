@@ -136,7 +136,7 @@ def print_consumers(options: Options, consumers: Sequence[Consumer]) -> None:
 
 @click.argument("name")
 @click.option("--confirm", is_flag=True, help="Remove the changes from the queue once they are printed.")
-@click.option("--follow", is_flag=True, help="With --confirm: go on until Ctrl-C.")
+@click.option("--follow", is_flag=True, help="With --confirm: continue until Ctrl-C.")
 @click.option("--refused", is_flag=True, help="Only the changes that are set aside, with the reasons.")
 @namespace_option
 @cluster_options

@@ -125,7 +125,7 @@ def wait_option(function: Function) -> Function:
 
 
 async def wait_until_stored(client: Client, key: str | bytes, revision: int) -> None:
-    """For --wait. Raises CommandError, because the error of the call would say that nothing was changed."""
+    """For --wait. Raises CommandError, because the error of the call would claim that nothing was changed."""
     try:
         await client.changes.wait(key, revision)
     except HoldfastError as problem:

@@ -18,7 +18,7 @@ Counters = dict[tuple[int, int], int]
 
 
 async def eviction_counters(options: Options, client: Client) -> Counters | None:
-    """The counters of the replicas of a client's namespace. None: the cluster did not tell."""
+    """The counters of the replicas of a client's namespace. None: the cluster did not report them."""
     if is_fake(client):
         return None  # the in-memory fake of tests evicts nothing, and has no nodes that could be asked
     with suppress(HoldfastError, CommandError):
@@ -33,7 +33,7 @@ async def eviction_counters(options: Options, client: Client) -> Counters | None
 
 
 def evicted_between(before: Counters | None, after: Counters | None) -> int | None:
-    """The keys that were evicted meanwhile, by whatever writes. None: not known.
+    """The keys that were evicted since the start, by any writes. None: not known.
 
     All replicas of a shard evict the same keys, so the greatest difference counts. A node that restarted
     counts from 0, and a shard that was split or moved has new replicas.
@@ -49,7 +49,7 @@ def evicted_between(before: Counters | None, after: Counters | None) -> int | No
 
 
 def text_of(evicted: int) -> str:
-    """Tells the user of evictions."""
+    """Warns the user of evictions."""
     return (
         f"the cluster evicted {count_text(evicted, 'key')} of this namespace meanwhile, because it is full:"
         " see holdfast namespace list, and holdfast namespace set --max-bytes, --max-keys or --budget"

@@ -36,7 +36,7 @@ class LoadStoppedError(Exception):
 class Loader:
     """Writes rows and counts them by outcome: loaded, refused, unknown, bad (cannot be read), expired.
 
-    evicted: the keys of the namespace that the cluster evicted meanwhile. None: not known.
+    evicted: the keys of the namespace that the cluster evicted during the load. None: not known.
     """
 
     def __init__(self, progress: LoadProgress, problems: Problems) -> None:

@@ -144,7 +144,7 @@ async def _before(devices: Devices, device: str, *, literal: bool) -> tuple[Devi
 
 
 def _done(options: Options, device: str, done: Updated, *, is_new: bool = False) -> None:
-    """Prints what an update has done. is_new: for an answer that does not tell."""
+    """Prints what an update has done. is_new: for an answer that does not show it."""
     created = done.created or (is_new and done.changed is None)
     if created:
         note(f"device {device!r} is created")
@@ -152,7 +152,7 @@ def _done(options: Options, device: str, done: Updated, *, is_new: bool = False)
         found = {"version": done.version, "created": created, "changed": done.changed, "resent": done.resent}
         print_json({"device": device, "revision": int(done), **found})
     elif done.changed is None:
-        click.echo(f"revision {done}: applied, but the node has not told whether anything has changed")
+        click.echo(f"revision {done}: applied, but the node has not reported whether anything has changed")
     else:
         titled = {
             "": done.changed.get("desired"),

@@ -31,7 +31,7 @@ _SETTING = re.compile(r"[\w/.\[\]-]+=[^=].*|\s*\{\s*\".*", re.DOTALL)
 _WILDCARD = re.compile(r"\.?\*|\?|\[.+\]|\{.+\}")
 _OTHER_SYNTAX = re.compile(r"[.,]|\[.*\]|^\s|[\s:+|!<>*-]$|^#?$")
 _NO_NAME = re.compile(r"""^(\$[.\[]|--|[\s{"'\u2018\u201c\u2013\u2014])|[\s:]$""")
-"""What is left of JSONPath, of an option, of quotes or of `:=`."""
+"""Remnants of JSONPath, of an option, of quotes or of `:=`."""
 _WRAPPERS = (
     ("state", "desired"), ("state", "reported"), ("properties", "desired"), ("properties", "reported"),
     ("current", "state", "desired"), ("content", "deviceContent"), ("desiredProperties",), ("desired",),
@@ -102,7 +102,7 @@ def checked_patch(
 
 
 def _doubts(path: patches.Path, patch: patches.Json, current: patches.Json) -> Iterator[str]:
-    """Why a field of the patch may not be what is meant."""
+    """Why a field of the patch may not be intended."""
     known = _known_levels(current, path)
     old, given = patches.at(dict(current), path[:known]), patches.at(patch, path[:known])
     if _KINDS[type(old)] != _KINDS[type(given)]:
@@ -129,7 +129,7 @@ def warn_of_schema(schema: patches.Json) -> None:
 
 
 def checked_for_fleet(patch: patches.Json, *, is_typed: bool) -> patches.Json:
-    """As `checked_patch`, for many devices. No one document can tell what is meant, so it refuses more."""
+    """As `checked_patch`, for many devices. No one document shows the intent, so it refuses more."""
     for path, value in patches.fields(patch).items() if is_typed else ():
         _refuse_habit(path, {})
         if path[0] == "labels" and len(path) > 1:
@@ -254,7 +254,7 @@ async def _meant_device(devices: Devices, name: str) -> str | None:
                 if each != name
             ]
             found = [str(each) for each in members if await devices.get(each)]
-            if found and ("," in name or found == members):  # "hall lamp" may stand beside "hall"
+            if found and ("," in name or found == members):  # "hall lamp" may exist beside "hall"
                 return found[0]
             if wildcard := _WILDCARD.search(name):
                 pattern = re.sub(r"\.\*|\{.+\}", "*", name)

@@ -1,4 +1,4 @@
-"""Imports devices: reads and checks all files, then writes, and says what it did.
+"""Imports devices: reads and checks all files, then writes, and reports what it did.
 
 Invariants:
 - Nothing is written unless every device of every file has passed.
@@ -142,12 +142,12 @@ class Import:
             text = "\n".join([*_mistake_lines(mistakes), "Nothing was imported"])
             raise CommandError(text, EXIT_REFUSED, invalid("file", ": ".join(mistakes[0])))
         if staging.forms["Azure twin"] == _AZURE_LIST_DEFAULT:
-            self._remark(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you say --top -1")
+            self._remark(f"exactly {_AZURE_LIST_DEFAULT} twins: az lists no more unless you pass --top -1")
 
     # ---- comparing ----
 
     def _compare_all(self, staging: Staging) -> None:
-        """Reads the stored devices, checks what a merge makes of them, and says what will be deleted."""
+        """Reads the stored devices, checks what a merge makes of them, and prints what will be deleted."""
         try:
             failures = self._for_all(staging, self._compare, "comparing", lambda: self._compared)
         except InterruptedCommandError:
@@ -212,7 +212,7 @@ class Import:
             code = EXIT_ERROR
         done = f"Stopped after {self._counts.total()} of {total} devices, each of which is whole"
         raise CommandError(
-            f"{where}: {cause}\n{done}. When the cause is gone, run it again to go on", code, cause
+            f"{where}: {cause}\n{done}. When the cause is gone, run it again to continue", code, cause
         )
 
     async def _try(self, client: Client, outer_names: set[str]) -> None:
@@ -352,7 +352,7 @@ def _some(names: list[str], count: int) -> str:
 
 
 def _mistake_lines(mistakes: list[tuple[str, str]]) -> list[str]:
-    """mistakes: place and text. Each text is told once, so that a wrong column hides no other mistake."""
+    """mistakes: place and text. Each text is shown once, so that a wrong column hides no other mistake."""
     places: dict[str, list[str]] = {}
     for place, text in mistakes:
         places.setdefault(text, []).append(place)

@@ -49,7 +49,7 @@ _OPTIONS = (
         help="Only where this holds, such as 'reported/firmware<1.2'. May be repeated.",
     ),
     click.option("--differs", is_flag=True, help="Only those that have not reported all desired values."),
-    click.option("--silent-for", type=SECONDS, help="Only those not heard for so long, such as 10m."),
+    click.option("--silent-for", type=SECONDS, help="Only those not heard for this long, such as 10m."),
 )
 
 

@@ -20,7 +20,7 @@ Batch = list[Row | BadRow]
 
 
 class _AbandonedError(Exception):
-    """Nobody takes the rows any more."""
+    """No reader takes the rows any more."""
 
 
 async def batches(file: OpenFile) -> AsyncGenerator[Batch, None]:

@@ -33,7 +33,7 @@ Numbered = Iterator[tuple[int, str]]
 def names_in(file: Path, problem_of: Callable[[str], str] = lambda _: "") -> list[str]:
     """Each name once. Raises CommandError.
 
-    file: - is stdin. problem_of: says why a name cannot be used.
+    file: - is stdin. problem_of: explains why a name cannot be used.
     """
     try:
         with click.open_file(str(file), "rb") as source:

@@ -52,7 +52,7 @@ class Export(NamedTuple):
             if "lease" in value:
                 remark(
                     line, "the key has a lease in etcd",
-                    "the key has a lease, whose time the export does not tell: it is stored without a TTL",
+                    "the key has a lease, whose time the export does not include: it is stored without a TTL",
                 )  # fmt: skip
             yield line, fields
 

@@ -69,7 +69,7 @@ def across_lines(
 
     Args:
         pieces: the text, cut anywhere.
-        is_all: report what is incomplete at the end.
+        is_all: report an incomplete row at the end.
         in_object: the array is an object whose { has been replaced. Its names and values alternate.
         decoder: its hooks may raise RowError.
         page: matches an object up to the [ of its array of rows. The rows are yielded, and then the object
@@ -162,7 +162,7 @@ class _ValueReader:
         return False
 
     def end(self) -> Iterator[Found]:
-        """Reports what is incomplete at the end of the file."""
+        """Reports an incomplete row at the end of the file."""
         if self._skip_between():
             yield bad_row(self._line, RowError("the file ends inside this row: it is cut off"))
         elif self._depth > 0 or self._page_head:
@@ -171,14 +171,14 @@ class _ValueReader:
             yield bad_row(self._line, RowError("the array has no beginning: the file is cut off"))
 
     def _leave_row(self, mistake: int) -> int:
-        """Where to read on. In indented JSON, objects that stand further right are parts of this row."""
+        """Where to read on. In indented JSON, objects that are further right are parts of this row."""
         if not _OPENS_ALONE.match(self._text, self._at):
             return _next_object(self._text, mistake)
         self._resume = re.compile(rf"^[ \t]{{0,{self._column}}}(?:\}}|(?=\{{))", re.MULTILINE)
         return self._at + 1
 
     def _skip_between(self) -> bool:
-        """Skips what stands between rows. Returns whether text is left."""
+        """Skips separators between rows. Returns whether text is left."""
         if self._resume is not None:
             after = self._resume.search(self._text, self._at)
             self._advance(after.end() if after else len(self._text))

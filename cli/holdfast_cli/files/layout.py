@@ -54,9 +54,9 @@ def find_table(
 
     Args:
         block: the first lines.
-        separator: as the user says.
-        header: whether there is one, as the user says.
-        names: of the columns, as the user says.
+        separator: from the options.
+        header: whether there is one, from the options.
+        names: of the columns, from the options.
     """
     readings, separator = _readings(block, separator)
     if header is not False:
@@ -141,7 +141,7 @@ def _below_header(reading: _Reading, at: int, names: Sequence[str] | None) -> Ta
     if above := _row_above(reading, at):
         raise FileError(
             f"line {line} has the column names, but line {above} above it looks like a row: remove it,"
-            f" or say --no-header if line {line} is a row too"
+            f" or add --no-header if line {line} is a row too"
         )
     header = frozenset(() if names else map(plain, row))
     return Table(reading.dialect, _columns(line, names or row), len(row), line + 1, header)
@@ -162,7 +162,7 @@ def _refuse_single_quotes(rows: Sequence[Numbered]) -> None:
         line, row = rows[0]
         raise FileError(
             f"line {line}: the single quotes of {row[0][:60]} may enclose the text or belong to it: write"
-            " double quotes or none. If they belong to it, say --no-header and remove any column names"
+            " double quotes or none. If they belong to it, add --no-header and remove any column names"
         )
 
 
@@ -229,7 +229,7 @@ def _refuse_unknown_header(rows: Sequence[Numbered]) -> None:
     (line, first), others = rows[0], [row for _, row in rows[1:]]
     if not others:
         return
-    remedy = "say --no-header if it is a row; otherwise remove it, or call the columns key, value and ttl"
+    remedy = "add --no-header if it is a row; otherwise remove it, or call the columns key, value and ttl"
     if (_is_phrase(first) and not any(" " in row[0] for row in others)) or (
         not any(first[1:])
         and re.search(r"\s", first[0].strip(BLANKS))
@@ -241,7 +241,7 @@ def _refuse_unknown_header(rows: Sequence[Numbered]) -> None:
     names = [cell.strip(BLANKS) for cell in first if cell]
     if (may_be_names(first) and not all(map(may_be_names, others))) or _stands_out(first, others):
         raise FileError(
-            f"line {line}: {_shown(names)} may be column names or a row: {remedy}, or say --header with"
+            f"line {line}: {_shown(names)} may be column names or a row: {remedy}, or add --header with"
             " --columns key,value"
         )
 

@@ -23,7 +23,7 @@ _MANY_ROWS_IN_A_LINE: Final = re.compile(r'\s*(\[\s*\{|\{\s*"header"|\{\s*"[^"]*
 
 
 class Asked(NamedTuple):
-    """What the user has said about the file. None: to be found out."""
+    """The user's options for the file. None: to be found out."""
 
     form: str | None = None
     separator: str | None = None
@@ -40,7 +40,7 @@ class Input(Protocol):
         """It is called before each read that might block."""
 
     def has_more(self, timeout_s: float, /) -> bool:
-        """Whether a read would go on, after waiting at most this long."""
+        """Whether a read would proceed, after waiting at most this long."""
 
     @property
     def bytes_read(self) -> int:

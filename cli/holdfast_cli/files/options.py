@@ -1,4 +1,4 @@
-"""The options that say how to read a file. `holdfast load` and `holdfast warm` have the same."""
+"""The options that set how to read a file. `holdfast load` and `holdfast warm` have the same."""
 
 from __future__ import annotations
 

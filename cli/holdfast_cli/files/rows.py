@@ -25,7 +25,7 @@ from holdfast_cli.parameters import parse_ttl
 BASE64: Final = "base64:"
 TOO_LARGE: Final = f"a value must have at most {VALUE_BYTES_MAX} bytes"
 
-# White space of all kinds, and characters that nobody sees: soft hyphens, zero-width ones, byte-order marks,
+# White space of all kinds, and invisible characters: soft hyphens, zero-width ones, byte-order marks,
 # and the NULs that fill fields of a fixed width.
 BLANKS: Final = (
     "\0 \t\n\r\x0b\x0c\x1c\x1d\x1e\x1f\x85\xa0\xad\u1680\u180e\u2000\u2001\u2002\u2003\u2004\u2005\u2006"
@@ -64,7 +64,7 @@ class RepeatedFields(dict[str, Any]):
     """A JSON object that has a field twice. `json` alone would silently take the last one."""
 
     def error(self) -> RowError:
-        """For whoever needs the object."""
+        """For callers that need the object."""
         return RowError("an object has a field twice", f"its fields are {', '.join(self)}"[:80])
 
 
@@ -119,7 +119,7 @@ def check_sizes(key: bytes, value: bytes) -> None:
 @lru_cache(4096)
 def ttl_of(text: str) -> int | None:
     """A time to live as people write it: seconds, 1h30m, never. None: the key does not expire."""
-    if text.strip(BLANKS) == "-1":  # as Redis says it
+    if text.strip(BLANKS) == "-1":  # as Redis spells it
         return None
     try:
         ttl_ms = parse_ttl(text.strip(BLANKS))

@@ -133,7 +133,7 @@ def _copy_options(function: Function) -> Function:
         click.option(
             "--fence-after", "fence_after_ms", type=MILLISECONDS,
             callback=_within(*FENCE_AFTER_MS, "3s to 1m"),
-            help="The source refuses writes while the mirror is silent for so long. Default: never.",
+            help="The source refuses writes after this silence of the mirror. Default: never.",
         ),
         click.option(
             "--save", "folder", type=click.Path(path_type=Path, file_okay=False), default=".",
@@ -171,7 +171,7 @@ def reverse_mirrors(options: Options, names: tuple[str, ...], **asked: Any) -> N
 
 def _copy(options: Options, names: tuple[str, ...], **asked: Any) -> None:
     options.note_cluster()
-    run(managing.create(options, names, **asked), continues="run the same command again to go on")
+    run(managing.create(options, names, **asked), continues="run the same command again to continue")
 
 
 @_namespaces(required=False)

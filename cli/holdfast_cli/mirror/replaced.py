@@ -45,7 +45,7 @@ async def save(here: Side, source: Side, consumer: str | None, keys: int, folder
 async def _save(
     here: Side, source: Side, consumer: str | None, folder: Path, show: Callable[[int], None]
 ) -> dict[str, Any]:
-    """show: is told how many keys are compared."""
+    """show: receives how many keys are compared."""
     queued = None if consumer is None else await _queued(here, consumer)
     try:
         path, file = _new_file(folder, here.namespace)

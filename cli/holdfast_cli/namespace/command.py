@@ -222,7 +222,7 @@ def _change(
     options: Options, work: Work[CreateNamespaceResponse | SetNamespaceResponse | DeleteNamespaceResponse],
     text: str, asked: Namespace | SetNamespaceRequest | None, *, dry_run: bool,
 ) -> None:  # fmt: skip
-    """Changes a namespace. text: what to say if the server explains nothing."""
+    """Changes a namespace. text: the message if the server explains nothing."""
     changed = ask(
         options, work, writes=not dry_run, next_step="`holdfast namespace list` shows the namespaces"
     )

@@ -89,7 +89,7 @@ def print_figures(fields: Fields) -> None:
 
 
 def _limit_rows(fields: Fields, least: str) -> Iterable[tuple[str, str, str, str | None]]:
-    """least: what stands before a sum over the nodes."""
+    """least: the text before a sum over the nodes."""
     recent = fields["recent"]
     rate = recent and recent["reads_per_s"] + recent["writes_per_s"]
     bandwidth = recent and recent["read_bytes_per_s"] + recent["write_bytes_per_s"]
@@ -136,7 +136,7 @@ def percent_text(ratio: float | None) -> str | None:
 
 
 def note_unanswered(unanswered: Iterable[Fields]) -> None:
-    """Tells which nodes the figures lack."""
+    """Prints which nodes the figures lack."""
     for each in unanswered:
         if each["node"] is None:
             note(f"the figures are {UNKNOWN}: {each['problem']}")

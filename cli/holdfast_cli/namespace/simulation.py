@@ -47,7 +47,7 @@ class Event(NamedTuple):
 
 
 class Prediction(NamedTuple):
-    """What the samples say.
+    """What the samples show.
 
     Attributes:
         reads, seconds, measured: of the time that the samples cover. measured is a hit ratio.
@@ -80,7 +80,7 @@ def predict(
 
     Args:
         samples: a GetReadSampleResponse of each node.
-        policy: its name. LRU stands in for CLOCK.
+        policy: its name. LRU approximates CLOCK.
         limit_bytes: the limit that bounds the namespace, if any.
         used: the share of it that is used. Shards take their slices as they grow, so they have more room
             than they report.

@@ -191,7 +191,7 @@ def pause(options: Options, name: str, namespace: str) -> None:
 @click.argument("name")
 @_in_namespace
 def resume(options: Options, name: str, namespace: str) -> None:
-    """Goes on after a pause."""
+    """Continues after a pause."""
     _change(options, namespace, name, "resume")
 
 

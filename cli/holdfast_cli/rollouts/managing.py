@@ -27,7 +27,7 @@ POLL_S: Final = 0.25
 NOTE_S: Final = 5.0
 """Between two lines of progress."""
 WORKER_S: Final = 10.0
-"""How long a start waits for a worker, before it says that there is none."""
+"""How long a start waits for a worker, before it reports that there is none."""
 STUCK_S: Final = 60.0
 """A command gives up after so long without a working job. The rollout stays."""
 KEPT_ROWS_MAX: Final = 20
@@ -132,7 +132,7 @@ def _print_some(options: Options, found: Rollout, what: str, devices: Sequence[R
 
 @contextmanager
 def _after(done: str) -> Iterator[None]:
-    """For the reads that follow a write. Their errors would say that nothing was changed."""
+    """For the reads that follow a write. Their errors would claim that nothing was changed."""
     try:
         yield
     except HoldfastError as problem:

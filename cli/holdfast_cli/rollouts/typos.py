@@ -28,7 +28,7 @@ async def warn(
     devices: Devices, patch: patches.Json, selection: dict[str, Any], names: list[str] | None
 ) -> None:
     """selection: keyword arguments of `Devices.list`. names: the listed devices."""
-    with suppress(HoldfastError, TimeoutError):  # the start reports what is wrong with the cluster
+    with suppress(HoldfastError, TimeoutError):  # the start reports the problems of the cluster
         async with asyncio.timeout(SEARCH_S):
             for warning in warnings(patch, await _sample(devices, selection, names))[: habits.WARNINGS_MAX]:
                 note(f"warning: {warning}")

@@ -24,7 +24,7 @@ _DRIVERS: Final = {
     "mysql": {"mysqldb": "MySQLdb", "pymysql": "pymysql"},
     "mariadb": {"mysqldb": "MySQLdb", "pymysql": "pymysql"},
 }
-# These would commit some statements at once. Elsewhere the transaction is rolled back.
+# These would commit some statements immediately. Elsewhere the transaction is rolled back.
 _READ_ONLY: Final = {
     "sqlite": "PRAGMA query_only = ON",
     "mysql": "SET SESSION TRANSACTION READ ONLY",

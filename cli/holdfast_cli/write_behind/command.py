@@ -217,7 +217,7 @@ def discard(
 @click.option(
     "--unclear",
     type=click.Choice(["cache", "database"]),
-    help="The side that wins where `newer` cannot tell. A row without a key always stays, and so do the"
+    help="The side that wins where `newer` cannot decide. A row without a key always stays, and so do the"
     " columns that the job does not fill.",
 )
 @_take_over_option

@@ -24,7 +24,7 @@ class KnownCluster(NamedTuple):
 
     Attributes:
         id: the cluster's name. Two clusters may have the same.
-        incarnation: tells such clusters apart, also one before and after a recovery.
+        incarnation: distinguishes such clusters, also one before and after a recovery.
         feature_level: the active one; 0 without a connection.
         addresses: of all nodes, sorted.
         is_connected: whether any node has a connection that works.

@@ -174,7 +174,7 @@ class Connection(Admin):
         finally:
             for call in calls:
                 if not call.cancel() and not call.cancelled():
-                    call.exception()  # or asyncio logs that nobody has seen it
+                    call.exception()  # or asyncio logs that it was never retrieved
         raise failures.error(method.name)
 
     async def _send_once(

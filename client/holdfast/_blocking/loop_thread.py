@@ -121,7 +121,7 @@ class LoopThread:
         return task.result()
 
     async def run_for_task(self, work: Coroutine[Any, Any, T]) -> T:
-        """As `run`, for a task of another event loop, which goes on meanwhile."""
+        """As `run`, for a task of another event loop, which keeps running."""
         outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
 
         def report(task: asyncio.Task[T]) -> None:

@@ -46,7 +46,7 @@ TOUCH_S: Final = 0.2
 """The timeout of such a read. It is too short for a retry after a limit of the namespace has refused it."""
 TOUCH_CUT, TOUCH_GROWTH = 8, 1.25
 """A round after a failed read reads an eighth as much. Each other round reads a quarter more."""
-_ALL: Final = b""  # stands for all keys while a range is being deleted
+_ALL: Final = b""  # represents all keys while a range is being deleted
 
 
 class _Load(NamedTuple):
@@ -56,7 +56,7 @@ class _Load(NamedTuple):
 
 
 class _Changes(Watch):
-    """A watch that nobody reads: it reports each key at once, before any later proof."""
+    """A watch without a reader: it reports each key at once, before any later proof."""
 
     def __init__(
         self, driver: WatchSubscriptions, namespace: str, prefix: bytes, forget: Callable[[bytes], None]

@@ -19,7 +19,7 @@ from holdfast.errors import ClientUnusableError, InvalidTypeError, Reason
 
 _INSTEAD = "connect after the fork, or use `connect_blocking(wait=False)`, which connects in each process"
 
-_process = os.getpid(), 0  # with its count; one value, as several threads may notice a fork at once
+_process = os.getpid(), 0  # with its count; one value, as several threads may notice a fork together
 _loops: Final[weakref.WeakSet[asyncio.AbstractEventLoop]] = weakref.WeakSet()
 _inherited: Final[set[asyncio.AbstractEventLoop]] = set()
 

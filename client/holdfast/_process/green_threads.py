@@ -80,7 +80,7 @@ def _exchange(loop: Any, task: Any) -> tuple[Any, Any]:
 
 
 def rest() -> None:
-    """Never returns. Unlike threads, greenlets survive a fork, and those of the parent must not go on."""
+    """Never returns. Unlike threads, greenlets survive a fork, and those of the parent must not continue."""
     import gevent
 
     while True:

@@ -2,7 +2,7 @@
 
 A *mistake* is a failure that waiting does not mend: a node rejects the API token or belongs to another
 cluster, or TLS fails at all endpoints. Before the first connection it ends every wait at once. The session
-goes on trying, so it connects when the mistake is mended.
+keeps trying, so it connects when the mistake is mended.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ class ConnectionFailures:
         return error(Reason.DEADLINE, f"no node of {where} answered within {timeout_s:g} s{why}")
 
     async def wait_for_first(self, timeout_s: float | None) -> None:
-        """Waits for the first connection. Raises HoldfastError (refused), at once for a mistake."""
+        """Waits for the first connection. Raises HoldfastError (refused), immediately for a mistake."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while not (self.first_connection.is_set() or self._is_closed or self.mistake()):

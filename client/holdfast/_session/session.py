@@ -495,7 +495,7 @@ class Session:
 
     @property
     def may_lack_news(self) -> bool:
-        """Whether no node can tell it of a new consumer now."""
+        """Whether no node can notify it of a new consumer now."""
         return self.has_queues and not self.streams.ready()
 
     async def evicts(self, namespace: str, timeout_s: float) -> bool:

@@ -1,6 +1,6 @@
 """Keeps child processes running, and ends them: for `holdfast dev` and for the nodes of one host.
 
-A child that dies is started again at once. If it dies again soon, a pause comes first, which doubles from one
+A child that dies is restarted immediately. If it dies again soon, a pause comes first, which doubles from one
 death to the next.
 """
 
@@ -14,7 +14,7 @@ from typing import Final
 
 PAUSE_FIRST_S: Final = 0.5
 STEADY_S: Final = 30.0
-"""After a child has run this long, it is started again at once."""
+"""After a child has run this long, it is restarted immediately."""
 
 
 async def keep_running(

@@ -83,5 +83,5 @@ def id_of(public_key: bytes) -> str:
 
 
 def revocation_key(device: str, token_id: str = "") -> str:
-    """Stands among the revoked keys for all credentials of a device, or for its signed token with this id."""
+    """Listed among the revoked keys for all credentials of a device, or for its signed token with this id."""
     return hashlib.sha256(f"{token_id}/{device}".encode()).hexdigest()

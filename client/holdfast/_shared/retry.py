@@ -4,7 +4,7 @@
 
 Invariants:
 
-- A write with an unknown outcome is repeated only if the policy says that this is safe.
+- A write with an unknown outcome is repeated only if the policy declares that this is safe.
 - A call is refused only if every attempt was refused.
 
 `RetryBudget` limits the retries that add load to a busy cluster. Retries that repair the cause cost no
@@ -49,7 +49,7 @@ class Policy:
         silence_patience_ms: for nodes that do not answer, counted from the first of these failures in a
             row. The call then fails with NO_QUORUM.
         pause_ms_max: the longest pause between two attempts, unless a node asks for more.
-        always_pauses: no retry starts at once. For callers without a deadline to end a busy loop.
+        always_pauses: no retry starts immediately. For callers without a deadline to end a busy loop.
         busy_spread: the share by which a pause may exceed the time that BUSY names. 0: the node gives each
             caller a time of its own.
     """
@@ -73,7 +73,7 @@ UNSTORED: Final = "cached"
 EARLY: Final = "feature_level"
 """The `field` of a BUSY for a write that needs a higher feature level than its shard has."""
 NOT_YET: Final = "not yet: "
-"""Begins the reason for a change that its consumer only puts off. Whoever waits for it goes on waiting."""
+"""Begins the reason for a change that its consumer only puts off. A caller keeps waiting for it."""
 
 DEFAULT: Final = Policy()
 PERSISTENT: Final = Policy(no_quorum_patience_ms=math.inf, disk_full_patience_ms=math.inf, always_pauses=True)
@@ -83,12 +83,12 @@ DEVICE: Final = replace(PERSISTENT, pause_ms_max=5000.0, busy_spread=0.0)
 
 
 class FailedAttempt(NamedTuple):
-    """What is known about a failed attempt.
+    """The facts about a failed attempt.
 
     Attributes:
         reason: as the node reported it. STOPPED also means that the connection broke.
         outcome: of this attempt.
-        retry_after_ms: BUSY: how long the node asks to wait; 0: it does not say.
+        retry_after_ms: BUSY: how long the node asks to wait; 0: it names no time.
         has_hint: NOT_LEADER: it named another node that can be asked. WRONG_SHARD: a later group is known
             now.
         is_write: whether the operation can have an effect.

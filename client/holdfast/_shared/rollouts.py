@@ -33,7 +33,7 @@ class Action(StrEnum):
 
 
 class Outcome(StrEnum):
-    """Where a device stands. rollouts.proto explains each."""
+    """The outcome of a device. rollouts.proto explains each."""
 
     WAITING = "waiting"
     PENDING = "pending"

@@ -1,4 +1,4 @@
-"""What `Cached` and a write-behind job must agree on: keys, and marks that say what a JSON value stands for.
+"""What `Cached` and a write-behind job must agree on: keys, and marks that give the meaning of a JSON value.
 
 A mark is white space next to the value, so every other reader sees plain JSON.
 """

@@ -28,7 +28,7 @@ def bytes_text(data: bytes) -> str:
 
 
 def one_line(text: str) -> str:
-    """Stored text for a person, with escapes for whatever could end the line or steer a terminal."""
+    """Stored text for a person, with escapes for all that could end the line or steer a terminal."""
     return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
 
 

@@ -88,7 +88,7 @@ def read_text(file: Path | BinaryIO, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
 
 
 def undecoded(line: str, encoding: str = "utf-8") -> str | None:
-    """What is wrong with text of `TextLines` that has bytes which are not text. None: nothing."""
+    """The fault of text of `TextLines` that has bytes which are not text. None: nothing."""
     if line.isascii():
         return None
     found = _ESCAPED_BYTES.search(line)
@@ -159,7 +159,7 @@ class TextLines:
     def first_block(self, pause_s: float, enough: re.Pattern[str] | None = None) -> list[str]:
         """The first lines, up to 64 KiB, but at least one. They are yielded again later.
 
-        pause_s: if a pipe has sent a line and then nothing for so long, that is the first block.
+        pause_s: if a pipe has sent a line and then nothing for this long, that is the first block.
         enough: a long first line that begins like this is cut, instead of being read to its end.
         """
         with self._explaining():
@@ -268,7 +268,7 @@ def _encoding_of(head: bytes, chosen: str) -> str:
     if marked is not None:
         return marked
     if chosen in ("utf-16", "utf-32"):
-        raise TextFileError(f"the file has no byte-order mark: say {chosen}-le or {chosen}-be")
+        raise TextFileError(f"the file has no byte-order mark: give {chosen}-le or {chosen}-be")
     try:
         "a".encode(chosen or "utf-8")
     except LookupError:
@@ -296,7 +296,7 @@ class _Arriving(io.RawIOBase):
     def head(self, size: int, pause_s: float | None = None) -> bytes:
         """The first bytes, before anything is read: at least `size`, or the whole file if it is shorter.
 
-        pause_s: also return if the first line is complete and no more arrives for so long.
+        pause_s: also return if the first line is complete and no more arrives in this time.
         """
         while len(self._head) < size and not self.has_ended:
             if pause_s is not None and _has_line(self._head) and not self.has_more(pause_s):

@@ -116,7 +116,7 @@ class AdminClient:
             if not exist_ok:
                 raise invalid("name", f"{problem.message}: pass exist_ok=True to accept that") from None
             if (existing := await self.get_namespace(name)) is None:
-                raise  # it was deleted meanwhile
+                raise  # it was deleted concurrently
             check_serves(found := existing, wanted)
         await self._wait_for_nodes(name, exists=True)
         return found
@@ -224,7 +224,7 @@ class AdminClient:
         request = pb.TransferLeaderRequest(
             group=id_of(shard, "shard", "group"),
             to_node=0 if node is None else number(node, "node"),
-            timeout_ms=max(1, int(800 * self._connection.timeout_s)),  # the node's refusal says more
+            timeout_ms=max(1, int(800 * self._connection.timeout_s)),  # the node's refusal has more detail
         )
         return (await self._call(Admin.transfer_leader, request)).leader
 
@@ -287,7 +287,7 @@ class AdminClient:
             if not limit.expired():
                 raise
             raise error(Reason.DEADLINE, f"plan {plan} was not seen to end in {timeout_s:g} s") from None
-        return found or await self.get_plan(plan)  # which says that the client is closed
+        return found or await self.get_plan(plan)  # which reports that the client is closed
 
     # ---- the connection ----
 

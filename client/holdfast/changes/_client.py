@@ -107,7 +107,7 @@ class ChangeQueues:
             prefix: it gets only these keys.
             copies: it first gets the keys that exist.
             stores: it writes to a database. So it gets only writes and removals: no `delete`, expiry or
-                eviction, and nothing that `holdfast.patterns` caches. `wait` waits for it.
+                eviction, and nothing that `holdfast.patterns` caches. See `wait`.
             bytes_max: the size of its queue in each shard, at least 1 MiB. Default: as before, or 64 MiB.
             starts_over: a full queue is dropped and the keys are copied again. Default: it refuses writes.
             copy_number: raise it to get all keys that exist once more. The queue stays.
@@ -173,7 +173,7 @@ class ChangeQueues:
         Args:
             consumer: or its name.
             handle: may return {key: reason} for changes that it cannot apply. They are set aside.
-            on_round: is told up to which time all is handled, also while nothing changes.
+            on_round: learns up to which time all is handled, also while nothing changes.
             once: return after one round through all keys, and fail in an outage or if another reader stays.
             refused: handle only the changes that are set aside. Needs `once`.
             empty: also call `handle` with pages that have no change.
@@ -181,7 +181,7 @@ class ChangeQueues:
                 read ahead. A page has about 1 MiB at most, and less if there are more than 8.
             limit: changes in a page, 1 to 4000.
             wait_s: the length of a round in which nothing changes, 0.01 to 10.
-            lease_s: another reader may take over if this process is silent for so long, 1 to 600.
+            lease_s: another reader may take over if this process is silent for this long, 1 to 600.
                 None: take no lease, because the target itself refuses a former reader.
 
         Returns:
@@ -398,7 +398,7 @@ def _awaiting(function: Callable[[Any], Any], field: str) -> Callable[[Any], Awa
         except asyncio.CancelledError as problem:
             if (task := asyncio.current_task()) and task.cancelling():
                 raise
-            # Its range would end without a word, while the others go on.
+            # Its range would end without a word, while the others continue.
             raise RuntimeError(f"`{field}` has awaited something that was cancelled") from problem
 
     return call

@@ -26,7 +26,7 @@ _BEFORE_ALL_KEYS: Final = b"\0"
 
 
 def new_id() -> str:
-    """It tells whoever waits which process has the lease."""
+    """It shows a waiting reader which process has the lease."""
     host = socket.gethostname().encode("ascii", "replace").decode()[:64]
     return f"{host}/{os.getpid()}/{os.urandom(8).hex()}"
 

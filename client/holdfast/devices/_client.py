@@ -104,7 +104,7 @@ class Devices:
         if_version: int | None = None,
         timeout_s: float | None = None,
     ) -> Updated:
-        """Patches the given sections, all or none, and says what has changed. Creates a missing document.
+        """Patches the given sections, all or none, and returns what has changed. Creates a missing document.
 
         Args:
             device: its name.
@@ -323,7 +323,7 @@ def _list_request(chosen: pb.DeviceSelection) -> pb.DevicesListRequest:
 
 
 def _warn_of_patterns(chosen: pb.DeviceSelection) -> None:
-    """For a selection that has found nobody. It cannot be refused, because a name may have a *."""
+    """For a selection that has found no device. It cannot be refused, because a name may have a *."""
     for given in (chosen.prefix, *chosen.labels.values()):
         if "*" in given:
             log.warning("no device is found. %r is no pattern: its * stands for itself", given)

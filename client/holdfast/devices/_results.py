@@ -205,7 +205,7 @@ class Counts:
     """How many devices meet the conditions.
 
     Attributes:
-        groups: pairs of a value and its count, the largest count first. None stands for a missing field. If
+        groups: pairs of a value and its count, the largest count first. None means a missing field. If
             `by` is a list, each value is a tuple.
         age_ms: from a mirror: how old the documents may be. 0: they are from the primary.
     """

@@ -136,7 +136,7 @@ class Loading:
         self._reader = _Reader(settings, counts, filler)
 
     async def fetch(self, caller: Caller, load: Load) -> Fetched[Any]:
-        """One caller of all processes runs the function, and a delete meanwhile wins."""
+        """One caller of all processes runs the function, and a concurrent delete wins."""
         return await self._reader.fetch(caller, Wanted(load.key), load.loader)
 
     async def hit(self, caller: Caller, load: Load) -> Fetched[Any] | None:

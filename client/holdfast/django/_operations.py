@@ -179,7 +179,7 @@ class Operations:
                 changes.forget(key)
         await caller.run(self.store.delete(caller.cluster, Scope(prefix), may_raise=may_raise))
 
-    # ---- locks and counters: they take effect at once, unless the transaction has set the key ----
+    # ---- locks and counters: they take effect immediately, unless the transaction has set the key ----
 
     async def add(
         self, caller: Caller, key: bytes, value: Any, ttl_ms: int | None, *, is_lock: bool = True

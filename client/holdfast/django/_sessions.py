@@ -27,7 +27,7 @@ ENDED_MS: Final = 3_600_000  # longer than a request takes
 
 
 class Unread(dict[str, Any]):
-    """Stands for a session of the engine `cache` during an outage.
+    """Replaces a session of the engine `cache` during an outage.
 
     For None or an exception, Django would delete the user's cookie, and a logout would delete nothing.
     """

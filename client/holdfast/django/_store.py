@@ -1,7 +1,7 @@
 """The operations of a cache on the cluster. All but `read` run on the client's event loop.
 
 - A `set` that fails leaves no old value: it is repeated as a delete.
-- `add`, `incr` and `touch` serve as locks and counters. If they fail, they say so and delete nothing.
+- `add`, `incr` and `touch` serve as locks and counters. If they fail, they report it and delete nothing.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PAGE_KEYS: Final = 500
 
 
 class Store:
-    """The keys at one prefix. A `ttl_ms` of None stands for no expiry."""
+    """The keys at one prefix. A `ttl_ms` of None means no expiry."""
 
     insists = False  # writes wait for an election
     raises_limits = False  # `add` raises if the namespace is full or beyond its rate
@@ -68,7 +68,7 @@ class Store:
 
         async def add() -> int:
             revision = await put_if(client, key, data, ttl_ms, lambda seen: data_of(seen) is None)
-            if revision and is_abandoned:  # a lock that nobody would release
+            if revision and is_abandoned:  # a lock that would never be released
                 await client.delete(key, if_revision=revision)
             return revision
 
@@ -107,7 +107,7 @@ class Store:
         return await cluster.attempt(key, reserve, self.limit_s) or 0
 
     async def publish(self, cluster: Cluster, key: bytes, mark: int, data: bytes, ttl_ms: int | None) -> None:
-        """Stores a value. If the key has changed, nobody knows which is newer, so it is deleted."""
+        """Stores a value. If the key has changed, it is unknown which is newer, so it is deleted."""
         put = partial(caching(cluster.client).compare_and_set, key, mark, data, ttl_ms=ttl_ms)
         try:
             await cluster.write(self.prefix, key, put, self.limit_s, insists=self.insists)

@@ -1,6 +1,6 @@
 """Keeps what is only cached out of the database of write-behind. Also for `holdfast warm`.
 
-Nodes tell their clients which prefixes a consumer stores. Only writes under such a prefix get the flag
+Nodes announce to clients which prefixes a consumer stores. Only writes under such a prefix get the flag
 `cached`. So all others keep their short paths, and older nodes never see the flag.
 """
 

@@ -31,7 +31,7 @@ class NotStoredError(LoadError):
 
 
 class ChangedValueWarning(UserWarning):
-    """A serializer does not give a value back as it was. The message says whether the value is cached."""
+    """A serializer does not give a value back as it was. The message states whether the value is cached."""
 
 
 class StoreError(PatternError):

@@ -129,15 +129,15 @@ class Rollouts:
         return await self._change(name, _Change.ACTION_PAUSE, timeout_s)
 
     async def resume(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Goes on after `pause`."""
+        """Continues after `pause`."""
         return await self._change(name, _Change.ACTION_RESUME, timeout_s)
 
     async def abort(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Ends it, and takes the change back from devices that have not fetched it. `wait` tells when."""
+        """Ends it, and takes the change back from devices that have not fetched it. See `wait`."""
         return await self._change(name, _Change.ACTION_ABORT, timeout_s)
 
     async def undo(self, name: str, *, timeout_s: float | None = None) -> Rollout:
-        """Ends it, and gives each device its earlier values. `wait` tells when.
+        """Ends it, and gives each device its earlier values. See `wait`.
 
         Fields that were set since then stay: see `devices(name, ["overridden", "refused"])`. It is undone
         when the devices have reported their earlier values, or at the deadline: then they count as `kept`.
@@ -203,7 +203,7 @@ class Rollouts:
         except InvalidError as problem:
             if problem.field != "method":
                 raise
-            advice = "`holdfast cluster upgrade` tells what is left to do"
+            advice = "`holdfast cluster upgrade` lists the remaining steps"
             raise invalid("cluster", f"has no rollouts before its upgrade is finished: {advice}") from None
         return rpc.response.FromString(answer)
 

@@ -24,7 +24,7 @@ class Rollout:
         counts: devices by outcome, such as `counts["failed"]`.
         desired: the patch. In a list, it is empty if it has more than 1 KiB.
         plan: its selection and its other settings, with the names of RolloutPlan in rollouts.proto.
-        waits_for: what must happen before it goes on. None: it has ended, or is planned.
+        waits_for: what must happen before it continues. None: it has ended, or is planned.
     """
 
     namespace: str

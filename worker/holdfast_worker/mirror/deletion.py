@@ -1,4 +1,4 @@
-"""Ends a mirror, from either side, and says what each side does now. See procedures.py.
+"""Ends a mirror, from either side, and reports what each side does now. See procedures.py.
 
 Invariant: a source is left refusing writes only for a successor that accepts them, or with a warning.
 """

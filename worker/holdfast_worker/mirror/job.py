@@ -1,7 +1,7 @@
-"""The life of a mirror's job: it follows the source, and after a promotion tells it of its successor.
+"""The life of a mirror's job: it follows the source, and after a promotion names its successor to it.
 
 Invariant: it follows only the consumer that `holdfast mirror create` made. A source that has lost its past
-stops the job, and the mirror keeps its keys until an operator says which side is right.
+stops the job, and the mirror keeps its keys until an operator decides which side is right.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ async def work(run: Run) -> None:
 
 class _Job:
     def __init__(self, run: Run) -> None:
-        assert isinstance(run.destination, Cluster), "kinds.py says so"
+        assert isinstance(run.destination, Cluster), "checked by kinds.py"
         self._run, self._destination = run, run.destination
         self._settings, self._mirror = run.settings(Settings), Side(run.client)
         self._name = f"{run.job.namespace} --from {self._settings.source}"
@@ -143,7 +143,7 @@ class _Job:
                     placement_pb2.SetNamespaceRequest(name=ours.name, **changes)
                 )
             status = await self._mirror.status()
-        except HoldfastError as failure:  # the other shards go on
+        except HoldfastError as failure:  # the other shards continue
             problem = problem or f"this cluster does not answer for the whole namespace: {failure}"
         self._report(theirs, backlog_of(consumer, theirs), status, problem)
         return pace
@@ -151,7 +151,7 @@ class _Job:
     def _report(
         self, source: Namespace, backlog: Backlog, status: MirrorsStatusResponse | None, problem: str
     ) -> None:
-        """While neither side tells whether the copy has ended, it stays as it was."""
+        """While neither side reports whether the copy has ended, it stays as it was."""
         lag, left = lag_s(status) if status else None, backlog.uncopied_keys
         if status is not None or backlog.copying_shards is not None:
             self._is_copying = bool(backlog.copying_shards) or (status is not None and lag is None)
@@ -205,7 +205,7 @@ class _Job:
         elif consumer := consumer_in(found, settings):
             self._has_seen_consumer = True
             return consumer
-        elif self._has_seen_consumer:  # a new connection tells whether the cluster is still the same
+        elif self._has_seen_consumer:  # a new connection shows whether the cluster is still the same
             raise RetryError(f"the source no longer has the mirror's consumer {settings.consumer}")
         else:
             cause = (
@@ -217,7 +217,7 @@ class _Job:
         )
 
     async def _renew(self, source: Side, pages: Pages) -> None:
-        """Lets a source that fences itself go on. It never returns."""
+        """Lets a source that fences itself continue. It never returns."""
         settings, is_leased, lifted_ms = self._settings, False, 0
         if not settings.fence_after_ms:
             await asyncio.Event().wait()

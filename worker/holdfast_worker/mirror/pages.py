@@ -41,7 +41,7 @@ class Pace(NamedTuple):
 
     Attributes:
         round_s: the shortest round of a range.
-        beat_s: how often the mirror is told that a range has not changed.
+        beat_s: how often the mirror learns that a range has not changed.
     """
 
     round_s: float
@@ -86,7 +86,7 @@ class Pages:
         await self._run(self._apply, once=True)
 
     async def follow(self, pace: Pace) -> None:
-        """Goes on until it is cancelled, and outlasts outages. Raises HoldfastError."""
+        """Runs until it is cancelled, and outlasts outages. Raises HoldfastError."""
 
         async def handle(page: ChangePage) -> None:
             if page.changes or page.is_copy or self._is_beat_due(page, pace.beat_s):
@@ -116,7 +116,7 @@ class Pages:
         return True
 
     async def _insist(self, page: ChangePage) -> None:
-        """Waits for a shard that is down or full. Other ranges go on."""
+        """Waits for a shard that is down or full. Other ranges continue."""
         try:
             for attempt in count(1):
                 try:

@@ -31,7 +31,7 @@ from holdfast_worker.mirror.unstored import positions, unstored
 from holdfast_worker.procedures import ProcedureError, RequestError, UnfinishedError
 
 SILENT_S: Final = 3.0
-"""A mirror that has applied no page for so long does not hear its source."""
+"""A mirror that has applied no page for this long does not hear its source."""
 FENCE_S: Final = 15.0
 PROMOTE_S: Final = 60.0
 

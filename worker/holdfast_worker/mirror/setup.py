@@ -263,7 +263,7 @@ async def _give_way(clusters: Clusters, pair: _Pair, ours: Namespace, save: Save
     elif lag_s(await here.status()) is None:
         clusters.note(f"{name}: no value is saved, because an incomplete copy cannot be read")
         return
-    # After a restore or recovery, the queue does not tell what was mirrored.
+    # After a restore or recovery, the queue does not show what was mirrored.
     old, followed = pair.old_consumer, (pair.theirs.mirror.incarnation, pair.theirs.mirror.consumer_id)
     consumer = old.name if old and followed == (here.incarnation, old.id) else None
     await save(here, pair.source, consumer, ours.keys)

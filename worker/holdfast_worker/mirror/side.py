@@ -31,7 +31,7 @@ class Settings:
         consumer_id: its id.
         incarnation: of the source when the consumer was created.
         successor: how the source names this cluster to the writers that it refuses.
-        fence_after_ms: the source refuses writes while the mirror is silent for so long. 0: never.
+        fence_after_ms: the source refuses writes after this silence of the mirror. 0: never.
         drained: the mirror was promoted with all writes of the source.
         source_home: `Namespace.home` of the source. None: 0.3.0 has written the job.
         positions: with `drained`: the term of each write-behind job of the source, and the position at which
@@ -104,7 +104,7 @@ class Side:
         return await self.admin.mirrors_status(request, timeout_s=STATUS_S)
 
     async def set_successor(self, peer: str, *, silence_ms: int = 0, timeout_s: float | None = None) -> None:
-        """It refuses writes in favour of `peer`, at once or after this silence. No peer lifts that."""
+        """It refuses writes in favour of `peer`, now or after this silence. No peer lifts that."""
         request = mirrors_pb2.MirrorsSetSuccessorRequest(
             namespace=self.namespace, peer=peer, silence_ms=silence_ms
         )

@@ -151,7 +151,7 @@ class Actions:
             await self._notices.until_offered(device)
         while True:
             document = await self._records.read(device)
-            if not records.is_sealed(document):  # only a node can tell the version of a copy
+            if not records.is_sealed(document):  # only a node knows the version of a copy
                 found = await self._read(device) if document.key_revision else None
                 document.version = found.version if found else 0
             state, shown = self._permitted(request, document)
@@ -288,7 +288,7 @@ def _advice(settings: Settings, address: Address) -> str:
 
 
 def _rejection_of(problem: HoldfastError, device: str) -> Rejected:
-    """Devices are told what is wrong with their request, and nothing about the cluster."""
+    """Devices learn the fault of their request, and nothing about the cluster."""
     if problem.reason is Reason.INVALID and problem.field == "device":
         return Rejected(400, "Invalid thing name", problem.message)
     if problem.reason is Reason.INVALID and problem.field not in {"namespace", "method"}:

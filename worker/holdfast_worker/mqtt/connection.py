@@ -3,7 +3,7 @@
 Invariants:
 - The broker keeps the session, so a message that was not acknowledged goes to the next connection.
 - Messages are acknowledged in the order of their arrival, as MQTT demands.
-- It never connects again. After any failure `keep` raises, and the job starts anew.
+- It never connects again. After any failure `keep` raises, and the job starts again.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class Connection(asyncio.Protocol):
         return link
 
     async def expect(self, answer: asyncio.Future[Any], otherwise: str) -> None:
-        """Waits for something from the broker. otherwise: what to say of the broker if it does not come."""
+        """Waits for something from the broker. otherwise: the error about the broker if it does not come."""
         await asyncio.wait([answer, self._failure], timeout=ANSWER_S, return_when=asyncio.FIRST_COMPLETED)
         if self._failure.done() or not answer.done():
             raise self._error(self._failure.result() if self._failure.done() else otherwise)
@@ -179,7 +179,7 @@ class Connection(asyncio.Protocol):
         if not self._failure.done():
             self._failure.set_result(what)
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - it tells no more than this
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - it reports no more than this
         if self._sent_max:
             self._fail("has closed the connection: it has stopped, or another bridge has the same user")
         else:
@@ -264,7 +264,7 @@ class Connection(asyncio.Protocol):
     def publish(self, topic: str, payload: bytes) -> asyncio.Future[bool]:
         """Sends with QoS 1, in the order of the calls.
 
-        The result is done when the broker has the message. False: nobody gets it.
+        The result is done when the broker has the message. False: no client gets it.
         """
         taken: asyncio.Future[bool] = self._loop.create_future()
         if (size := len(topic.encode()) + len(payload) + HEADER_BYTES) > self._bytes_max:

@@ -1,6 +1,6 @@
 """When the certificates between a bridge and its broker expire, for the worker's metrics.
 
-Invariant: what is not known is left out. A certificate ends no later than the CA that has issued it.
+Invariant: unknown values are left out. A certificate ends no later than the CA that has issued it.
 """
 
 from __future__ import annotations

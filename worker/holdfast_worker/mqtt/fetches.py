@@ -1,7 +1,7 @@
 """Knows which devices are off, and so must not be sent a rollout's change yet, and when to try again.
 
 A broker also takes a message for a device that is off, if that has a persistent session, and MQTT does not
-tell who is connected. Mosquitto's log does.
+report which clients are connected. Mosquitto's log does.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Fetches:
         self._settings, self._presence = settings, presence
         self._log: OrderedDict[str, _Line] = OrderedDict()
         self._held: OrderedDict[str, set[str]] = OrderedDict()  # by thing
-        self._unsubscribed: OrderedDict[str, None] = OrderedDict()  # nobody has got their last message
+        self._unsubscribed: OrderedDict[str, None] = OrderedDict()  # no device has got their last message
         self._due: OrderedDict[str, bool] = OrderedDict()  # by device: whether it is only a greeting
         self._has_work = asyncio.Event()
 
@@ -90,7 +90,7 @@ class Fetches:
     # ---- what it knows ----
 
     def is_connected(self, thing: str) -> bool | None:
-        """None: the log has not said."""
+        """None: the log has no entry."""
         return line.is_connected if (line := self._log.get(thing)) else None
 
     def must_wait(self, document: DeviceDocument) -> bool:
@@ -98,7 +98,7 @@ class Fetches:
         return document.unfetched and self.is_connected(self._settings.thing_of(document.device)) is False
 
     def seems_subscribed(self, device: str, *, was_asked: bool, is_greeting: bool) -> bool:
-        """Whether the device is there, and nothing suggests that a message would reach nobody."""
+        """Whether the device is there, and nothing suggests that a message would reach no client."""
         line = self._log.get(self._settings.thing_of(device))
         is_there = was_asked or (
             line is not None and line.is_connected and not (is_greeting and line.is_clean)

@@ -74,7 +74,7 @@ class _Bridge:
     """The parts of one call of `work`."""
 
     def __init__(self, run: Run) -> None:
-        assert isinstance(run.destination, Broker), "kinds.py says so"
+        assert isinstance(run.destination, Broker), "checked by kinds.py"
         self._run, self._settings, self._tasks = run, run.settings(Settings), asyncio.TaskGroup()
         # With this id in each call, the broker disconnects an earlier holder and hands over its requests.
         self._connection = Connection(run.destination, f"holdfast{run.job.id[:15]}")
@@ -139,9 +139,9 @@ class _Bridge:
         await run.save({"broker": "connected"})
 
     async def _keep_versions(self) -> None:
-        """Lets versions go on after a deletion, because firmware drops a delta with a lower one."""
+        """Lets versions continue after a deletion, because firmware drops a delta with a lower one."""
         while True:
-            with contextlib.suppress(HoldfastError):  # a mirror or a full namespace is served meanwhile
+            with contextlib.suppress(HoldfastError):  # a mirror or a full namespace is still served
                 await self._run.client.put(DELETED_PREFIX, b"")
                 return
             await asyncio.sleep(WRITE_AGAIN_S)

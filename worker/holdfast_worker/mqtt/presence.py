@@ -47,7 +47,7 @@ class _Device:
     """What the bridge knows of one. Times are monotonic.
 
     Attributes:
-        may_show_connected: its document may say so in this run.
+        may_show_connected: its document may show that in this run.
         rested_at: from then on it has its whole BURST again.
         shadows: the named ones that it has used.
     """

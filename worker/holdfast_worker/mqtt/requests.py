@@ -80,7 +80,7 @@ class Requests:
         self.has_received: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def rejections(self) -> str:
-        """For the job's status, as most firmware shows them to nobody. Empty: there were none."""
+        """For the job's status, as most firmware does not show them. Empty: there were none."""
         if self._last_rejected is None:
             return ""
         address, rejection = self._last_rejected

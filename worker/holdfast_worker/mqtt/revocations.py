@@ -22,7 +22,7 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast_worker.run import RetryError, Run
 
 WAIT_MS: Final = 1000
-"""The node answers at once when the rights change, and otherwise after this time."""
+"""The node answers immediately when the rights change, and otherwise after this time."""
 ANSWER_S: Final = 8.0
 """A node that doubts its rights holds calls for up to 4 s."""
 PAUSE_S, PAUSE_OLDER_S = 0.02, 0.5

@@ -31,7 +31,7 @@ def spelling(device: str) -> str:
 
 
 class Address(NamedTuple):
-    """What the topic of a request says.
+    """The parts of a request's topic.
 
     Attributes:
         level: should be the spelling of a device.

@@ -47,7 +47,7 @@ class State(Struct, kw_only=True):
         ended: done, standing, aborted or undone; empty before. generation: of the job at that time.
         reason: why it aborts by itself. problem: why it can neither grow nor end.
         given: how many devices have ever got the change, without those in `batch`.
-        search, page: how many searches of this stage are finished, and where the next one goes on.
+        search, page: how many searches of this stage are finished, and where the next one continues.
         has_searched_again: for devices that appeared after the searches had passed them.
         fetched: the most devices that a count has found to have fetched the change.
         news_ms: when that number last rose, or devices were written. 0: at the next count.
@@ -156,7 +156,7 @@ def _after_stage(state: State, plan: RolloutPlan, tally: Tally, *, is_last: bool
     if allowed < needed:
         state.problem = (
             f"only {tally.answered} of the {state.given} devices that were given the change have answered."
-            f" It goes on when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
+            f" It continues when {math.floor((needed - 1) / (2 * plan.growth)) + 1} have. If the others stay"
             " offline or were deleted, abort it and start a new one, which tries the devices that were"
             " heard last"
         )

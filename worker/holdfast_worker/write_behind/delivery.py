@@ -82,7 +82,7 @@ class Delivery:
         if self._table.marks and (
             marks := {each for each in marks_of(page.changes) if each[0] not in reasons}
         ):
-            with outages_pass():  # `follow` does not say when it has confirmed
+            with outages_pass():  # `follow` does not report when it has confirmed
                 await self._changes.confirm(page, reasons)
                 self._table.marks -= marks
         return reasons

@@ -30,7 +30,7 @@ from holdfast_worker.write_behind.storing import Storing
 from holdfast_worker.write_behind.table import Table
 
 DOUBT_S: Final = 10.0
-"""A job says that it works after its first round, or this time. A claim passes even if a row is locked."""
+"""A job reports that it works after its first round, or this time. A claim passes even if a row is locked."""
 REPORT_S: Final = 0.5
 
 _GAPS: Final = {
@@ -57,7 +57,7 @@ class WriteBehind:
     """One call of `work`."""
 
     def __init__(self, run: Run) -> None:
-        assert isinstance(run.destination, Database), "kinds.py says so"
+        assert isinstance(run.destination, Database), "checked by kinds.py"
         self._run, self._changes = run, run.client.changes
         self._settings = settings = run.settings(Settings)
         prefix = settings.prefix_bytes

@@ -31,7 +31,7 @@ class Neighbours:
 
     Attributes:
         ended: the terms of positions whose jobs no longer exist.
-        unclaimed: stands in for the positions of jobs that have never run.
+        unclaimed: used as the positions of jobs that have never run.
         linked: the tables that it may need or change by foreign keys.
         is_in_cycle: its removals may, by way of other tables or not, have to wait for its own.
         escapes: the tables from whose cascades its writes may take rows, unless it accepts that.

@@ -23,15 +23,15 @@ from holdfast_worker.write_behind.database.dialect import OF_REMOVAL, Refusal, S
 from holdfast_worker.write_behind.database.links import Name
 
 LOST_MS: Final = 60_000
-"""A row that no page has had for so long was taken out of the queue by somebody else."""
+"""A row that no page has had for this long was taken out of the queue by somebody else."""
 PASSES_MAX: Final = 4096
-"""The age of the oldest pass that a job tells of."""
+"""The age of the oldest pass that a job reports."""
 OUTLIVED: Final = "its parent may have been removed after this write, so write the key again: "
 """Begins the reason of a row that is not tried again."""
 
 
 class Tries(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a job tells the others after each pass through its put-off rows.
+    """What a job reports to the others after each pass through its put-off rows.
 
     Attributes:
         tried_ms: each change before this time of the cluster has had a try.

@@ -16,7 +16,7 @@ from holdfast_worker.write_behind.settings import KIND
 
 
 class Peers:
-    """It tells `neighbours` what it finds. Methods raise HoldfastError. destination: that of the job."""
+    """It passes to `neighbours` what it finds. Methods raise HoldfastError. destination: that of the job."""
 
     def __init__(self, client: Client, destination: str, neighbours: Neighbours) -> None:
         self._client, self._destination, self._neighbours = client, destination, neighbours
@@ -64,7 +64,7 @@ class Peers:
             )
 
     def advised(self, refusal: Refusal) -> Refusal:
-        """If it needs a job that may never say how far it is. The way out is first: nodes cut reasons."""
+        """If it needs a job that may never report how far it is. The way out is first: nodes cut reasons."""
         advice = [self._advice[name] for name in sorted(refusal.needs) if name in self._advice]
         return refusal._replace(reason=f"{advice[0]}; {refusal.reason}") if advice else refusal
 

@@ -1,4 +1,4 @@
-"""The row of `holdfast_positions` that says whose a table is and how far it has come.
+"""The row of `holdfast_positions` that records whose a table is and how far it has come.
 
 Invariants:
 - The row changes only by a claim, or from the writer and position that this object has last committed.
@@ -34,7 +34,7 @@ Marks = tuple[tuple[bytes, int], ...]
 
 
 class Notes(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a job says about its table. The defaults mean that it is not known.
+    """What a job records about its table. The defaults mean that it is not known.
 
     Attributes:
         cluster: the name of the job's cluster.

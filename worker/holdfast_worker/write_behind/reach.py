@@ -33,7 +33,7 @@ class Heir(NamedTuple):
 
 
 class Reach(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The first five fields say whose revisions these are.
+    """The first five fields show whose revisions these are.
 
     Attributes:
         whole: see `State`.

@@ -29,7 +29,7 @@ async def listed(tracker: Tracker, job: Job, limit: int) -> list[Change]:
 async def discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
     """Returns how many, and takes them out of `keys`. None: all. Needs no worker.
 
-    The job is paused meanwhile: a try that is under way could still store a write, or set it aside again.
+    The job is paused first: a try that is under way could still store a write, or set it aside again.
     """
     async with tracker.at_rest(job, RELEASE_S) as before:
         if before.holder:
@@ -50,7 +50,7 @@ async def _discard(tracker: Tracker, job: Job, keys: set[bytes] | None) -> int:
         kept = {
             each.key: each.refusal
             for each in page.changes
-            # Whoever waits for a write that is only put off would take it for stored.
+            # A caller that waits for a write that is only put off would take it for stored.
             if each.refusal.startswith(NOT_YET) or (keys is not None and each.key not in keys)
         }
         if len(kept) < len(page.changes):

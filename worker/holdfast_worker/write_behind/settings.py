@@ -49,13 +49,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             `Cached`, so they replace no row.
         copy_number: to which a worker of 0.3.0 raises that of the consumer.
         queue_bytes: for a new consumer after a restore.
-        term: new when the job is created, and whenever an operator has said which side is right.
+        term: new when the job is created, and whenever an operator has decided which side is right.
         is_new: the term is the job's first.
         begins_empty: the prefix had no key when the term began.
         takes_over: the term may begin although the table belongs to a job of another cluster.
         may_be_clone: the job comes from a backup, and its original may still exist.
         past: the term begins with a comparison of keys and rows. A first term decides that by the position.
-        unclear: the side that wins where the comparison cannot tell. None: the job stops.
+        unclear: the side that wins where the comparison cannot decide. None: the job stops.
         restored: of the images in the backup. `holdfast restore` adds it.
     """
 

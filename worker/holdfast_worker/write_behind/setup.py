@@ -124,7 +124,7 @@ async def resolve(
 ) -> Entry:  # fmt: skip
     """Begins a new term. trust: the side that is right: cache, database, both, or for each key the newer.
 
-    confirm: is told what will be deleted, and raises an exception unless that is wanted.
+    confirm: receives what will be deleted, and raises an exception unless that is wanted.
     """
     client, settings = tracker.client_for(job), settings_of(job)
     prefix, old = settings.prefix_bytes, await _consumer(client, job.consumer)
@@ -189,7 +189,7 @@ def _is_recovered(settings: Settings, queue: Consumer | None) -> bool:
 
 def _past(settings: Settings, state: State, queue: Consumer | None) -> Past:
     if queue is None or (queue.id != settings.consumer_id and not settings.restored):
-        return Past()  # its own is gone, so later writes cannot be told from the others
+        return Past()  # its own is gone, so later writes cannot be separated from the others
     if _is_recovered(settings, queue) and (state.compares or state.term != settings.term):
         return Past(consumer_id=settings.consumer_id)
     if state.compares or (state.term != settings.term and (settings.past or settings.is_new)):

@@ -6,7 +6,7 @@ client can never set a field of the entry, such as the stamp. encoding/operation
 A batch for a hashed namespace has its own version and contains the namespace's units. So the log alone
 determines where a key is stored, on every replica and for ever.
 
-Invariant: `decode_entry` returns an `Entry` or raises UnknownEntryError, whatever the bytes are.
+Invariant: `decode_entry` returns an `Entry` or raises UnknownEntryError, for any bytes.
 cache/operations.py executes operations.
 Source: proto/holdfast_node/v1/command.proto.
 """

@@ -1,6 +1,6 @@
 """Decodes client operations and validates them.
 
-Every replica decodes an operation once. Whatever passes `decode_operation` can be applied by every replica;
+Every replica decodes an operation once. All that passes `decode_operation` can be applied by every replica;
 no later code validates it.
 
 Keys become places here: clients name keys, and everything behind this module works on places. `units` are
@@ -9,7 +9,7 @@ those of a hashed namespace; None: the namespace is not hashed.
 Most operations are plain puts and gets. Shorter ways for them avoid most of the checks: columns.py
 for many, `_plain` for one operation. Tests check that all ways give the same result.
 
-Invariant: the result is an `Op` or a `DecodeError`, whatever the bytes are.
+Invariant: the result is an `Op` or a `DecodeError`, for any bytes.
 commands.py decodes the entry around operations; node/shard_routing.py finds the shard of a key.
 Source: proto/holdfast/v1/cache.proto for every bound.
 """

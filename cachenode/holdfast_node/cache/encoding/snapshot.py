@@ -40,7 +40,7 @@ FORMAT = 2
 SIFTING_FORMAT = 3
 """Used while inherited events are still being filtered. An older release would trim the history too early."""
 LEVEL_FORMAT = 4
-"""Used above feature level 0. The level in the head then says what else the chunks may contain."""
+"""Used above feature level 0. The level in the head then decides what else the chunks may contain."""
 # Bounds of a chunk with many small items.
 _APPLIED_PER_CHUNK = 1000
 _EVENTS_PER_CHUNK = 1000

@@ -115,6 +115,6 @@ class Keyspace:
         return Size(self.buckets.byte_count, self.buckets.key_count)
 
     def granted(self) -> Size:
-        """The slice of each limit; without a limit, what is used."""
+        """The slice of each limit; without a limit, the usage."""
         parts = zip(self.policy.limit, self.policy.slice, self.used(), strict=True)
         return Size(*(granted if limit else used for limit, granted, used in parts))

@@ -134,7 +134,7 @@ def _held(space: MirroredKeyspace, span: KeyRange) -> tuple[list[tuple[bytes, by
 
 def _renumber(space: MirroredKeyspace, span: KeyRange, revision: int) -> bytes:
     """Makes no events: the history starts again when the promotion ends."""
-    # A source that is reopened keeps the revisions of its keys: its queues and watches go on.
+    # A source that is reopened keeps the revisions of its keys: its queues and watches continue.
     held, following = _held(space, span) if space.policy.mirror.role == Role.PROMOTING else ([], b"")
     for key, record in held:
         recency, before, deadline_ms = HEADER.unpack_from(record)

@@ -214,7 +214,7 @@ class ChangeQueue:
         is_copied = self.consumer.copies and present and not deadline_ms  # or the job may keep the row
         if lost.has(key, present if is_copied else 0):
             return True
-        may_be_loaded = not present or deadline_ms  # so it tells nothing of the last write
+        may_be_loaded = not present or deadline_ms  # so it shows nothing of the last write
         if not revision and may_be_loaded and (self.forgotten_revision or lost.is_incomplete):
             return True
         if not (revision := revision or present):
@@ -231,7 +231,7 @@ class ChangeQueue:
             yield key, _ASIDE.unpack_from(record, HEADER_BYTES)[0]
 
     def figures(self, keys: Buckets, span: KeyRange, now_ms: int) -> QueueFigures:
-        """keys, span, now_ms: of the shard. Takes time for the number of buckets while a copy goes on."""
+        """keys, span, now_ms: of the shard. Takes time for the number of buckets while a copy runs."""
         is_copying, uncopied_keys = not self._has_copied(span), 0
         for bucket in keys.buckets_from() if is_copying else ():
             if not any(max(bucket.start, span.start) in copied for copied in self.copied):
@@ -357,7 +357,7 @@ class ChangeQueue:
         self, keys: Buckets, span: KeyRange, limit: PageLimit, revision: int, stamp_ms: int
     ) -> ChangePage:
         """The page also ends when it has passed many keys that the consumer does not want."""
-        # The pages of a copy follow each other at once, so large ones would stall the writers.
+        # The pages of a copy follow each other without a pause, so large ones would stall the writers.
         limit = limit._replace(changes=min(limit.changes, limits.SCAN_ITEMS_MAX))
         visits = limits.SCAN_VISITS_MAX if self.consumer.prefix else limit.changes
         queued = dict(zip(*self.records.first_items(*span, visits + 1), strict=True))

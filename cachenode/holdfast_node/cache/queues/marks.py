@@ -1,4 +1,4 @@
-"""What a queued write must tell a consumer that stores about the changes that it has replaced.
+"""What a queued write must show a consumer that stores about the changes that it has replaced.
 
 Invariant: a mark ends only when a page that had it is confirmed, or when a later change makes it pointless.
 change_queue.py keeps the marks. See docs/design/change-queues.md#marks.

@@ -3,7 +3,7 @@
 Replicas of one shard should not fail together. But two nodes that share a shard should share more, because
 all their entries then travel in one message and need one sync.
 
-A host is the text of an address. Several hosts can be one machine, as pods are. Only reports tell that, so a
+A host is the text of an address. Several hosts can be one machine, as pods are. Only reports show that, so a
 node of an older release, or one that has not reported to this leader, is known only by its host.
 """
 

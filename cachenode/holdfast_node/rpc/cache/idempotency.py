@@ -1,6 +1,6 @@
 """Turns an idempotency key into the request id of a write.
 
-The user decides the session, so nobody can get another's answer. The idempotency key and the key that is
+The user decides the session, so no user can get another's answer. The idempotency key and the key that is
 written decide the sequence. So the record is always in the shard of that key, however shards are cut.
 
 See docs/design/state-machine.md#idempotency-keys.

@@ -7,7 +7,7 @@ Invariants:
 - This way makes one attempt. A call that it cannot answer takes the general way, which retries it and makes
   its error. Only a call without time for that gets the error of its columns. Tests check that both ways give
   the same.
-- A put whose row may have taken effect goes on with the same session, sequence and not_after, and in doubt.
+- A put whose row may have taken effect continues with the same session, sequence and not_after, and in doubt.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ class _PlainCalls(ABC):
         return list(found.items())
 
     def _submit(self, asked: Asked, shards: list[OfShard], general: General, answers: list[Answer]) -> None:
-        """A part has the earliest deadline of its rows. The others then go on alone."""
+        """A part has the earliest deadline of its rows. The others then continue alone."""
         namespace, owing, is_traced, end = asked.namespace, self._latest, self._context.tracer is not None, 0
         parts: list[Part] = []
         for (group, rows), answer in zip(shards, answers, strict=True):

@@ -90,7 +90,7 @@ class Owner(Protocol):
 
 
 class _FailedWrites:
-    """The writes of a frame that its client may send again. A range stands for all keys."""
+    """The writes of a frame that its client may send again. A range counts as all keys."""
 
     def __init__(self) -> None:
         self.latest: HoldfastError | None = None

@@ -26,7 +26,7 @@ from holdfast_node.requests.request import Answered, Asked
 
 SCAN_STEPS_MAX: Final = 64
 DELETE_STEPS_MAX: Final = 16
-"""For a page, if the caller can go on from `next`. Each is a commit, and all must fit into one attempt."""
+"""For a page, if the caller can continue from `next`. Each is a commit, and all must fit into one attempt."""
 SCAN_TIME_SHARE: Final = 0.25
 """After this share of its time, a scan answers with an empty page."""
 

@@ -108,7 +108,7 @@ class CacheStream:
             await asyncio.gather(writer, return_exceptions=True)
 
     async def _hold_back(self, writer: asyncio.Task[None]) -> None:
-        """Waits until the queues have room for more frames of this stream, and its rest is over."""
+        """Waits until the queues have room for more frames of this stream, and its rest has ended."""
         now = self._context.now
         pong_at = now() + PONG_EVERY_S
         if not self._is_node:
@@ -137,7 +137,7 @@ class CacheStream:
             writer.result()
 
     def say_goodbye(self) -> None:
-        """Asks the client to connect anew: the node shuts down, or its cluster was recovered."""
+        """Asks the client to reconnect: the node shuts down, or its cluster was recovered."""
         self._notify(_GOODBYE)
 
     def tell_stored(self) -> None:

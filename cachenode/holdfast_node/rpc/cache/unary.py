@@ -257,7 +257,7 @@ class Rows(NamedTuple):
 
 
 def rows_of_get(request: pb.GetManyRequest) -> Rows:
-    """Raises HoldfastError for what is wrong with the call as a whole."""
+    """Raises HoldfastError for a fault of the call as a whole."""
     if request.keys and request.keys_text:
         raise messages.invalid("keys_text", "excludes keys")
     total, namespace = len(request.keys or request.keys_text), request.namespace or DEFAULT_NAMESPACE

@@ -22,7 +22,7 @@ STEP_S = 0.002
 """Time between two pauses. A pause is as long as the work before it, so half of the loop's time is free."""
 BACKGROUND_STEP_S = 0.0005
 BACKGROUND_PAUSE = 9
-"""If nobody waits for the digest: shorter steps, and pauses this many times as long as the work."""
+"""If no caller waits for the digest: shorter steps, and pauses this many times as long as the work."""
 INDEX_WAIT_S = 1.0
 """How long a replica waits for the requested index before it uses the one that it has applied."""
 POLL_S = 1.0

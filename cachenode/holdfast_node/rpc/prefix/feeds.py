@@ -56,7 +56,7 @@ class Feeds:
     # ---- feeds ----
 
     def own(self, topic: Topic, parts: Parts) -> Feed:
-        """A feed that nobody else reads. It waits for `start`."""
+        """A feed for one reader. It waits for `start`."""
         return Feed(self._context, self._serve_at, topic, parts)
 
     def start(self, feed: Feed) -> None:

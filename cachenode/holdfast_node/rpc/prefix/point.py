@@ -35,7 +35,7 @@ _NOWHERE: Final = (0, 0)  # no group has this id, so older releases answer COMPA
 
 
 class Subject(NamedTuple):
-    """What is watched. is_exact: only the key that equals the prefix."""
+    """The watched keys. is_exact: only the key that equals the prefix."""
 
     cluster_id: str
     incarnation: int

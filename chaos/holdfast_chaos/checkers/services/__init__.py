@@ -1,1 +1,1 @@
-"""Checkers of what is built on the keys: caches in front of a database, and device documents."""
+"""Checkers of the features above the keys: caches in front of a database, and device documents."""

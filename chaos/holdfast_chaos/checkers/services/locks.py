@@ -2,7 +2,7 @@
 
 A hold lasts from the first to the last moment at which `lease.is_held` was certainly true. Rules:
 - *two holders*: two holds of a lock overlap. This is not judged while a majority of clocks may be wrong;
-- *token*: a later hold has no greater fencing token, whatever the clocks do.
+- *token*: a later hold has no greater fencing token, even with wrong clocks.
 
 The run is VOID unless a lock has changed hands, also after a lease that was not renewed.
 

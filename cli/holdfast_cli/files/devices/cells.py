@@ -64,7 +64,7 @@ def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
 
     Args:
         cell: not empty, and without blanks around it.
-        kind: text, number or auto, as the column's name says.
+        kind: text, number or auto, from the column's name.
         decimal: the decimal sign, if the user has named one.
         has_commas: commas separate the cells, as in countries that have a decimal point.
     """
@@ -91,7 +91,7 @@ def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
     if len(plain) > 1:
         raise RowError(
             f"the sign in {cell} may separate decimals or thousands",
-            "say --decimal point or --decimal comma, or end the column's name with :text",
+            "use --decimal point or --decimal comma, or end the column's name with :text",
         )
     return _number(cell, plain.pop(), kind)
 

@@ -1,4 +1,4 @@
-"""One device as a file gives it, whatever the format."""
+"""One device as a file gives it, in any format."""
 
 from __future__ import annotations
 

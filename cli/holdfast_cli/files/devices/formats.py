@@ -285,7 +285,7 @@ def _unknown(value: Json) -> RowError:
 
 
 def _name_of_shadow(value: Json) -> Any:
-    """THING, or THING/SHADOW for a named shadow. None: the value does not tell."""
+    """THING, or THING/SHADOW for a named shadow. None: the value does not show it."""
     name, shadow = next((value[key] for key in _NAMES if key in value), None), value.get("shadowName")
     if str(value.get("topic")).startswith("$aws/things/"):
         if not (topic := _TOPIC.fullmatch(value["topic"])):

@@ -44,7 +44,7 @@ _SECRET_WORD: Final = re.compile(
 
 
 class TableOptions(NamedTuple):
-    """What the user has said.
+    """The user's options.
 
     others: the section of columns that name none, or skip. columns: pairs of a column and what it holds.
     """
@@ -114,7 +114,7 @@ class Header:
             if role != "skip" and (role, path) in seen:
                 raise FileError(
                     f"the columns {shown([seen[role, path], title])} mean the same: "
-                    + ("rename one" if seen[role, path] == title else f"say {option(title, 'skip')}")
+                    + ("rename one" if seen[role, path] == title else f"use {option(title, 'skip')}")
                 )
             seen[role, path] = title
         return found
@@ -126,7 +126,7 @@ class Header:
         else:
             names = [title for name in _NAMES for title in self._free if plain(title) == name]
         if not names:
-            raise FileError("--column has taken the column that names the devices: say --device-column NAME")
+            raise FileError("--column has taken the column that names the devices: use --device-column NAME")
         if said is not None and len(names) > 1:
             raise FileError(f"--device-column fits the columns {shown(names)}: rename one")
         if said is None and (len(names) > 1 or plain(names[0]) != "device"):
@@ -169,7 +169,7 @@ class Header:
             return self._left_out(title)
         if others is None:
             raise FileError(
-                f"the column {shown(title)} names no section: say {option(title)}, or for all such columns"
+                f"the column {shown(title)} names no section: use {option(title)}, or for all such columns"
                 " --other-columns desired, reported, labels or skip"
             )
         path = _path(name, "/" if "/" in name else ".")

@@ -34,7 +34,7 @@ _COPY_OR_ESCAPED: Final = re.compile(r"[ ()]|%[0-9A-Fa-f]{2}")  # AWS allows non
 
 
 class Mistake(NamedTuple):
-    """What is wrong with a file, or with a device in it."""
+    """A fault of a file, or of a device in it."""
 
     text: str
 

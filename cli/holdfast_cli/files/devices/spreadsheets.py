@@ -29,7 +29,7 @@ class Spreadsheet:
 
     def __init__(self, block: Sequence[str], options: TableOptions, remark: Remark) -> None:
         """Finds the column names in the first lines. Raises FileError."""
-        remedy = ": remove it, or say --device-column NAME if it has the column names"
+        remedy = ": remove it, or add --device-column NAME if it has the column names"
         found = layout.find_header(
             block, options.separator, lambda row: headers.is_header(row, options), remedy
         )
@@ -37,7 +37,7 @@ class Spreadsheet:
             first = next(line.strip(BLANKS) for line in block if line.strip(BLANKS))
             raise FileError(
                 f"it begins with {shown(first[:40])}, and is neither JSON nor a table with a column called"
-                f" {patches.printable(options.device_column or 'device')} and others. Say --device-column"
+                f" {patches.printable(options.device_column or 'device')} and others. Use --device-column"
                 " NAME for the column that names the devices, or add a line of column names"
             )
         self._dialect, self._header_line = found
@@ -78,7 +78,7 @@ class Spreadsheet:
         if self._lacks_last_row:
             raise FileError(
                 f"the table is cut off: no row has false in the column {MORE}. If you have removed rows,"
-                f" say {option(MORE, 'skip')}"
+                f" use {option(MORE, 'skip')}"
             )
         if not self._has_line_end:
             self._remark("the last line of a table has no line end: check that it is whole")
@@ -151,7 +151,7 @@ class Spreadsheet:
             if not re.fullmatch("[0-9]{1,20}", cell):
                 raise RowError(
                     f"{shown(cell)} is no version of a document",
-                    f"for firmware, say {option(column.title, 'reported/version:text')}",
+                    f"for firmware, use {option(column.title, 'reported/version:text')}",
                 )
             entry.version = int(cell)
         elif column.role == MORE:
@@ -178,12 +178,12 @@ def _advice(column: Column, problem: RowError) -> str:
     if "--" in str(problem).removeprefix(problem.cause) or column.role not in SECTIONS:
         return ""
     if not column.path:
-        return f". For one field, say {option(column.title)}"
+        return f". For one field, use {option(column.title)}"
     if ":number" in str(problem):
-        return f". Or say {column.as_kind('text')} or {column.as_kind('number')}"
+        return f". Or use {column.as_kind('text')} or {column.as_kind('number')}"
     if ":text" in str(problem) or column.kind == "number":
-        return f". For text, say {column.as_kind('text')}"
-    return f". To leave the column out, say {option(column.title, 'skip')}"
+        return f". For text, use {column.as_kind('text')}"
+    return f". To leave the column out, use {option(column.title, 'skip')}"
 
 
 def _put(values: Any, above: patches.Path, name: str, value: Any) -> None:

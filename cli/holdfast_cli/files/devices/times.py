@@ -32,7 +32,7 @@ def _refuse_text(metadata: Any) -> None:
     if type(metadata) is str and metadata.startswith(("@{", "System.")):
         raise RowError(
             f"PowerShell has turned inner objects into text such as {shown(metadata)}",
-            "say ConvertTo-Json -Depth 100",
+            "use ConvertTo-Json -Depth 100",
         )
 
 
@@ -50,7 +50,7 @@ def of_azure(metadata: Any) -> int:
 
 
 def of_text(text: Any) -> int:
-    """Of ISO 8601. Azure says never with the year 1."""
+    """Of ISO 8601. Azure writes never as the year 1."""
     try:
         moment = datetime.fromisoformat(text)
     except (TypeError, ValueError):

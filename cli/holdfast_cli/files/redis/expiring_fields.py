@@ -46,7 +46,7 @@ def _key(data: mmap.mmap, at: int) -> bytes:
         _, at = _length(data, at)
     else:
         size, at = _length(data, at)
-    if size > KEY_BYTES_MAX or data[at + size + 6] > 1 or data[at + size + 7]:  # 2**48 stands for no time
+    if size > KEY_BYTES_MAX or data[at + size + 6] > 1 or data[at + size + 7]:  # 2**48 means no time
         return b""
     stored = data[at : at + size]
     if form in _NUMBER_BYTES:

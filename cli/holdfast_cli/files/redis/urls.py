@@ -40,7 +40,7 @@ class Address:
 
 
 def parse(url: str, db: int | None) -> Address:
-    """Unlike redis-py's parser, it takes a password in which nobody has escaped `/`, `#` or `?`.
+    """Unlike redis-py's parser, it takes a password with an unescaped `/`, `#` or `?`.
 
     Args:
         url: matches BEGINS.

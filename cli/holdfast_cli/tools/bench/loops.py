@@ -20,7 +20,7 @@ from holdfast_cli.tools.bench.pacing import Pace, Schedule
 
 clock: Final = time.perf_counter
 
-# Runs one operation. It gets the time from which the latency counts, and whether the warm-up is over.
+# Runs one operation. It gets the time from which the latency counts, and whether the warm-up has ended.
 Operate = Callable[[float, bool], Awaitable[None]]
 
 

@@ -186,7 +186,7 @@ async def _run_fleet(
             plan = fleet.Plan(devices=devices, bad=simulate.BAD)
             await simulate.simulate(options, namespace, plan, None, address, is_quiet=True)
     except (HoldfastError, CommandError) as problem:
-        note(f"the cluster goes on without the fleet: {problem}")
+        note(f"the cluster continues without the fleet: {problem}")
 
 
 def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:

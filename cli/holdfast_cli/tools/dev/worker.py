@@ -5,7 +5,7 @@
     worker.token    with --secure: its API token
 
 A command finds the directory of the dev cluster on a port by asking the supervisor, over an abstract socket.
-That leaves no file behind, and the kernel tells whose process answers.
+That leaves no file behind, and the kernel reports whose process answers.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ class StreamListener(Protocol):
         """The node has sent its first message. An exception rejects the node."""
 
     def on_stored(self, stored: Any) -> None:
-        """The node has told which prefixes consumers store now."""
+        """The node has announced which prefixes consumers store now."""
 
     def on_answers(self, stream: NodeStream, answers: Any) -> Served:
         """The node has sent answers of one group, with the token, the group's time and its leader."""

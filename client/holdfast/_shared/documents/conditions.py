@@ -240,7 +240,7 @@ class Condition:
         holds, is_number = _ORDERS[self._operator], type(self._value) in (int, float)
         if type(value) in (int, float) and is_number:
             verdict = holds(value, self._value)
-            # Whoever writes 1.10 may mean a version.
+            # A user who writes 1.10 may mean a version.
             may_differ = type(value) is float and self._word != str(self._value)
             is_clear = not may_differ or self._as_version(str(value)) in (None, verdict)
             return verdict, CLEAR if is_clear else AMBIGUOUS

@@ -29,7 +29,7 @@ def run_in(value: bytes, home: int) -> int:
 
 def unfinished_upgrade(field: str) -> HoldfastError:
     return invalid(
-        field, "connections need feature level 5: `holdfast cluster upgrade` tells how to get there"
+        field, "connections need feature level 5: `holdfast cluster upgrade` shows how to get there"
     )
 
 

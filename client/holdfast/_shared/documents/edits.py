@@ -40,7 +40,7 @@ class Edit:
 
     def apply(self, document: Document) -> pb.DeviceChanges:
         changes, untried = pb.DeviceChanges(), marks.unreported(document.record)
-        for name in reversed(self._given):  # a report comes first, as it tells whether the device has drifted
+        for name in reversed(self._given):  # a report comes first, as it shows whether the device has drifted
             patch, before, again = self._given[name], document.values(name), {}
             for path in self._replaced:
                 if path[0] == name:

@@ -1,6 +1,6 @@
 """Patches a flat section, and finds its changes, without parsing its JSON. Most syncs need no more.
 
-A section is *flat* if it has no inner object and no deleted field, and SEPARATOR stands only between its
+A section is *flat* if it has no inner object and no deleted field, and SEPARATOR occurs only between its
 fields. Each function returns None if it cannot do the job, and has then changed nothing. Use `Section` then.
 
 Invariant: results and stored bytes are those of `Section`.

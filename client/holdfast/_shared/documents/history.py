@@ -33,7 +33,7 @@ class Write(NamedTuple):
 
 
 def rows(device: str, writes: Sequence[Write], current: Mapping[str, Stamped]) -> Iterator[list[Row]]:
-    """The changed fields of each write, newest first; then the older fields that still stand.
+    """The changed fields of each write, newest first; then the older fields that remain.
 
     current: the sections of the document now. Empty: it was deleted.
     """

@@ -35,7 +35,7 @@ async def _search_of(store: Store, asked: DeviceSearch) -> Search:
 async def _scan(
     store: Store, asked: DeviceSearch, search: Search, start: bytes, tally: Tally
 ) -> tuple[list[cache.KeyValue], bytes]:
-    """Examines the next documents. Returns the matches, and where to go on; empty: at the end.
+    """Examines the next documents. Returns the matches, and where to resume; empty: at the end.
 
     That is a place in the namespace, not in a shard. So no split, merge or retry lets a key count twice.
     """

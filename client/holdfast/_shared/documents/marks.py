@@ -283,7 +283,7 @@ def note_fetch(document: Marked) -> bool:
 def note_contact(document: Marked, *, is_sync: bool, reported: str = "", is_current: bool = False) -> bool:
     """Records a sync, or a report that has been applied. Returns whether that requires a write.
 
-    reported: the patch of that report. is_current: the device says that it has applied all of `desired`.
+    reported: the patch of that report. is_current: the device reports that it has applied all of `desired`.
     """
     record, must_write = document.record, False
     age_ms = document.now_ms - record.created_ms

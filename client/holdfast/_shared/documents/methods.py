@@ -110,7 +110,7 @@ def new_field(request: Any) -> str:
 
 
 def unfinished_upgrade(field: str) -> HoldfastError:
-    return invalid(field, "needs feature level 4: `holdfast cluster upgrade` tells how to get there")
+    return invalid(field, "needs feature level 4: `holdfast cluster upgrade` shows how to get there")
 
 
 _Written = tuple[Document, int, bytes, DeviceRecord.Receipt | None]
@@ -132,7 +132,7 @@ async def _write(
         store: of the call.
         request: names the device, and tells about repeats.
         texts: the patch of each section that the request is about; may be empty for Sync.
-        content: tells the request from another with its id. Empty: it needs no receipt.
+        content: distinguishes the request from another with its id. Empty: it needs no receipt.
         change: returns whether anything has changed. It is called again after a conflict.
         since: a point that the device has applied.
     """
@@ -258,7 +258,7 @@ async def sync(store: Store, request: pb.DevicesSyncRequest) -> pb.DevicesSyncRe
         document = (await _write(store, request, texts, content, change, since))[0]
     except HoldfastError as problem:
         if problem.reason in FULL:
-            # A device that is told a time waits and repeats its report, and so gets no settings for as long
+            # A device that is given a time waits and repeats its report, and so gets no settings for as long
             # as there is no room. Without a time, it syncs without the report.
             problem.retry_after_ms = 0
         raise

@@ -29,7 +29,7 @@ _PLAIN: Final = _SCALARS - {float}
 PLAIN_CHARACTERS_MAX: Final = 300
 """No integer in such a text has more than INTEGER_BITS_MAX."""
 _HALF_CHARACTER: Final = re.compile("[\ud800-\udfff]")
-# JSONEncoder.encode builds this anew for each call, which takes as long as encoding ten fields.
+# JSONEncoder.encode builds this again for each call, which takes as long as encoding ten fields.
 _encode: Final = json.encoder.c_make_encoder(  # type: ignore[attr-defined]
     None, json.JSONEncoder().default, json.encoder.encode_basestring, None, ":", ",", False, False, True
 )

@@ -26,7 +26,7 @@ from holdfast.v1.device_record_pb2 import DeviceRecord, DeviceSearch
 BY_MAX: Final = 4
 GROUPS_MAX: Final = 1000
 VALUE_BYTES_MAX: Final = 256
-"""Of a value that names a group, or stands in a doubt."""
+"""Of a value that names a group, or occurs in a doubt."""
 WORK_MAX: Final = 512 << 10
 """Of a page, in bytes of JSON that could be parsed in the same time: about 4 ms."""
 KEY_WORK: Final = 400

@@ -96,7 +96,7 @@ async def shown(store: Store, document: Document, *, with_fields: bool) -> Devic
 
 
 async def edited(store: Store, device: str, edit: Callable[[Document], Awaitable[bool]]) -> Document:
-    """Reads a document, and stores it if `edit` says so. That is called again after a conflict."""
+    """Reads a document, and stores it if `edit` asks for it. That is called again after a conflict."""
     while True:
         document = await read_document(store, device)
         if not await edit(document) or await write_document(store, document):

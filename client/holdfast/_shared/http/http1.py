@@ -57,7 +57,7 @@ class Http1:
 
     Attributes:
         unread: what has been received and not parsed yet. The owner adds to it.
-        is_last: the connection ends after the present response. The owner sets it if it cannot go on.
+        is_last: the connection ends after the present response. The owner sets it if it cannot continue.
         is_leaving: set by the owner. The next response that can still announce it is the last.
     """
 

@@ -1,4 +1,4 @@
-"""Serves probes and metrics: GET and HEAD, each answered at once on the owner's event loop.
+"""Serves probes and metrics: GET and HEAD, each answered directly on the owner's event loop.
 
 So a blocked loop fails its probes. Above a number of connections the oldest one is closed, so idle clients
 cannot keep a probe out.

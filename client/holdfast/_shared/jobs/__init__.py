@@ -1,1 +1,1 @@
-"""What is stored about jobs, and why one does not run. Workers, nodes and the command line read it."""
+"""The records of jobs, and why one does not run. Workers, nodes and the command line read it."""

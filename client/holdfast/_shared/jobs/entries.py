@@ -70,7 +70,7 @@ class Entry(NamedTuple):
 
     @property
     def risks(self) -> list[str]:
-        """What its worker finds unsafe, and nobody has accepted."""
+        """What its worker finds unsafe, unless it was accepted."""
         found = self.latest.progress.details.get("unsafe") if self.latest else None
         return list(map(str, found)) if isinstance(found, list) else []
 

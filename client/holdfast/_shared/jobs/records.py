@@ -1,4 +1,4 @@
-"""What is stored about jobs and workers, as JSON. Other programs read it, so fields are only ever added.
+"""The records of jobs and workers, as JSON. Other programs read them, so fields are only ever added.
 
 Times are ms since 1970, by the clock of the process that wrote them.
 """
@@ -33,7 +33,7 @@ class Job(Struct, frozen=True, kw_only=True):
         settings: JSON that the kind defines. Never a secret.
         destination: a name in the configuration of workers. Empty: the job needs none.
         consumer: the job's consumer in `namespace`, which is dropped with the job. Empty: it has none.
-        id: tells the job from earlier ones of the same name.
+        id: distinguishes the job from earlier ones of the same name.
         generation: grows with each change, which so starts a job that is stopped or done. Revisions cannot
             serve: restores and recoveries renumber them.
         home: `Namespace.home` of the namespace in which it began. A rollout or bridge does nothing in
@@ -60,7 +60,7 @@ class Job(Struct, frozen=True, kw_only=True):
 
 
 class Progress(Struct, frozen=True, kw_only=True):
-    """What a running job says about its work. None: it does not apply, or is not known.
+    """What a running job reports about its work. None: it does not apply, or is not known.
 
     Attributes:
         doing: a few words for people, such as "copying".
@@ -106,13 +106,13 @@ class Offer(Struct, frozen=True, kw_only=True):
 
 
 class Worker(Struct, frozen=True, kw_only=True):
-    """What a worker says about itself, every second. It deletes this when it ends in order.
+    """What a worker reports about itself, every second. It deletes this when it ends in order.
 
     Attributes:
         kinds: kind of job -> the newest format that it knows.
         namespaces: those that it administers. None: all.
         uptime_ms: how long it has run.
-        ttl_ms: the time to live of its key. What is left of that tells how long it has been silent.
+        ttl_ms: the time to live of its key. The remainder shows how long it has been silent.
     """
 
     name: Name

@@ -62,7 +62,7 @@ class DirectDialer:
         return DirectTarget(host.strip("[]"), int(port), greeting, _identity(welcome))
 
     def may_dial(self, target: DirectTarget, now: float) -> bool:
-        """Whether the pause after the last attempt is over. If so, the next one begins."""
+        """Whether the pause after the last attempt has ended. If so, the next one begins."""
         last, pause = self._attempts.get(target[:2], (now, 0.0))
         if now < last + pause:
             return False

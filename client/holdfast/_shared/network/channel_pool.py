@@ -93,7 +93,7 @@ class ChannelPool:
             await known.channel.close()
 
     async def close(self) -> None:
-        """Closes all channels and cancels their calls. Later calls fail: nobody would close their socket."""
+        """Closes all channels and cancels their calls. Later calls fail: nothing would close their socket."""
         self._is_closed = True
         channels = [*(known.channel for known in self._open.values()), *self._draining.values()]
         self._open = {}

@@ -27,13 +27,13 @@ from holdfast._process import fork_locks
 log = logging.getLogger("holdfast")
 
 SLOW_S: Final = 0.5
-"""With earlier addresses at hand, nobody waits longer for a lookup."""
+"""With earlier addresses at hand, no call waits longer for a lookup."""
 FRESH_S: Final = 0.5
 """A name is not looked up again within this time."""
 NAMES_MAX: Final = 1024
 """Beyond this, the name that was first used is forgotten."""
 
-# unix: what stands before the path of a socket.
+# unix: what comes before the path of a socket.
 _NAME: Final = re.compile(r"(?!localhost$|unix$|[0-9.]+$)[\w.-]+")
 
 
@@ -61,7 +61,7 @@ def _ask(server: str, host: str) -> tuple[str, ...]:
 
 
 class _Name:
-    """What is known of one name. Only the thread of its lookup changes the results."""
+    """The addresses of one name. Only the thread of its lookup changes the results."""
 
     def __init__(self, host: str, server: str) -> None:
         self.addresses: tuple[str, ...] = ()

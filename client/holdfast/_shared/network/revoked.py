@@ -1,7 +1,7 @@
 """Which certificates a list of revocations shuts out. Nodes and the command line must agree on it.
 
 A certificate is named by its key, and by its *issue*: a hash of its names, `@`, and the second from which it
-is valid. So a revocation can reach the earlier certificates of a name, whose keys nobody knows any more.
+is valid. So a revocation can reach the earlier certificates of a name, whose keys are no longer known.
 
 A CA renews without asking a cluster. So a renewed certificate lists its *renewals*, and is shut out if one of
 them replaced a key that was already revoked.
@@ -22,7 +22,7 @@ _SHORT_KEY = 16
 
 
 def renewal(key: str, at_ms: int) -> str:
-    """Says that a certificate with this key was renewed at this time."""
+    """Records that a certificate with this key was renewed at this time."""
     return f"{key[:_SHORT_KEY]}/{at_ms}"
 
 

@@ -37,7 +37,7 @@ class Tls(NamedTuple):
 
 
 def from_environment() -> Tls | None:
-    """What the variables say. None: none of them is set."""
+    """From the variables. None: none of them is set."""
     found = Tls(*(os.environ.get(variable) or None for variable in VARIABLES.values()))
     return found if any(found) else None
 

@@ -1,1 +1,1 @@
-"""What is wrong with a cluster, and its rates. Nodes and the command line both compute them here."""
+"""The problems of a cluster, and its rates. Nodes and the command line both compute them here."""

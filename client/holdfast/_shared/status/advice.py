@@ -75,7 +75,7 @@ _WARNINGS: Final = {
         "Repair the consumer, or give it a larger queue. See `holdfast consumer list -n {namespace}`."
     ),
     "queue-stuck": (
-        "Start the consumer. If nobody needs it, drop it. See `holdfast consumer list -n {namespace}`."
+        "Start the consumer. If it is not needed, drop it. See `holdfast consumer list -n {namespace}`."
     ),
     "at-limit": "Raise the limit, or tell the namespace's owner. See `holdfast namespace show {namespace}`.",
     "near-limit": "Raise the limit, or delete keys. See `holdfast namespace show {namespace}`.",
@@ -91,7 +91,7 @@ _WARNINGS: Final = {
 _NOTICES: Final = {
     "unchecked": "",
     "few-replicas": "Add nodes, or lower the `--replicas` of the namespace. See `holdfast plan explain`.",
-    "spread": "`holdfast plan explain` tells why the planner has not moved them.",
+    "spread": "`holdfast plan explain` shows why the planner has not moved them.",
 }
 ADVICE: Final = _CRITICAL | _WARNINGS | _NOTICES
 """By kind, the most severe first."""

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 PLANS_MAX: Final = 1000
 """The highest limit that ListPlans accepts, in all releases."""
 REPORT_VALID_MS: Final = 2000
-"""Of Node.heard_ms_ago, as placement.proto says."""
+"""Of Node.heard_ms_ago, as placement.proto defines it."""
 _ROLES: Final = dict(enumerate(("unspecified", "follower", "candidate", "leader", "stopped")))
 
 

@@ -1,7 +1,7 @@
-"""Finds what is wrong with a cluster: one sentence for each problem. Works on an overview and asks no node.
+"""Finds the problems of a cluster: one sentence for each problem. Works on an overview and asks no node.
 
 Without any problem the cluster serves, and every shard survives the loss of a minority of its nodes.
-`cluster health`, `cluster check` and Cluster.GetStatus run these checks. advice.py says what to do.
+`cluster health`, `cluster check` and Cluster.GetStatus run these checks. advice.py has the remedies.
 """
 
 from __future__ import annotations

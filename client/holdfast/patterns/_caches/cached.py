@@ -213,7 +213,7 @@ class Cached(Generic[K, V]):
         raise PatternError(f"the cluster does not take the values ({loads.obstacle}): warm again later")
 
     async def _load_missing(self, keys: list[K]) -> int:
-        """An exception of `passes` does not say which key it is for, so it halves the keys."""
+        """An exception of `passes` does not show which key it is for, so it halves the keys."""
         try:
             await self.get_many(keys)
         except self._settings.passes:

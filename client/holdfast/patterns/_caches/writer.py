@@ -200,7 +200,7 @@ async def write_behind(
     try:
         if wait:
             await client.changes.wait(key, revision)
-    except HoldfastError as problem:  # it would say that nothing has happened
+    except HoldfastError as problem:  # it would claim that nothing has happened
         raise NotStoredError(
             f"{key!r} is changed in the cluster, but not in the database: {problem}"
         ) from problem

@@ -1,4 +1,4 @@
-"""What is stored under a key: a serialized value, with a header if readers must know more about it.
+"""The content of a key: a serialized value, with a header if readers must know more about it.
 
     ENTRY, a JSON object, a newline, the value
 
@@ -44,7 +44,7 @@ class Wanted(NamedTuple):
         key: in the cluster.
         name: the caller's key.
         tags: those that its entry must have.
-        shape: tells calls apart that have the same key; see `arguments.shape_of`.
+        shape: separates calls that have the same key; see `arguments.shape_of`.
     """
 
     key: bytes

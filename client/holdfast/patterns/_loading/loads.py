@@ -262,7 +262,7 @@ class Loads:
     # ---- after the load ----
 
     def overdue(self, turn: Turn, problem: LoadTimeoutError) -> None:
-        """The load goes on, and may still store its value, but nobody waits for it any longer."""
+        """The load continues, and may still store its value, but no caller waits for it any longer."""
         self._failed(turn, problem)
         if turn.renewer is not None:
             turn.renewer.cancel()
@@ -372,7 +372,7 @@ class Loads:
             self._is_full = True
             log.warning("%r cannot be cached: %s", key, problem)
 
-    # ---- writes that go on if their caller leaves ----
+    # ---- writes that continue if their caller leaves ----
 
     def _start(self, write: Coroutine[Any, Any, None], ticket: Ticket) -> asyncio.Task[None]:
         task = self._shards.start(write)

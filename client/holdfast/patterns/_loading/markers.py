@@ -1,4 +1,4 @@
-"""The marker LOADING, which stands in a key while it has no value.
+"""The marker LOADING, which is stored in a key while it has no value.
 
 With a short time to live it is a *claim*: a process is loading the key, and renews the marker. With a long
 one it is a *placeholder*: nobody is. Both prove that the key was not invalidated since they were written. A
@@ -31,7 +31,7 @@ def is_placeholder(reading: Reading) -> bool:
 
 
 def placeholder_ms(unchanged_ms: float) -> int:
-    """The time to live for a placeholder, from which others can tell since when the key is unchanged."""
+    """The time to live for a placeholder, from which others learn since when the key is unchanged."""
     age_ms = 0 if unchanged_ms == math.inf else int(elapsed_ms() - unchanged_ms)
     return PLACEHOLDER_MS - min(age_ms, PLACEHOLDER_MS // 2)
 

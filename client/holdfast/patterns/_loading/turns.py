@@ -57,7 +57,7 @@ class Turn:
 
     Attributes:
         since_ms: the age of the caller's transactions; see `transactions.View`.
-        is_private: what the caller loads is neither stored nor shared, and it waits for nobody.
+        is_private: what the caller loads is neither stored nor shared, and it waits for no other load.
         needs_slot: it counts towards `concurrency`.
         attempt: the number of loads of others that the caller has waited for in vain.
         is_overdue: the caller has waited too long for others.

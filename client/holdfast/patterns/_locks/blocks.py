@@ -23,7 +23,7 @@ from holdfast.patterns._locks.leases import Lease
 from holdfast.patterns._outages.callers import Caller, finished
 
 GIVE_BACK_S: Final = 0.5
-"""How long a caller that is interrupted, or did not get the lock, waits for the release. That goes on."""
+"""How long a caller that is interrupted, or did not get the lock, waits for the release. That continues."""
 COLLECT_PAUSE_S: Final = 10.0  # between two collections, which stop the whole process
 
 _collected_at = -math.inf

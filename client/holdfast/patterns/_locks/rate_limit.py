@@ -3,7 +3,7 @@
 A counter's name is the prefix, the key and a digest of the limit. The digest comes last, so that rights and
 units apply to the name as they do to prefix and key.
 
-Earlier releases had no digest. A window that they have begun goes on under the new name, with its count and
+Earlier releases had no digest. A window that they have begun continues under the new name, with its count and
 its end. Only takes in the first `per` after a limit is created look for one.
 """
 
@@ -133,7 +133,7 @@ class _RateLimit:
 
         async def increment() -> int:
             nonlocal first
-            # The check goes on if this is given up: the client remembers its result for the next request.
+            # The check continues if this is given up: the client remembers its result for the next request.
             await asyncio.shield(cluster.shards.start(check_never_evicts(client)))
             first = await self._first_window(client, name)
             done = await caching(client).increment(

@@ -79,7 +79,7 @@ class Semaphore(_Semaphore):
 
     @must_be_awaited
     async def locked(self) -> bool:
-        """Whether the lock is held, or all permits are, by any process. That can change at once."""
+        """Whether the lock is held, or all permits are, by any process. That can change at any time."""
         return await self._locked()
 
 

@@ -31,7 +31,7 @@ def if_current(reading: Reading | None) -> Reading | None:
 class Cluster:
     """One for each client. Its coroutines run on the client's event loop.
 
-    In all methods, `limit_s` is how long a shard may stay silent, and None stands for "not available".
+    In all methods, `limit_s` is how long a shard may stay silent, and None means "not available".
     They raise only the errors that the program has caused.
     """
 

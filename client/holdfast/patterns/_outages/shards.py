@@ -96,7 +96,7 @@ class Shards:
         return min(wanted_s, self._client.timeout_s)
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Starts operations that go on if their caller leaves. They fail when the client closes."""
+        """Starts operations that continue if their caller leaves. They fail when the client closes."""
         return self._kept(asyncio.create_task(work))
 
     def start_chore(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -154,7 +154,7 @@ class Shards:
             woken.set()
 
     async def _watch(self, key: bytes, silence: _Silence, silent_s: float) -> None:
-        """Ends when the shard is down, or nobody waits for it."""
+        """Ends when the shard is down, or no caller waits for it."""
         while self._waiting[silence] and not self.is_down(key, is_write=silence.is_write):
             if silent_s >= silence.limit_s:
                 self.lost(key, f"no answer within {silence.limit_s:.2g} s")
@@ -166,7 +166,7 @@ class Shards:
                 silent_s = 0
 
     async def insist(self, key: bytes, task: asyncio.Future[Any]) -> bool:
-        """Goes on waiting after `wait`, while an election can end the outage. Returns as `wait` does."""
+        """Keeps waiting after `wait`, while an election can end the outage. Returns as `wait` does."""
         while not task.done() and self.may_return_soon(key):
             await asyncio.wait([task], timeout=PAUSE_S)
         return task.done()

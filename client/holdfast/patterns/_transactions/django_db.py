@@ -66,7 +66,7 @@ def _wrap(owner: type, name: str, around: Callable[..., Any]) -> None:
 
 
 def _db_of(cursor: Any) -> Any:
-    """A program may make a cursor with `django.db.connection`, which only stands for the connection."""
+    """A program may make a cursor with `django.db.connection`, which only forwards to the connection."""
     db = cursor.db
     return connections[db.alias] if isinstance(db, ConnectionProxy) else db
 

@@ -1,4 +1,4 @@
-"""What is known of each transaction, and which ones the current caller uses.
+"""The state of each transaction, and which ones the current caller uses.
 
 - The context variables hold tuples. A task inherits those of its parent, and must not change them.
 - No record in a context keeps a session or a connection alive.

@@ -120,7 +120,7 @@ def _on_connection(session: Session, _: SessionTransaction, connection: Connecti
 def _on_end(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None:
         record = _record_of(session)
-        # Without a transaction in the database, as with AUTOCOMMIT, the session's end stands for the commit.
+        # Without a transaction in the database, as with AUTOCOMMIT, the session's end counts as the commit.
         under_way = [] if record.related else record.repeat_invalidations()
         record.related = ()
         record.drop_invalidations()

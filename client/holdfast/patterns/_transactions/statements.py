@@ -1,4 +1,4 @@
-"""Tells from the text of an SQL statement what it does to its transaction. In doubt, it writes."""
+"""Infers from the text of an SQL statement what it does to its transaction. In doubt, it writes."""
 
 from __future__ import annotations
 

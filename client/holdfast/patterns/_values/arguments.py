@@ -38,7 +38,7 @@ def key_of(arguments: Iterable[object]) -> str:
 
 
 def shape_of(arguments: Iterable[object]) -> str:
-    """Tells apart arguments that have one key, such as `(1, 2)` and `[1, 2]`. Empty for most.
+    """Distinguishes arguments that have one key, such as `(1, 2)` and `[1, 2]`. Empty for most.
 
     Call it only with arguments that `key_of` accepts.
     """
@@ -125,7 +125,7 @@ def _as_groups(dotted: re.Match[str]) -> str:
 
 
 def _contents(value: Any) -> str:
-    """Whoever may list keys can read them, so what may hold a secret is hashed."""
+    """A user who may list keys can read them, so what may hold a secret is hashed."""
     if isinstance(value, IPv6Address | IPv6Network):  # newer Pythons write ::ffff:102:304 as ::ffff:1.2.3.4
         return json.dumps(re.sub(r"(?<=^::ffff:)\d+(\.\d+){3}", _as_groups, str(value)))
     if isinstance(value, PurePath | IPv4Address | IPv4Network):

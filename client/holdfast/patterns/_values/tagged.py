@@ -108,7 +108,7 @@ class Tree:
         self.root = self._node(value)
 
     def describes(self, value: Any) -> bool:
-        """Whether it has the same types and contents. Unlike `==`, text tells 1 from True and 1.0."""
+        """Whether it has the same types and contents. Unlike `==`, text separates 1 from True and 1.0."""
         return repr(Tree(value).root) == repr(self.root)
 
     def _node(self, value: Any) -> Any:

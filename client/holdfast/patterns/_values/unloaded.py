@@ -1,7 +1,7 @@
 """Finds the fields that a loader may have left to their defaults. The job lets those change no column.
 
 A field is in doubt if it may have its default, and had the same in the key's cached value, where nobody has
-written it on purpose. If the key has left the cache, what this process has read stands in for that value.
+written it on purpose. If the key has left the cache, what this process has read is used as that value.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ def are_related(revision: int, other: int) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class Ages:
-    """What is known of both sides. By the defaults nothing is.
+    """The facts about both sides. By default there are none.
 
     Attributes:
         reach: of the table, if it counts in the same revisions as `ranges` or the queue.

@@ -43,7 +43,7 @@ SHOWN_CHARACTERS_MAX: Final = 1024
 
 def undecided(run: Run, why: str) -> StoppedError:
     command = f"holdfast write-behind resolve {run.job.path} --trust newer"
-    return StoppedError(f"{why}. To compare keys and rows, and go on: {command}")
+    return StoppedError(f"{why}. To compare keys and rows, and continue: {command}")
 
 
 class Claim:
@@ -257,7 +257,7 @@ class Claim:
             count = "more than " * (len(unclear) > len(listed)) + count_text(len(listed), "key")
             some = ", ".join(key[:40] for key in list(state.unclear)[:3]) + ", ..." * (len(listed) > 3)
             raise StoppedError(
-                f"it cannot tell which side is right for {count} ({some}), and stores nothing. `holdfast"
+                f"it cannot decide which side is right for {count} ({some}), and stores nothing. `holdfast"
                 f" write-behind resolve {self._run.job.path}` compares again and lists them. Correct the keys"
                 " or rows that you know, and add --unclear cache|database for the others"
             )

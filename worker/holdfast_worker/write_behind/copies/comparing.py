@@ -1,6 +1,6 @@
 """Compares the keys of a job with the rows of a table that has a past. See docs/design/positions.md.
 
-Invariant: nothing is stored meanwhile, and no deletion begins while a key is unclear.
+Invariant: nothing is stored during a comparison, and no deletion begins while a key is unclear.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Comparison:
         self._deletions: dict[bytes, int] = {}
 
     async def compare_keys(self, on_page: Callable[[int], None]) -> None:
-        """on_page: is told how many keys are done."""
+        """on_page: receives how many keys are done."""
         done = 0
         for refused in (False, True):
             async for page in pages_of(self._client, self._consumer, refused=refused):
@@ -129,11 +129,11 @@ class Comparison:
         if current is Current.KEY and (doubt := self._doubt_about(change, likeness)):
             if not _is_queued(change):
                 return self._in_doubt(change, doubt)
-            # It is never dropped: whoever waits for it would take it for stored.
+            # It is never dropped: a caller that waits for it would take it for stored.
             if not self._winner or (self._winner, doubt) == ("database", _QUEUED):
                 self.unclear[change.key] = doubt
         if likeness == "impossible" or current is Current.KEY:
-            return "store"  # what is impossible is refused then, with its reason
+            return "store"  # an impossible value is refused then, with its reason
         if current is Current.ROW and self._can_be_loaded(change, likeness):
             return "delete"
         return self._in_doubt(change, _ONLY_HERE if current is Current.ROW else _DIFFERS)
@@ -202,7 +202,7 @@ class Comparison:
                     self.unclear[key] = _REMOVED
 
     async def delete_older(self) -> int:
-        """Returns how many keys. One that was written meanwhile stays, and may be unclear now."""
+        """Returns how many keys. One that was written since stays, and may be unclear now."""
         client, keys, missed = self._client, list(self._deletions.items()), set[bytes]()
         for at in range(0, len(keys), STEP_KEYS):
             some = keys[at : at + STEP_KEYS]

@@ -1,4 +1,4 @@
-"""What a job needs from a database, and how it says that a row or the table is at fault."""
+"""What a job needs from a database, and how it reports that a row or the table is at fault."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Traits(NamedTuple):
 
     Attributes:
         width: the number of its columns.
-        interferes: a statement may do something other than it says.
+        interferes: a statement may do other things than its text shows.
         may_alter: a trigger can change the row that is written.
         soft_deletes: the text of a trigger or rule shows that it updates instead of deleting.
         has_policies: row-level security applies to the worker.
@@ -183,7 +183,7 @@ class Dialect(abc.ABC):
     def counting(
         self, connection: sql.Connection, events: Sequence[Event], keys: Sequence[Column]
     ) -> AbstractContextManager[Counter[Event]]:
-        """After the block, the counter says to how many rows each has happened in it, by whatever cause.
+        """After the block, the counter shows to how many rows each has happened in it, by any cause.
 
         keys: of this table, so that a row of it counts once if the database can tell.
         """
@@ -200,7 +200,7 @@ class Dialect(abc.ABC):
 
     @abc.abstractmethod
     def is_late(self, problem: Any) -> bool:
-        """Whether an error of the driver says that a statement took too long."""
+        """Whether an error of the driver means that a statement took too long."""
 
     @abc.abstractmethod
     def is_lock(self, problem: Any) -> bool:

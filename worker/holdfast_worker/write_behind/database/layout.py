@@ -1,4 +1,4 @@
-"""Finds the columns of a mapping in its table, and says what does not match."""
+"""Finds the columns of a mapping in its table, and reports what does not match."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ def reach(links: Sequence[Link], table: Name, columns: Iterable[str] | None) -> 
     tables: set[Name] = set()
     events: set[Event] = set()
     steps = [(table, None if columns is None else frozenset(map(str.lower, columns)))]
-    for parent, changed in steps:  # it grows meanwhile
+    for parent, changed in steps:  # it grows during the loop
         for link in links:
             if link.parent != parent or (changed is not None and not changed & link.targets):
                 continue

@@ -1,4 +1,4 @@
-"""Says what the schema of a table shows to be unsafe, and refuses it unless the job accepts it."""
+"""Reports what the schema of a table shows to be unsafe, and refuses it unless the job accepts it."""
 
 from __future__ import annotations
 

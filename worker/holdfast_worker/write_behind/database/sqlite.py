@@ -201,7 +201,7 @@ class Sqlite(Dialect):
         reason = self.cause(problem)
         if isinstance(problem, sqlite3.IntegrityError | sqlite3.DataError) or reason in _ERRORS_OF_ROWS:
             is_link = reason.startswith("FOREIGN KEY")
-            if is_link and needs:  # SQLite does not say which
+            if is_link and needs:  # SQLite does not report which
                 reason += f", with table {' or '.join(sorted(table for _, table in needs))}"
             return Refusal(reason, is_link or reason.startswith("UNIQUE"), needs if is_link else frozenset())
         return None

@@ -177,7 +177,7 @@ class Statements:
         counters = [row for row in rows if row.before is not None]
         if not counters:
             return self._verify(connection, verb, rows, self._run(connection, verb, rows))
-        # Each statement is safe by itself, whatever other transactions do in between.
+        # Each statement is safe by itself, despite other transactions in between.
         is_unused = self._exists(f"{self._unused} {self._dialect.LOCKING}")
         found = self._dialect.select(connection, [row.before or () for row in counters], is_unused)
         unused = {counters[at].key for (at,) in found}

@@ -1,4 +1,4 @@
-"""Turns a JSON value into what a column stores, or says why it does not fit.
+"""Turns a JSON value into what a column stores, or explains why it does not fit.
 
 Databases round numbers, cut times and blanks, and take "007" for 7, all without an error. So each value is
 checked here first. Types that are not known here get text, and read_back.py sees what becomes of it.
@@ -44,7 +44,7 @@ _ROUNDED: Final = "would be rounded; a job with --round allows that"
 
 
 class Misfit(Exception):
-    """A value that its column cannot hold unchanged. The text says why."""
+    """A value that its column cannot hold unchanged. The text gives the reason."""
 
 
 class Column(NamedTuple):
@@ -58,7 +58,7 @@ class Column(NamedTuple):
         is_required: NOT NULL, and without a default.
         primary_place: in the primary key, from 1.
         is_key_part: it is one of several that get the key.
-        is_doubtful: only the database can tell whether it keeps a value.
+        is_doubtful: only the database knows whether it keeps a value.
         counts_bytes: the size of its text is in bytes.
         delimiter: between the items of an array.
         parts: the fields of a composite type, or the type of a range's bounds.

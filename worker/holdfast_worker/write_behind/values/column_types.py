@@ -1,4 +1,4 @@
-"""Reads the columns of a table from the catalog of its database, and says which converter suits each."""
+"""Reads the columns of a table from the catalog of its database, and decides which converter suits each."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ _BASE64, _TEXT, _UNLOADED = (secrets.token_hex(16) for _ in range(3))
 
 
 class Marked:
-    """A string that stands for `data`. Raises ValueError."""
+    """A string that encodes `data`. Raises ValueError."""
 
     def __init__(self, text: str, *, is_base64: bool) -> None:
         self.text, self.is_base64 = text, is_base64

@@ -64,7 +64,7 @@ def _reading_weight(pattern: str) -> int:
 
 
 def _measured(pattern: str, where: str) -> Generator[None, None, tuple[Any, int]]:
-    """The compiled pattern and its size, which the library does not tell, but takes a limit for.
+    """The compiled pattern and its size, which the library does not report, but takes a limit for.
 
     It yields before each long attempt. Raises INVALID.
     """
@@ -128,7 +128,7 @@ class _Rules:
             self._measures.clear()
 
     async def finish(self, pause: Pause) -> None:
-        """Several calls may do this at once, and one that ends early leaves its work to the next."""
+        """Several calls may do this concurrently, and one that ends early leaves its work to the next."""
         while not self.is_ready:
             await pause()
             self.advance()

@@ -44,7 +44,7 @@ _NUMBER: Final = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|([0-9][0-9.e+-]*)')
 _ONCE: Final = ("properties", "additionalProperties", "items", "prefixItems", *DEFINITIONS)
 """An `unevaluated` keyword asks only which members these cover, and does not apply their schemas again."""
 _MEMBERS, _NAMES = 0, 1
-"""Stand for all values and for all names in an object or array."""
+"""Wildcards for all values and for all names in an object or array."""
 
 _TOKEN: Final = re.compile(r"\\[pPux]\{[^}]*\}|\\.|\[(?:\\.|[^\]\\])*\]|\{[0-9, ]{1,20}\}|.", re.DOTALL)
 

@@ -157,7 +157,7 @@ def _no_schema(word: str, value: Any) -> str:
 
 
 def _idle(word: str, part: Json, draft: str) -> str:
-    """Why a keyword has no effect where it stands."""
+    """Why a keyword has no effect where it occurs."""
     if word in _LACKS[draft] or (draft.startswith("draft") and "$ref" in part and word not in NOTES):
         return f"has no effect here in {draft}: leave out $schema"
     if word in _PARTNERS and not any(partner in part for partner in _PARTNERS[word]):

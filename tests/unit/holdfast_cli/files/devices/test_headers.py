@@ -152,7 +152,7 @@ def test_options_say_what_each_column_holds():
         ("device,desired/a\na,1\n", "--device-column b", "a column called b"),
         ("device,b\na,1\n", "--column b c", "is not desired/PATH"),
         ("device,b\na,1\n", "--column b skip --column b version", "given twice"),
-        ("device,b\na,1\n", "--column device skip", "say --device-column"),
+        ("device,b\na,1\n", "--column device skip", "use --device-column"),
         ("b,b\na,1\n", "--device-column b", "rename one"),
         ("eui,type\na,device\n", "", "--device-column"),
         ("device,desired/a\na,1.10\n", "", "--column desired/a desired/a:text"),
