@@ -15,7 +15,7 @@ from holdfast_node.quotas.slices.holder import SliceHolder
 from holdfast_node.raft_group import Driver
 
 FilterPage = Callable[[bytes, Page, int, int], Page]
-"""The remainder of a scan's page: (its search, the page, the group's time, where a key starts in a place).
+"""Filters a scan's page: (its search, the page, the group's time, where a key starts in a place).
 
 It raises HoldfastError if the search is invalid.
 """
