@@ -62,6 +62,17 @@ class _Request(NamedTuple):
     change: Change | None
 
 
+def _sent_again(before: Document, after: Document) -> Json:
+    """The desired fields that this write has stamped without changing them, as `resend` does."""
+    earlier, section = before.values("desired"), after.section("desired")
+    again: Json = {}
+    for path, stamp in section.stamps().items():
+        value = patches.at(section.values, path)
+        if stamp.revision == after.key_revision and patches.is_identical(patches.at(earlier, path), value):
+            patches.put(again, path, value)
+    return again
+
+
 class Notices:
     """See the module docstring. It watches from its creation until `close`.
 
@@ -200,7 +211,10 @@ class Notices:
                 self._fetches.offer(device)
             return None
         self._being_read.pop(device, None)
-        last = self._send(previous, current, after.delta(), request.token if request else None)
+        differing = after.delta()
+        if before and request is None and after.revision("desired") == after.key_revision:
+            differing = patches.merged(differing, _sent_again(before, after))
+        last = self._send(previous, current, differing, request.token if request else None)
         if request is None:
             return self._send_change(shadows.view_of(before) if before else None, current)
         request.told.set_result(None)

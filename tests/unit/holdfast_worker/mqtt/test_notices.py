@@ -74,3 +74,25 @@ def test_a_watch_that_has_fallen_behind_loses_no_delta():
             await notices.close()
 
     asyncio.run(scenario())
+
+
+def test_a_value_that_is_sent_again_is_in_one_delta():
+    """Although the device reports it. Other values that it reports stay out, also a new one."""
+
+    async def scenario():
+        async with FakeClient() as client, asyncio.timeout(10), asyncio.TaskGroup() as group:
+            await client.devices.update(
+                "d", {"a": {"b": 1, "c": 1}, "e": 1}, reported={"a": {"b": 1, "c": 1}, "f": 1}
+            )
+            notices = Notices(
+                client, Settings(), deltas := Deltas(), Fetches(Settings(), Mock()), NOBODY_REVOKED
+            )
+            following = group.create_task(notices.follow())
+            await notices.until_watching()
+            await client.devices.update("d", {"a": {"b": 1}}, resend=True)
+            await client.devices.update("d", {"e": 2, "f": 1})
+            assert [await deltas.get(), await deltas.get()] == [{"a": {"b": 1}, "e": 1}, {"e": 2}]
+            following.cancel()
+            await notices.close()
+
+    asyncio.run(scenario())
