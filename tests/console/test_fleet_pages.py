@@ -447,3 +447,15 @@ def test_devices_that_keep_an_undone_value_are_named(page, node):
     check_accessibility(page)
     page.goto(node.url("rollouts"))
     expect(row(page, "Rollouts", "hangs").locator(".badge")).to_have_text(["undone", "1 kept"])
+
+
+def test_a_device_that_may_still_run_a_deleted_setting_is_not_in_sync(page, node):
+    """It has no delta, because the field had no value before the rollout."""
+    node.update("stuck", desired={"mode": 1}, reported={"mode": 1})
+    node.run("rollout start sticks gain=99 --device stuck -n fleet")
+    page.goto(node.url("devices?namespace=fleet&device=stuck"))
+    expect(page.locator(".notice")).to_contain_text("waits for this device")
+    node.call("Devices/Sync", namespace="fleet", device="stuck")
+    node.call("Rollouts/Change", namespace="fleet", name="sticks", action="ACTION_UNDO")
+    expect(page.locator(".page-title .badge")).to_have_text("may run a deleted setting")
+    expect(page.locator(".notice")).to_contain_text("has deleted gain")

@@ -409,3 +409,30 @@ async def test_a_report_may_be_a_last_will_however_late_it_comes(world):
 
     await send(world, reported={"battery": 1})
     assert not await is_doubted()
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "after"),
+    [({}, 9, {}), ({}, 9, {"level": 9}), ({"level": 1}, None, {})],
+    ids=["hangs before its report", "hangs after its report", "ignores a deletion"],
+)
+@in_world
+async def test_the_document_of_a_kept_device_names_the_field_that_no_delta_shows(
+    world, before, change, after
+):
+    """Until the device reports another value."""
+
+    async def shown():
+        found = (await methods.get(world.keys, devices_pb2.DevicesGetRequest(device="d"))).document
+        return found.delta, list(found.unconfirmed)
+
+    await send(world, desired=before, reported={"other": 1, **before})
+    await world.start("it", {"level": change})
+    await world.work("it", 1)
+    await fetch(world)
+    await send(world, reported={"other": 2, **after})
+    found = await ended(world, "it", "undo") if change else await world.work("it")
+
+    assert (dict(found.counts), await shown()) == ({"kept": 1}, ("{}", ["/level"]))
+    await send(world, reported={"level": 5})
+    assert await shown() == ("{}", [])

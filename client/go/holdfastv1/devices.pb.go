@@ -1144,7 +1144,10 @@ type DeviceDocument struct {
 	// update takes the field from it. Present with `fields`, unless the caller is the device.
 	Rollouts map[string]string `protobuf:"bytes,16,rep,name=rollouts,proto3" json:"rollouts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// In listings, and in Get without `fetch`. Absent: no MQTT bridge has noted anything, so the state is unknown.
-	Connection    *DeviceConnection `protobuf:"bytes,17,opt,name=connection,proto3" json:"connection,omitempty"`
+	Connection *DeviceConnection `protobuf:"bytes,17,opt,name=connection,proto3" json:"connection,omitempty"`
+	// JSON Pointers of fields that a rollout or its undo has deleted, while the device may still run the value. No delta
+	// shows them. Present with `fields`.
+	Unconfirmed   []string `protobuf:"bytes,18,rep,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1259,6 +1262,13 @@ func (x *DeviceDocument) GetRollouts() map[string]string {
 func (x *DeviceDocument) GetConnection() *DeviceConnection {
 	if x != nil {
 		return x.Connection
+	}
+	return nil
+}
+
+func (x *DeviceDocument) GetUnconfirmed() []string {
+	if x != nil {
+		return x.Unconfirmed
 	}
 	return nil
 }
@@ -3160,7 +3170,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x05fetch\x18\x0f \x01(\bR\x05fetch\"d\n" +
 	"\x12DevicesGetResponse\x127\n" +
 	"\bdocument\x18\x01 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bdocument\x12\x15\n" +
-	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\"\xbe\x04\n" +
+	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\"\xe0\x04\n" +
 	"\x0eDeviceDocument\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x124\n" +
 	"\adesired\x18\x02 \x01(\v2\x1a.holdfast.v1.DeviceSectionR\adesired\x126\n" +
@@ -3176,7 +3186,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\brollouts\x18\x10 \x03(\v2).holdfast.v1.DeviceDocument.RolloutsEntryR\brollouts\x12=\n" +
 	"\n" +
 	"connection\x18\x11 \x01(\v2\x1d.holdfast.v1.DeviceConnectionR\n" +
-	"connection\x1a;\n" +
+	"connection\x12 \n" +
+	"\vunconfirmed\x18\x12 \x03(\tR\vunconfirmed\x1a;\n" +
 	"\rRolloutsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa0\x01\n" +

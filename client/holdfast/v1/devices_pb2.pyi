@@ -551,6 +551,7 @@ class DeviceDocument(_message.Message):
     UNFETCHED_FIELD_NUMBER: _builtins.int
     ROLLOUTS_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
+    UNCONFIRMED_FIELD_NUMBER: _builtins.int
     device: _builtins.str
     delta: _builtins.str
     """A JSON object of the desired fields that are not reported with the same value. 1 is 1.0, a number is its
@@ -586,6 +587,12 @@ class DeviceDocument(_message.Message):
     def connection(self) -> Global___DeviceConnection:
         """In listings, and in Get without `fetch`. Absent: no MQTT bridge has noted anything, so the state is unknown."""
 
+    @_builtins.property
+    def unconfirmed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """JSON Pointers of fields that a rollout or its undo has deleted, while the device may still run the value. No delta
+        shows them. Present with `fields`.
+        """
+
     def __init__(
         self,
         *,
@@ -601,10 +608,11 @@ class DeviceDocument(_message.Message):
         unfetched: _builtins.bool = ...,
         rollouts: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         connection: Global___DeviceConnection | None = ...,
+        unconfirmed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "desired", b"desired", "labels", b"labels", "reported", b"reported"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "created_ms", b"created_ms", "delta", b"delta", "desired", b"desired", "device", b"device", "heard_ms", b"heard_ms", "hidden_versions", b"hidden_versions", "labels", b"labels", "reported", b"reported", "rollouts", b"rollouts", "unconfirmed", b"unconfirmed", "unfetched", b"unfetched", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -244,6 +244,17 @@ class Document:
         except (ValueError, TypeError, RecursionError):
             raise self._foreign() from None
 
+    def _unconfirmed_deletions(self) -> list[patches.Path]:
+        """The fields that a rollout or its undo has deleted, and whose value the device may still run."""
+        paths = {*marks.unconfirmed(self.record), *marks.unreported(self.record)}
+        for mark in self.record.marks[:]:
+            removed = [each.path for each in marks.restored_of(mark) if each.value is None]
+            for at, stamp in self.section("reported").stamps().items() if removed else ():
+                if stamp.time_ms <= self._created_ms + mark.restored_ms:
+                    paths.update(path for path in removed if marks.overlap(path, at))
+        desired = self.values("desired") if paths else {}
+        return sorted(path for path in paths if patches.at(desired, path) is None)
+
     def message(self, *, with_fields: bool) -> pb.DeviceDocument:
         found = pb.DeviceDocument(
             device=self.device,
@@ -262,6 +273,7 @@ class Document:
                 part.fields.add(path=patches.pointer(path), revision=stamp.revision, time_ms=stamp.time_ms)
         if with_fields and self.record.marks:
             found.rollouts.update({patches.pointer(path): mark.name for path, mark in self.holders().items()})
+            found.unconfirmed.extend(map(patches.pointer, self._unconfirmed_deletions()))
         return found
 
     # ---- points ----

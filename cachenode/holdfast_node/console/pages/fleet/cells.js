@@ -34,8 +34,10 @@ export function commandFor(verb, name, namespace) {
 }
 
 /** For a document without a delta. */
-export const Agreement = ({ found }) =>
-  found.desired?.json === "{}" ? html`<${Badge}>no settings<//>` : html`<${Badge} tone="ok">in sync<//>`;
+export function Agreement({ found }) {
+  if (found.unconfirmed) return html`<${Badge} tone="warn">may run a deleted setting<//>`;
+  return found.desired?.json === "{}" ? html`<${Badge}>no settings<//>` : html`<${Badge} tone="ok">in sync<//>`;
+}
 
 export const Heard = ({ ms }) => (ms ? html`<${Time} ms=${ms} />` : html`<span class="absent">never</span>`);
 

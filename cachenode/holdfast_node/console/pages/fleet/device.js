@@ -85,6 +85,12 @@ function Summary({ found }) {
         <${Time} ms=${rejectionMs} />: <${Text} value=${rejection} max=${200} />
       <//>`
     }
+    ${found.unconfirmed?.map(
+      (pointer) => html`<${Notice} tone="warn">
+        A rollout or its undo has deleted <${Path} pointer=${pointer} />, and the device has not confirmed that.
+        If it gets only deltas, set a value.
+      <//>`,
+    )}
     ${found.unfetched && html`<${Notice}>A rollout waits for this device to fetch its settings.<//>`}
     <${Card}><${Facts} items=${facts} /><//>
   `;
