@@ -337,6 +337,14 @@ groups:
           runbook_url: docs/operations/runbooks.md#holdfastrightsstale
           summary: "Revocations do not reach node {{ $labels.instance }} of cluster {{ $labels.cluster }}"
           action: "It does not hear the placement leader: run holdfast cluster health."
+      - alert: HoldfastTokenExpiresSoon
+        expr: min by (cluster, of) (holdfast_token_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfasttokenexpiressoon
+          summary: "A token of the {{ $labels.of }} of cluster {{ $labels.cluster }} expires within 14 days, or has just expired"
+          action: "holdfast token list; extend a signing key, or replace the token and revoke the old one."
       - alert: HoldfastAuditFailing
         expr: holdfast_audit_failing == 1
         for: 1m

@@ -456,6 +456,8 @@ def test_all_other_methods_and_pages(cluster, caller):
     token = cluster.tokens.get(caller, "")
     page = 200 if caller in ("observer", "saver") else 403 if token and MAY[caller] is not None else 401
     assert [cluster.nodes[2].ask(path, token)[0] for path in ("/metrics", "/healthz")] == [page, 200]
+    if page == 200:
+        assert 'token_expiry_timestamp_seconds{of="users"}' in cluster.nodes[2].ask("/metrics", token)[1]
 
 
 def test_slow_operations_need_the_role_monitor_or_the_right_to_read_a_whole_namespace(cluster):

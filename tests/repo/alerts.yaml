@@ -50,6 +50,7 @@ tests:
       - {series: 'holdfast_auth_enabled{cluster="blue", instance="n1"}', values: "0x20 1x99"}
       - {series: 'holdfast_auth_enabled{cluster="never", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_auth_stale{cluster="blue", instance="n1"}', values: "0x118 1x1"}
+      - {series: 'holdfast_token_expiry_timestamp_seconds{cluster="blue", instance="n1", of="devices"}', values: "1296000x120"}
       - {series: 'holdfast_audit_failing{cluster="blue", instance="n1"}', values: "0x120"}
       - {series: 'holdfast_memory_used_bytes{cluster="blue", instance="n1"}', values: "87x120"}
       - {series: 'holdfast_memory_limit_bytes{cluster="blue", instance="n1"}', values: "100x120"}
@@ -288,6 +289,8 @@ tests:
       - {series: 'holdfast_auth_enabled{cluster="blue", instance="n1"}', values: "1x20 stale"}
       - {series: 'holdfast_auth_enabled{cluster="blue", instance="n4"}', values: "_x40 0x40"}
       - {series: 'holdfast_auth_stale{cluster="blue", instance="n2"}', values: "1x80"}
+      - {series: 'holdfast_token_expiry_timestamp_seconds{cluster="blue", instance="n1", of="devices"}', values: "1123200x80"}
+      - {series: 'holdfast_token_expiry_timestamp_seconds{cluster="blue", instance="n2", of="devices"}', values: "1123200x80"}
       - {series: 'holdfast_audit_failing{cluster="blue", instance="n2"}', values: "1x80"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
@@ -298,6 +301,7 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastCertificateExpiresNow", alertstate="firing", severity="critical", cluster="blue", instance="n3"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastCertificateReloadFailed", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastRightsStale", alertstate="firing", severity="warning", cluster="blue", instance="n2"}', value: 1}
+          - {labels: 'ALERTS{alertname="HoldfastTokenExpiresSoon", alertstate="firing", severity="warning", cluster="blue", of="devices"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastAuditFailing", alertstate="firing", severity="critical", cluster="blue", instance="n2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastRightsTurnedOff", alertstate="firing", severity="critical", cluster="blue"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastInsecure", alertstate="firing", severity="warning", cluster="blue", instance="n4"}', value: 1}

@@ -31,6 +31,8 @@ from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
 NODE, JOINING, LOCAL, ANONYMOUS = "(node)", "(joining)", "(local)", "(anonymous)"
 STALE_S: Final = 2.0
 REMEMBERED_MAX: Final = 50_000
+LASTING_MS: Final = 30 * 86_400_000  # a token that was made for less is meant to expire
+JUST_EXPIRED_MS: Final = 86_400_000
 _TOKEN_ID: Final = re.compile(r"holdfast_([0-9a-f]{16})_")
 _USUAL: Final = pb.NamespaceAccess()
 
@@ -138,6 +140,7 @@ class Gate:
         is_recording = any(s.audit_writes or s.keep_authors for s in self._settings.values())
         self.is_active = self.enabled or is_recording or self.restore is not None or bool(self.revoked)
         self._identities: dict[Claim, Identity] = {}
+        self._expiries: set[tuple[str, int]] | None = None
         self._notify()
 
     def _notify(self) -> None:
@@ -149,6 +152,17 @@ class Gate:
         """Tells the listeners what has changed by time. Call it at least twice a second."""
         if time.time() >= self._next_expiry or (self.is_stale and any(map(self.closed, self._settings))):
             self._notify()
+
+    def token_expiries(self) -> dict[str, float]:
+        """When the first lasting token of devices, and of users, expires or has just expired."""
+        if self._expiries is None:
+            self._expiries = {
+                ("devices" if token.signs or token.device else "users", token.expires_ms)
+                for token in self.table.each(TOKEN)
+                if token.expires_ms - token.created_ms >= LASTING_MS
+            }
+        from_ms = 1000 * time.time() - JUST_EXPIRED_MS
+        return {of: at_ms / 1000 for of, at_ms in sorted(self._expiries, reverse=True) if at_ms > from_ms}
 
     # ---- doubt ----
 

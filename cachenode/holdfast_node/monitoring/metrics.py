@@ -295,6 +295,9 @@ METRICS: tuple[Described, ...] = (
         ("namespace", "name"),
         "1 for each rollout that has aborted by itself, until `rollout undo` or `abort`. One node reports.",
     ),
+    Described("holdfast_uptime_seconds", "gauge", (), "Time since this process started."),
+    Described("holdfast_restarts", "counter", (), "Starts of the node after its first. It survives them."),
+    Described("holdfast_recent_crashes", "gauge", (), "Crashes of the node in the last hour."),
     Described("holdfast_replicas_stopped", "gauge", (), "Replicas on this node that a fault has stopped."),
     Described(
         "holdfast_memory_limit_bytes",
@@ -349,6 +352,13 @@ METRICS: tuple[Described, ...] = (
     Described(
         "holdfast_auth_stale", "gauge", (), "1 while rights are on and revocations do not reach this node."
     ),
+    Described(
+        "holdfast_token_expiry_timestamp_seconds",
+        "gauge",
+        ("of",),
+        "When the first token of `devices` or of `users` expires, among those made for 30 days or more."
+        " An expired one counts for another day. Absent while rights are off.",
+    ),
     Described("holdfast_audit_failing", "gauge", (), "1 while the audit log cannot be written."),
     Described("holdfast_audit_dropped_records", "gauge", (), "Audit records lost since the node started."),
     Described(
@@ -374,6 +384,7 @@ METRICS: tuple[Described, ...] = (
 
 _BY_NAME = {described.name: described for described in METRICS}
 _LABELLED = (
+    "token_expiry_timestamp_seconds",
     *("peer_connected", "replicas_compared_timestamp_seconds", "replica_differs_at_index"),
     *("namespace_keys", "namespace_bytes", "namespace_budget_bytes", "namespace_watches"),
     *("queue_keys", "queue_bytes", "queue_refused_keys", "queue_oldest_seconds", "queue_fullness"),

@@ -187,3 +187,28 @@ def test_a_revoked_name_ends_each_credential_of_the_device_and_no_other(cluster)
         cluster.create(device="pump-1")
     cluster.change("unrevoke_certificate", pb.UnrevokeCertificateRequest(key=revocation_key("pump-1")))
     assert [cluster.reaches(proof) for proof in proofs] == ["pump-1"] * 5
+
+
+def test_the_first_expiry_is_that_of_a_lasting_token_that_still_matters():
+    """Not of one that was made for an hour, has expired long ago, or was revoked. An extension counts."""
+    cluster, now_s, day_s, key = Cluster(), int(time.time()), 86_400, Signer(None).public_key
+
+    def create(days_ago, days, **fields):
+        return cluster.create(now_s=now_s - days_ago * day_s, ttl_ms=int(1000 * days * day_s), **fields)[
+            "token"
+        ]
+
+    def days_left():
+        return round((cluster.gate.token_expiries()["devices"] - now_s) / day_s, 1)
+
+    create(0, 1 / 24, device="brief")
+    create(100, 90, device="gone")
+    create(0, 0, device="for-ever")
+    create(80, 90, public_key=key)
+    assert days_left() == 10
+    create(0, 60, public_key=key)
+    assert days_left() == 60
+    expired = create(90.5, 90, device="just-expired")
+    assert days_left() == -0.5
+    cluster.revoke(expired.id)
+    assert days_left() == 60
