@@ -65,6 +65,10 @@ proto: setup ## make the committed stubs from proto/
 docs: setup ## make the tables of docs/reference from the code, and the Grafana dashboards from their source
 	$(PY) tests/repo/reference.py --write
 	$(PY) -m tests.repo.dashboards
+dist: setup #: wheel, source package, the three client packages, the image and checksums, in dist/ (root; BASE=, PACKAGES=)
+	.ci/dist
+dist-cluster: #: three nodes from the image in dist/, as its user; puts and gets a key (root)
+	.ci/dist-cluster
 vendor: #: fetch the libraries of the console again, in the versions that .ci/vendor names
 	.ci/vendor
 pictures: setup #: the console on a real cluster, as PNGs in .cache/pictures: VIEWS="overview nodes?id=2" (ARGS=--help)
@@ -138,6 +142,6 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
 	@touch $@
 
-.PHONY: help help-all test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
+.PHONY: help help-all dist dist-cluster test-all test-slow vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
   differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients

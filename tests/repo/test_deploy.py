@@ -2,7 +2,7 @@
 
 They parse, their metrics exist, and nodes accept the example configuration.
 
-There is no container engine here, so the container file is read, not built.
+The container file is only read. `make dist` builds it, and `make dist-cluster` runs it.
 """
 
 from __future__ import annotations

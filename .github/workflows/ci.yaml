@@ -1,0 +1,53 @@
+# Runs .ci/run, and for a tag such as v0.4.0 then `make dist`. It publishes nothing: the files are an artifact of the run.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: golang:1.26-bookworm  # .ci/tools installs packages of Debian 12
+      options: --privileged --init  # tests mount disks and make network namespaces
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0  # tests run the earlier releases
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - name: Install Python
+        run: |
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update -qq
+          apt-get install -y -qq python3-venv
+      - uses: mamba-org/setup-micromamba@v2  # for the other Pythons, Redis and actionlint
+        with:
+          init-shell: none
+      - run: .ci/run
+
+      - name: Build the release
+        if: github.ref_type == 'tag'
+        env:
+          STORAGE_DRIVER: vfs  # the container's own files are on an overlay already
+        run: |
+          grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml \
+            || { echo "The tag $GITHUB_REF_NAME is not the version in pyproject.toml." >&2; exit 1; }
+          apt-get install -y -qq --no-install-recommends buildah
+          make dist BASE=docker.io/library/python:3.11-slim
+          make dist-cluster
+      - uses: actions/upload-artifact@v4
+        if: github.ref_type == 'tag'
+        with:
+          name: holdfast-${{ github.ref_name }}
+          path: dist/
+          if-no-files-found: error
