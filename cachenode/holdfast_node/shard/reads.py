@@ -58,6 +58,9 @@ SESSION_WAIT_PART = 0.25
 SESSION_WAIT_S_MAX = 0.2
 # The age of the state is checked again when the values of a BOUNDED read are taken later than this.
 AGE_CHECK_VALID_S = 0.01
+# On a busy node, each retry of a read that has failed that check would fail it again. So for this long, reads
+# with such a bound use a barrier where they may.
+MISSED_BOUND_S = 5.0
 # A LINEARIZABLE read may return a key for this long after its deadline, unless strict_ttl is set. The leader
 # normally removes the key within that time, so few reads wait. Half of the promised 200 ms.
 EXPIRY_GRACE_MS = 100
@@ -151,6 +154,7 @@ class Reads:
         self._span = shard.entry.span()
         self.strict_ttl = False
         self._waiting: list[Read] = []  # for the next barrier round
+        self._missed_bound_ms, self._missed_at = 0, 0.0
         self._under_way: Deadlines[Read] = Deadlines(shard.clock.monotonic, shard.driver.call_at)
         self._closed: HoldfastError | None = None
         self.hits = 0
@@ -181,7 +185,7 @@ class Reads:
         read = Read(self, level, ops, token, deadline, done, after, ready)
         if level is Level.BOUNDED:
             age_ms = group.staleness_ms()
-            if age_ms is None or age_ms > bound_ms:
+            if age_ms is None or age_ms > bound_ms or self._may_be_late(bound_ms, or_linearizable):
                 # A leader can always prove that its state is fresh, by a barrier round.
                 if not or_linearizable and not group.is_leader:
                     done(self._stale(bound_ms, age_ms))
@@ -206,6 +210,14 @@ class Reads:
             self._read_session(read, token)
         else:
             self._ready(read)
+
+    def _may_be_late(self, bound_ms: int, or_linearizable: bool) -> bool:
+        """Whether to use a barrier, because such a bound has just passed while an answer was waiting."""
+        return (
+            bound_ms <= self._missed_bound_ms
+            and self._clock.monotonic() < self._missed_at + MISSED_BOUND_S
+            and (or_linearizable or self._group.is_leader)
+        )
 
     def _refusal(self, level: Level) -> HoldfastError | None:
         """Why this replica serves no reads of the level."""
@@ -372,6 +384,8 @@ class Reads:
             return None
         age_ms = self._group.staleness_ms()
         if age_ms is None or age_ms > bound_ms:
+            before_ms = self._missed_bound_ms if now < self._missed_at + MISSED_BOUND_S else 0
+            self._missed_bound_ms, self._missed_at = max(before_ms, bound_ms), now
             return self._stale(bound_ms, age_ms)
         read.age_ms, read.age_checked_at = age_ms, now
         return None

@@ -9,10 +9,11 @@ from holdfast.types import Level
 from holdfast_node.cache.encoding.commands import encode_seal
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.seal import Seal, Target
-from holdfast_node.shard.reads import Read, ReadAnswer
+from holdfast_node.shard.reads import MISSED_BOUND_S, Read, ReadAnswer
 
 from tests.unit.holdfast_node.scripted import WALL_MS, Replica1, get, scan
-from tests.unit.holdfast_node.shard.test_reads import error_of, follower
+from tests.unit.holdfast_node.shard.test_reads import answer_of, error_of, follower
+from tests.unit.holdfast_node.shard.test_reads import read as read_now
 
 
 def ready(replica: Replica1, *ops: Op, level: Level = Level.ANY, **fields: Any) -> Read:
@@ -91,3 +92,25 @@ def test_a_bounded_read_is_checked_again_when_its_values_are_taken_late() -> Non
     replica.group.known_age_ms = 1005
 
     assert error_of([read.take(100)]).reason is Reason.LAGGING
+
+
+def test_a_busy_leader_proves_a_bound_by_a_round_after_an_answer_has_missed_it() -> None:
+    """Otherwise every retry would pass the first check and fail the second, until its deadline."""
+    replica = Replica1()
+    replica.group.known_age_ms = 40
+    late = ready(replica, get(b"a"), level=Level.BOUNDED, bound_ms=50)
+    replica.clock.now += 0.02
+    replica.group.known_age_ms = 60
+    assert error_of([late.take(100)]).reason is Reason.LAGGING
+    replica.group.known_age_ms = 40
+
+    def level_of(bound_ms: int) -> Level:
+        told = read_now(replica, Level.BOUNDED, get(b"a"), bound_ms=bound_ms)
+        replica.turn()
+        if not told:
+            replica.group.confirm()
+        return answer_of(told).level
+
+    assert [level_of(50), level_of(1000)] == [Level.LINEARIZABLE, Level.BOUNDED]
+    replica.clock.now += MISSED_BOUND_S
+    assert level_of(50) is Level.BOUNDED
