@@ -90,11 +90,18 @@ async def show(options: Options, name: str) -> None:
         "job": job.path, "kind": job.kind, "destination": job.destination, "phase": entry.phase + since,
         "problem": problem, "worker": entry.holder, "progress": _progress_text(entry),
         "queued": backlog and _backlog_text(backlog), "unsafe": ". ".join(entry.risks),
-        "settings": json.dumps(job.settings, ensure_ascii=False),
     }  # fmt: skip
-    for label, text in lines.items():
+    for label, text in (*lines.items(), *setting_lines(job.settings)):
         if text:
             click.echo(f"{label:<12} {one_line(str(text))}")
+
+
+def setting_lines(settings: dict[str, Any]) -> list[tuple[str, str]]:
+    """A label and a text for each setting. Only the first has a label."""
+    return [
+        ("" if index else "settings", f"{name} = {json.dumps(value, ensure_ascii=False)}")
+        for index, (name, value) in enumerate(settings.items())
+    ]
 
 
 async def pause(options: Options, name: str, wait_s: float) -> None:
