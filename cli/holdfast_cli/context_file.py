@@ -7,6 +7,7 @@
     namespace = "devices"        # optional: the default of -n
     timeout = "10s"              # optional: the default of --timeout
     tls_ca = "/etc/ca.crt"       # optional, as tls_cert, tls_key, tls_server_name and token_file
+    init = "done"                # written by `holdfast cluster init`
 
 The file is $HOLDFAST_CONFIG, or holdfast/config.toml in $XDG_CONFIG_HOME or ~/.config. A change keeps
 everything else in it, and replaces it atomically: another command reads the old or the new file.
@@ -89,6 +90,13 @@ def read() -> Contexts:
 
 class _WrongContentError(Exception):
     """The file is TOML, but not ours."""
+
+
+def init_state(name: str) -> str:
+    """How far `holdfast cluster init` has come with this context: begun, done, or empty."""
+    import tomllib
+
+    return str(tomllib.loads(_text(config_path())).get("contexts", {}).get(name, {}).get("init", ""))
 
 
 def _parse(path: Path, document: dict[str, Any]) -> Contexts:

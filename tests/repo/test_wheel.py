@@ -43,7 +43,7 @@ VARIABLES = {"HOLDFAST_CONTEXT", "HOLDFAST_ENDPOINTS", "VARIABLES[field]"}  # th
 # within its bounds weakens a safety rule of the guard, the WAL or reads.
 JUDGED = {
     "web.mode", "web.hosts", "shared_port",
-    "cluster_id", "node", "join", "weight",
+    "cluster_id", "node", "join", "seeds", "weight",
     "data_dir", "address", "advertise", "http_address", "zone", "init", "log_level", "log_format",
     "raft.election_min_ms", "raft.election_max_ms", "raft.heartbeat_ms",
     "wal.segment_bytes", "wal.total_bytes_max",

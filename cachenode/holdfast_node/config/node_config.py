@@ -37,6 +37,8 @@ NODES_MAX = 64
 SHARDS_MAX = 1024
 BASE64_PREFIX = "base64:"
 
+_FIRST = {"namespaces": [{"name": DEFAULT_NAMESPACE, "eviction": "adaptive"}]}
+"""What a cluster with `seeds` starts with."""
 _CLUSTER_ID = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?\Z")
 
 
@@ -96,6 +98,7 @@ class Config:
     cluster_id: str
     node: int
     join: str
+    seeds: tuple[str, ...]  # sorted. With them, process/waiting.py fills in `node`, and `join` or `nodes`
     weight: int
     address: str
     advertise: str
@@ -156,6 +159,7 @@ class Config:
         """The addresses at which plaintext would cross a network, by their keys."""
         addresses = {f"nodes[{i}].address": entry.address for i, entry in enumerate(self.nodes)}
         addresses |= {key: getattr(self, key) for key in ("address", "advertise", "http_address", "join")}
+        addresses |= {"seeds": next((seed for seed in self.seeds if not is_loopback(seed)), "")}
         is_plain = self.tls_mode != "require"
         return {
             key: found for key, found in addresses.items() if is_plain and found and not is_loopback(found)
@@ -183,17 +187,13 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
     wal = _table(raw, "wal", problems)
     tls, auth, audit, web = (_table(raw, name, problems) for name in ("tls", "auth", "audit", "web"))
     nodes = [NodeEntry(**row) for row in _rows(raw, "nodes", problems) if len(row) == _FIELDS["nodes"]]
-    namespaces = _namespaces(_rows(raw, "namespaces", problems), problems)
-    for key in ("cluster_id", "node"):
+    namespaces = _namespaces(_rows(_FIRST if raw.get("seeds") else raw, "namespaces", problems), problems)
+    for key in ("cluster_id",) if raw.get("seeds") else ("cluster_id", "node"):
         if not raw.get("join") and not top.get(key, "given but wrong"):
             problems.add(ConfigError(key, f"is required: {settings_of('')[key].text}"))
     problems.raise_all()
 
-    own = NodeEntry(0, "", "", "")
-    if top["join"]:
-        _check_joining(top, raw, problems)
-    else:
-        own = _check_listed(top, nodes, problems) or own
+    own = _check_kind(top, raw, nodes, problems) or NodeEntry(0, "", "", "")
     problems.raise_all()
 
     address = top["address"] or own.address
@@ -201,6 +201,7 @@ def from_mapping(raw: Mapping[str, Any]) -> Config:
         cluster_id=top["cluster_id"],
         node=top["node"],
         join=top["join"],
+        seeds=_seeds(top["seeds"]),
         weight=top["weight"],
         address=address,
         advertise=top["advertise"] or own.address or top["address"],
@@ -334,6 +335,39 @@ def _split(key: str, text: object) -> bytes:
 
 
 # ---- relations --------------------------------------------------------------------
+
+
+def _check_kind(
+    top: Mapping[str, Any], raw: Mapping[str, Any], nodes: list[NodeEntry], problems: Problems
+) -> NodeEntry | None:
+    """Checks the settings by which the node finds its cluster. Returns its entry of [[nodes]], if any."""
+    if top["seeds"]:
+        _check_seeded(top, raw, problems)
+    elif top["join"]:
+        _check_joining(top, raw, problems)
+    else:
+        return _check_listed(top, nodes, problems)
+    return None
+
+
+def _seeds(text: str) -> tuple[str, ...]:
+    return tuple(sorted(set(text.replace(",", " ").split())))
+
+
+def _check_seeded(top: Mapping[str, Any], raw: Mapping[str, Any], problems: Problems) -> None:
+    seeds = _seeds(top["seeds"])
+    with problems:
+        if not 1 <= len(seeds) <= NODES_MAX:
+            raise ConfigError("seeds", f"must name 1..{NODES_MAX} addresses, not {len(seeds)}")
+        for seed in seeds:
+            check_reachable("seeds", seed)
+    with problems:
+        if not top["address"]:
+            raise ConfigError("address", "is required with `seeds`: where this node will serve, HOST:PORT")
+    for key in ("node", "join", "init", "restore", *LISTS):
+        if raw.get(key) if key in LISTS else top[key]:
+            message = "does not go with `seeds`: remove it. `holdfast cluster init` founds the cluster"
+            problems.add(ConfigError(key, message))
 
 
 def _check_listed(top: Mapping[str, Any], nodes: list[NodeEntry], problems: Problems) -> NodeEntry | None:

@@ -13,11 +13,12 @@ def of_host(config: Config) -> list[Config]:
     """One for each process. Raises ConfigError if their ports overlap."""
     nodes = [config, *(_further(config, above) for above in range(1, config.processes))]
     used = {config.shared_port}
-    listed = {entry.address for entry in config.nodes}
+    listed = {entry.address for entry in config.nodes} | set(config.seeds)
     for node in nodes:
         check_grpc_address("processes", node.address)
         ports = node.own_ports()
-        twice = used.intersection(ports) or (ports[:1] if node.join and node.advertise in listed else ())
+        is_listed = node is not config and node.advertise in listed
+        twice = used.intersection(ports) or (ports[:1] if is_listed else ())
         if twice:
             raise ConfigError(
                 "processes",
@@ -43,6 +44,7 @@ def _further(first: Config, above: int) -> Config:
         init=False,
         restore=False,
         join=first.advertise,
+        seeds=(first.advertise,) if first.seeds else (),
         data_dir=folder,
         address=moved(first.address),
         advertise=moved(first.advertise),

@@ -45,7 +45,15 @@ SETTINGS: tuple[Setting, ...] = (
         "",
         "Name of the cluster. A data directory of another cluster is refused. Required, except with `join`.",
     ),
-    Setting("node", int, 0, "Id of this node, one of nodes[].id. Required, except with `join`.", 0, 65_535),
+    Setting(
+        "seeds",
+        str,
+        "",
+        "gRPC addresses of the cluster's hosts, separated by commas; the same on all. An empty node joins"
+        " through them under a new id, or waits for `holdfast cluster init`. It takes the place of node,"
+        " join, init, nodes and namespaces.",
+    ),
+    Setting("node", int, 0, "Id of this node, one of nodes[].id. Not with `seeds` or `join`.", 0, 65_535),
     Setting(
         "join",
         str,
@@ -124,7 +132,7 @@ SETTINGS: tuple[Setting, ...] = (
         "advertise",
         str,
         "",
-        "Address under which others reach a joining node, HOST:PORT, if it differs from the listen address,"
+        "Address under which others reach this node, HOST:PORT, if it differs from the listen address,"
         " for example behind a port forwarder. Listed nodes use nodes[].address. Default: address.",
     ),
     Setting(

@@ -133,12 +133,13 @@ def page(result: Health, ok: bool) -> Page:
     return Page(200 if ok else 503, "application/json", json.dumps(document).encode() + b"\n")
 
 
-def starting_pages() -> Mapping[str, Callable[[], Page]]:
-    """The pages of a node that is still loading its data: alive, but not ready."""
-    result = Health(True, False, ("the node is starting: it loads its data",))
+def starting_pages(
+    why: Callable[[], str] = lambda: "the node is starting: it loads its data",
+) -> Mapping[str, Callable[[], Page]]:
+    """The pages of a node that does not serve yet: alive, but not ready."""
     return {
-        "/healthz": lambda: page(result, result.alive),
-        "/readyz": lambda: page(result, result.ready),
+        "/healthz": lambda: page(Health(True, False, (why(),)), True),
+        "/readyz": lambda: page(Health(True, False, (why(),)), False),
     }
 
 

@@ -9,11 +9,13 @@
     admin.sock       with TLS: every caller there is an administrator
     restarted        when the node last ended because a replica had stopped
     cluster.news     the cluster metadata that this node received last; a hint
+    cluster.nodes    with `seeds`: a synced copy of it, from when the nodes last changed
     configured.json  the configured node addresses that the cluster already knew; a hint
     backup.times     when the latest backups have finished; a hint
     differences.json the replicas that this node has found to differ; a hint
     memory.json      the memory limits that the other nodes have reported last; a hint
     disk.json        the same for the room that keys have on the disk of each node
+    events, samples, running    what this node remembers; hints, see status/events/files.py
 
 Invariants:
 - An empty directory becomes a node only with `init`. So a lost disk or a mistyped path never starts as an
@@ -55,6 +57,7 @@ LOCK = "LOCK"
 NODE = "node.json"
 MEMBERS = "members.json"
 METADATA = "cluster.news"
+METADATA_COPY = "cluster.nodes"
 CONFIGURED = "configured.json"
 ACCESS = "access.table"
 BACKUP_TIMES = "backup.times"
@@ -74,7 +77,7 @@ _AFTER_RESET = (
     " `join` and `advertise`"
 )
 # What an interrupted first start may leave behind.
-_HARMLESS = frozenset({LOCK, NODE + _TEMPORARY, "lost+found"})
+_HARMLESS = frozenset({LOCK, NODE + _TEMPORARY, "lost+found", "admin.sock"})
 
 
 class DirectoryRefusedError(Exception):
@@ -238,6 +241,24 @@ class DataDirectory:
         except FileNotFoundError:
             return None
 
+    @staticmethod
+    def peek_shape(path: Path) -> Any:
+        """The initial shards of a directory's node, see `shape_of`. Empty: it has joined."""
+        return (_read(path / NODE) or {}).get("shape")
+
+    @staticmethod
+    def restore_metadata(path: Path) -> bool:
+        """Replaces metadata that a power failure has damaged by its copy. False: there is none."""
+        try:
+            _replace_durably(path / METADATA, (path / METADATA_COPY).read_bytes())
+        except FileNotFoundError:
+            return False
+        return True
+
+    def copy_metadata(self, metadata: bytes) -> None:
+        """Stores it durably, for a node whose configuration lists no ids. Raises OSError. For a thread."""
+        _replace_durably(self._to_change(METADATA_COPY), metadata)
+
     def saved_metadata(self) -> bytes | None:
         """See peek_metadata."""
         return self.peek_metadata(self.path)
@@ -309,6 +330,13 @@ class DataDirectory:
         """Stores a recovery durably. Programs below `level` then refuse the directory. Raises OSError."""
         self._update(level)
         _replace_durably(self._to_change(RECOVERY), attempt)
+
+    def store_record(self, name: str, data: bytes | None) -> None:
+        """Replaces a file of status/events durably, or removes it. Raises OSError. For another thread."""
+        if data is None:
+            self._to_change(name).unlink(missing_ok=True)
+        else:
+            _replace_durably(self._to_change(name), data)
 
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""

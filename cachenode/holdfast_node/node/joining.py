@@ -57,19 +57,20 @@ class Joined(NamedTuple):
 
 
 async def settle(
-    config: Config, connect: Callable[[], Forwarder], check: Callable[[Config], Iterable[int]]
+    config: Config, connect: Callable[[], Forwarder], check: Callable[[Config], Iterable[int]], new: int = 0
 ) -> tuple[Config, Joined | None]:
     """Returns the configuration with cluster and node id, and the cluster's answer if it had to be asked.
 
     connect: makes the channels, if they are needed. check: raises if a new node could not start, and returns
-    the ids that its certificate permits; none: any. Raises JoinRefusedError, DirectoryRefusedError.
+    the ids that its certificate permits; none: any. new: the incarnation of a new node, for a caller that
+    tries again. Raises JoinRefusedError, DirectoryRefusedError.
     """
     if not config.join:
         return config, None
     known = DataDirectory.peek(config.data_dir)
-    if known is not None and _has_news(config.data_dir):
+    if known is not None and has_news(config.data_dir):
         return dataclasses.replace(config, cluster_id=known.cluster_id, node=known.node), None
-    incarnation = known.incarnation if known is not None else new_incarnation()
+    incarnation = known.incarnation if known is not None else new or new_incarnation()
     if known is None:
         check_new(config.data_dir)
     answer = await _ask(
@@ -97,11 +98,11 @@ def _check_cluster(config: Config, found: str) -> None:
     if found != config.cluster_id:
         raise JoinRefusedError(
             f"{config.join} is a node of cluster {found!r}, and the configuration names"
-            f" {config.cluster_id!r}: correct --join or `cluster_id`"
+            f" {config.cluster_id!r}: correct {'`seeds`' if config.seeds else '--join'} or `cluster_id`"
         )
 
 
-def _has_news(path: Path) -> bool:
+def has_news(path: Path) -> bool:
     """Whether the data directory contains the addresses of the other nodes."""
     data = DataDirectory.peek_metadata(path)
     try:
@@ -129,6 +130,7 @@ async def _ask(
         program_level=LEVEL_MAX,
         peer_port=config.advertised_peer_port,
         ids=ids,
+        keeps_majorities=bool(config.seeds),
     )
     sends_token = config.join_token and config.tls_mode == "require"
     headers = (("authorization", f"Bearer {config.join_token}"),) if sends_token else ()
@@ -156,7 +158,7 @@ async def _ask(
         why = str(problem)
         if problem.reason in (Reason.UNAUTHENTICATED, Reason.PERMISSION_DENIED):
             why = "the cluster has rights: set HOLDFAST_JOIN_TOKEN to the token of an administrator"
-        elif may_pass(problem.reason):
+        elif may_pass(problem.reason) and not config.seeds:
             why += ". If no node serves there, correct --join, or start that node first"
         raise JoinRefusedError(f"{refusal}: {why}") from None
     finally:

@@ -121,12 +121,12 @@ class AddressUpdates:
         return node.id == self._config.node and node.incarnation == self._incarnation
 
     async def _look_for(self, missing: frozenset[int]) -> None:
-        """Asks a connected node, and the one given in `join`, for the addresses of missing peers."""
+        """Asks a connected node, and those given in `join` or `seeds`, for the addresses of missing peers."""
         there = [
             address for node, address in self._book.peers_of(self._config.node).items() if node not in missing
         ]
-        for address in dict.fromkeys([self._config.join, *there[:1]]):
-            if not address:
+        for address in dict.fromkeys([self._config.join, *there[:1], *self._config.seeds]):
+            if address in ("", self._config.advertise):
                 continue
             answer = await self._ask(address, pb.ListNodesRequest())
             for node in answer.nodes if answer is not None else ():

@@ -47,7 +47,7 @@ class Room(NamedTuple):
 def room(config: Config, root: Path = Path("/"), cpus: Collection[int] | None = None) -> Room:
     """What the cores and the memory allow now. cpus: those that it may run on; None: ask the system."""
     cores = len(cpus or os.sched_getaffinity(0))
-    hosts = max(len(config.nodes), _HOSTS_MIN) + 1  # one more can join, to replace another
+    hosts = max(len(config.nodes), len(config.seeds), _HOSTS_MIN) + 1  # one more can join, to replace another
     found = [Room(cores - cores // KERNEL_SHARE, f"{cores} core{'s' * (cores != 1)}")]
     if (quota := spare_cpu.quota_cores(root)) is not None:
         found.append(Room(int(quota), f"a CPU quota of {quota:.0%}"))
@@ -85,7 +85,7 @@ def settle(config: Config, fits: Room, *, shares_certificate: bool) -> Config:
 
 def _first_start(config: Config, fits: Room, left_over: dict[Path, int]) -> Config:
     """The first node syncs the data directory when it creates itself, and with it these folders."""
-    if not (config.init or config.join):  # the node refuses the empty directory, and gives the reason
+    if not (config.init or config.join or config.seeds):  # the node refuses the empty directory
         return replace(config, processes=1)
     config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     free = shutil.disk_usage(config.data_dir).free

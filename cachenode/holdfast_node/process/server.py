@@ -46,6 +46,7 @@ from holdfast_node.node.data_directory import (
     shape_of,
 )
 from holdfast_node.placement import node_messages
+from holdfast_node.process import waiting
 from holdfast_node.process.node_parts import NodeParts, forwarder_of
 
 log = logging.getLogger(__name__)
@@ -132,9 +133,12 @@ async def _started(
     stack: contextlib.AsyncExitStack,
     stopping: asyncio.Event,
 ) -> NodeParts:
-    config, joined = await joining.settle(
-        config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None), _check_usable
-    )
+    if config.seeds:
+        config, joined = await waiting.settle(config, _check_usable)
+    else:
+        config, joined = await joining.settle(
+            config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None), _check_usable
+        )
     directory = stack.enter_context(
         DataDirectory.open(
             config.data_dir,

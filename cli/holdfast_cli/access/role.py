@@ -12,6 +12,14 @@ from holdfast_cli.output import json_fields, parse_bytes, print_rows
 
 PERMISSIONS = ("read", "write", "consume", "admin", "monitor", "device")
 
+_CREATE = """
+# Create a role without rights
+$ holdfast role create reader
+
+# With its first rights
+$ holdfast role create app read write -n default
+"""
+
 _GRANT = """
 # Read a whole namespace
 $ holdfast role grant reader read -n devices
@@ -27,7 +35,7 @@ $ holdfast role grant sensor device -n fleet
 def register(root: click.Group) -> None:
     """Registers the commands."""
     group = noun(root, "role", "Manages roles and their rights.", _GRANT)
-    verb(group, "create", "# Create a role without rights\n$ holdfast role create reader")(create)
+    verb(group, "create", _CREATE)(create)
     verb(group, "list", "# List all roles with their rights\n$ holdfast role list")(list_roles)
     verb(group, "show", "# Show the rights of a role\n$ holdfast role show reader")(show)
     verb(group, "grant", _GRANT)(grant)
@@ -67,11 +75,17 @@ def _rights(permissions: tuple[str, ...], namespace: str, prefix: str | None) ->
 
 
 @click.argument("name")
+@click.argument("permissions", nargs=-1, type=click.Choice(PERMISSIONS))
+@click.option("-n", "--namespace", "where", help="Namespace of the PERMISSIONS, or '*' for all.")
 @cluster_options
-def create(options: Options, name: str) -> None:
+def create(options: Options, name: str, permissions: tuple[str, ...], where: str | None) -> None:
     """Creates a role. The roles admin, monitor and backup are built in."""
-    done = f"role {name} is created; `holdfast role grant` gives it rights"
-    change(options, lambda admin: admin.set_role(pb.SetRoleRequest(name=name, create=True)), done)
+    if bool(permissions) != (where is not None):
+        raise click.UsageError("permissions and -n go together, as in: read write -n default")
+    with sendable():
+        request = pb.SetRoleRequest(name=name, create=True, grant=_rights(permissions, where or "", None))
+    done = f"role {name} is created" + ("" if permissions else "; `holdfast role grant` gives it rights")
+    change(options, lambda admin: admin.set_role(request), done)
 
 
 @cluster_options

@@ -42,9 +42,9 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
     you give up. Nothing is deleted, but data that only this node had is lost to the cluster, which continues
     with its other replicas.
 
-    Without its data the node cannot return under its old id: the other nodes refuse it. Start it with `join`
-    in its configuration, and it becomes a new node with a new id. The planner replaces the old replicas; then
-    `holdfast node remove` removes the old id. The folders of the host's other `processes` stay. If the
+    Without its data the node cannot return under its old id: the other nodes refuse it. With `seeds` or
+    `join` in its configuration, it becomes a new node with a new id. The planner replaces the old replicas,
+    and `holdfast node replace` removes the old id. The folders of the host's other `processes` stay. If the
     directory is a mount point or a link, its files move into a folder in it.
     """
     folder = folder.absolute()
@@ -70,8 +70,8 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
     else:
         note(f"renamed {folder} to {aside}")
         note(
-            "Next: start it as a new node, with `join` in its configuration and a certificate that is not"
-            " tied to its old id. Then `holdfast node remove` the old id"
+            "Next: start it as a new node, with `seeds` or `join` in its configuration and a certificate"
+            " that is not tied to its old id. Then `holdfast node remove` the old id"
         )
 
 

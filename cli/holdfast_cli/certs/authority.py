@@ -88,7 +88,7 @@ class Authority:
         self, stem: str, name: str, hosts: Sequence[str], valid_for: timedelta, now: datetime | None = None
     ) -> Path:
         """Writes STEM.crt and STEM.key: for a node if there are hosts, otherwise for a client."""
-        return self._issue(stem, name, [*map(_host, hosts)], valid_for, now, is_node=bool(hosts))
+        return self._issue(stem, name, [*map(alternative_name, hosts)], valid_for, now, is_node=bool(hosts))
 
     def issue_for_device(self, stem: str, name: str, user: str, device: str, valid_for: timedelta) -> Path:
         """As `issue`. user: empty for the one that covers the device's name."""
@@ -257,7 +257,8 @@ def _name_text(name: x509.Name) -> str:
     return str(found[-1].value) if found else name.rfc4514_string()
 
 
-def _host(text: str) -> x509.GeneralName:
+def alternative_name(text: str) -> x509.GeneralName:
+    """How a certificate names a host. Raises CommandError."""
     if text.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 - it is refused
         raise CommandError(f"nobody connects to {text}: give the hosts under which the node is reached")
     with contextlib.suppress(ValueError):

@@ -12,11 +12,8 @@ from holdfast_cli.parameters import CountOrAuto
 from holdfast_cli.server import requirements
 
 EXAMPLES = """
-# First start of a node: creates its data directory
-$ holdfast serve --config node-1.toml --init
-
-# All later starts
-$ holdfast serve --config node-1.toml
+# Every start, also the first: the unit of `holdfast node install` runs this
+$ holdfast serve --config /etc/holdfast/node.toml
 
 # Add a node to a running cluster; the same command restarts it
 $ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --data ./node-4
@@ -82,8 +79,8 @@ def serve(
 ) -> None:
     """Runs a node, or several, until SIGTERM or Ctrl-C.
 
-    With --config the configuration file lists all nodes and names this one. With --join the cluster assigns
-    an id, which is stored in the data directory; an empty directory joins as a new node.
+    With `seeds` in its configuration, an empty node joins under a new id, or waits for `holdfast cluster
+    init`. The id is stored in the data directory. --init, --restore and --join are for files without `seeds`.
 
     The gRPC port also serves the console and JSON over HTTP, by default only while rights are on: see
     docs/operations/web.md. OTEL_* variables turn tracing on: see docs/operations/tracing.md.

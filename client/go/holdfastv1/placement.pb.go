@@ -123,7 +123,7 @@ func (x ListReplicasRequest_Digests) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ListReplicasRequest_Digests.Descriptor instead.
 func (ListReplicasRequest_Digests) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{5, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{6, 0}
 }
 
 type ReplicaStatus_Role int32
@@ -179,7 +179,7 @@ func (x ReplicaStatus_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ReplicaStatus_Role.Descriptor instead.
 func (ReplicaStatus_Role) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{8, 0}
 }
 
 type Plan_Kind int32
@@ -231,7 +231,7 @@ func (x Plan_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Plan_Kind.Descriptor instead.
 func (Plan_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36, 0}
 }
 
 type Plan_Phase int32
@@ -296,7 +296,7 @@ func (x Plan_Phase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Plan_Phase.Descriptor instead.
 func (Plan_Phase) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35, 1}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36, 1}
 }
 
 type Namespace_Eviction int32
@@ -347,7 +347,7 @@ func (x Namespace_Eviction) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Namespace_Eviction.Descriptor instead.
 func (Namespace_Eviction) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{44, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{47, 0}
 }
 
 type Planning_Policy int32
@@ -414,7 +414,7 @@ func (x Planning_Policy) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Planning_Policy.Descriptor instead.
 func (Planning_Policy) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{56, 0}
 }
 
 type GetMapRequest struct {
@@ -670,7 +670,11 @@ type Node struct {
 	DiskFreeBytes *uint64 `protobuf:"varint,28,opt,name=disk_free_bytes,json=diskFreeBytes,proto3,oneof" json:"disk_free_bytes,omitempty"`
 	// Only in Cluster.GetStatus: "ok", or "low", "full" or "fault", as the findings disk-low, disk-full and disk-fault.
 	// Empty: not known.
-	Disk          string `protobuf:"bytes,29,opt,name=disk,proto3" json:"disk,omitempty"`
+	Disk string `protobuf:"bytes,29,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Only in Cluster.GetStatus. Absent: it has not answered, or runs an earlier release.
+	Runs *NodeRuns `protobuf:"bytes,30,opt,name=runs,proto3,oneof" json:"runs,omitempty"`
+	// A node with a new data directory has joined at its address, so it can never return.
+	Replaced      bool `protobuf:"varint,31,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -908,6 +912,84 @@ func (x *Node) GetDisk() string {
 	return ""
 }
 
+func (x *Node) GetRuns() *NodeRuns {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *Node) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
+// The processes that have run on a node's data directory. Those of releases up to 0.3.0 are not counted.
+type NodeRuns struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Since the present one started.
+	UptimeMs uint64 `protobuf:"varint,1,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	// The starts after the first.
+	Restarts uint64 `protobuf:"varint,2,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	// Those of them that followed a crash.
+	Crashes       uint64 `protobuf:"varint,3,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeRuns) Reset() {
+	*x = NodeRuns{}
+	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeRuns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeRuns) ProtoMessage() {}
+
+func (x *NodeRuns) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeRuns.ProtoReflect.Descriptor instead.
+func (*NodeRuns) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *NodeRuns) GetUptimeMs() uint64 {
+	if x != nil {
+		return x.UptimeMs
+	}
+	return 0
+}
+
+func (x *NodeRuns) GetRestarts() uint64 {
+	if x != nil {
+		return x.Restarts
+	}
+	return 0
+}
+
+func (x *NodeRuns) GetCrashes() uint64 {
+	if x != nil {
+		return x.Crashes
+	}
+	return 0
+}
+
 type ListReplicasRequest struct {
 	state   protoimpl.MessageState      `protogen:"open.v1"`
 	Digests ListReplicasRequest_Digests `protobuf:"varint,1,opt,name=digests,proto3,enum=holdfast.v1.ListReplicasRequest_Digests" json:"digests,omitempty"`
@@ -929,7 +1011,7 @@ type ListReplicasRequest struct {
 
 func (x *ListReplicasRequest) Reset() {
 	*x = ListReplicasRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1023,7 @@ func (x *ListReplicasRequest) String() string {
 func (*ListReplicasRequest) ProtoMessage() {}
 
 func (x *ListReplicasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[5]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1036,7 @@ func (x *ListReplicasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasRequest.ProtoReflect.Descriptor instead.
 func (*ListReplicasRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{5}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListReplicasRequest) GetDigests() ListReplicasRequest_Digests {
@@ -1014,13 +1096,15 @@ type ListReplicasResponse struct {
 	MirrorAgesS map[string]float64 `protobuf:"bytes,10,rep,name=mirror_ages_s,json=mirrorAgesS,proto3" json:"mirror_ages_s,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
 	// Sources of which it leads a shard that refuses writes, because the mirror has been silent for `silence_ms`.
 	FencedSources []string `protobuf:"bytes,11,rep,name=fenced_sources,json=fencedSources,proto3" json:"fenced_sources,omitempty"`
+	// As in Node.
+	Runs          *NodeRuns `protobuf:"bytes,12,opt,name=runs,proto3,oneof" json:"runs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListReplicasResponse) Reset() {
 	*x = ListReplicasResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1032,7 +1116,7 @@ func (x *ListReplicasResponse) String() string {
 func (*ListReplicasResponse) ProtoMessage() {}
 
 func (x *ListReplicasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[6]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1045,7 +1129,7 @@ func (x *ListReplicasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasResponse.ProtoReflect.Descriptor instead.
 func (*ListReplicasResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{6}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListReplicasResponse) GetNode() uint32 {
@@ -1125,6 +1209,13 @@ func (x *ListReplicasResponse) GetFencedSources() []string {
 	return nil
 }
 
+func (x *ListReplicasResponse) GetRuns() *NodeRuns {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
 // State of a replica.
 type ReplicaStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1156,7 +1247,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1168,7 +1259,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[7]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1181,7 +1272,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReplicaStatus) GetShard() *Shard {
@@ -1304,7 +1395,7 @@ type ListHotKeysRequest struct {
 
 func (x *ListHotKeysRequest) Reset() {
 	*x = ListHotKeysRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1407,7 @@ func (x *ListHotKeysRequest) String() string {
 func (*ListHotKeysRequest) ProtoMessage() {}
 
 func (x *ListHotKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[8]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1420,7 @@ func (x *ListHotKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHotKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListHotKeysRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{9}
 }
 
 type ListHotKeysResponse struct {
@@ -1342,7 +1433,7 @@ type ListHotKeysResponse struct {
 
 func (x *ListHotKeysResponse) Reset() {
 	*x = ListHotKeysResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1445,7 @@ func (x *ListHotKeysResponse) String() string {
 func (*ListHotKeysResponse) ProtoMessage() {}
 
 func (x *ListHotKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[9]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1458,7 @@ func (x *ListHotKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHotKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListHotKeysResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListHotKeysResponse) GetKeys() []*HotKey {
@@ -1392,7 +1483,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1404,7 +1495,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[10]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1417,7 +1508,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HotKey) GetNamespace() string {
@@ -1464,7 +1555,7 @@ type GetNamespaceFiguresRequest struct {
 
 func (x *GetNamespaceFiguresRequest) Reset() {
 	*x = GetNamespaceFiguresRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1476,7 +1567,7 @@ func (x *GetNamespaceFiguresRequest) String() string {
 func (*GetNamespaceFiguresRequest) ProtoMessage() {}
 
 func (x *GetNamespaceFiguresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[11]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1489,7 +1580,7 @@ func (x *GetNamespaceFiguresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceFiguresRequest.ProtoReflect.Descriptor instead.
 func (*GetNamespaceFiguresRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetNamespaceFiguresRequest) GetName() string {
@@ -1511,7 +1602,7 @@ type GetNamespaceFiguresResponse struct {
 
 func (x *GetNamespaceFiguresResponse) Reset() {
 	*x = GetNamespaceFiguresResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1523,7 +1614,7 @@ func (x *GetNamespaceFiguresResponse) String() string {
 func (*GetNamespaceFiguresResponse) ProtoMessage() {}
 
 func (x *GetNamespaceFiguresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[12]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1536,7 +1627,7 @@ func (x *GetNamespaceFiguresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNamespaceFiguresResponse.ProtoReflect.Descriptor instead.
 func (*GetNamespaceFiguresResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetNamespaceFiguresResponse) GetNodes() []*NodeFigures {
@@ -1572,7 +1663,7 @@ type NodeFigures struct {
 
 func (x *NodeFigures) Reset() {
 	*x = NodeFigures{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1584,7 +1675,7 @@ func (x *NodeFigures) String() string {
 func (*NodeFigures) ProtoMessage() {}
 
 func (x *NodeFigures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[13]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1597,7 +1688,7 @@ func (x *NodeFigures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeFigures.ProtoReflect.Descriptor instead.
 func (*NodeFigures) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *NodeFigures) GetNode() uint32 {
@@ -1666,7 +1757,7 @@ type NamespaceCounts struct {
 
 func (x *NamespaceCounts) Reset() {
 	*x = NamespaceCounts{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1678,7 +1769,7 @@ func (x *NamespaceCounts) String() string {
 func (*NamespaceCounts) ProtoMessage() {}
 
 func (x *NamespaceCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[14]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1691,7 +1782,7 @@ func (x *NamespaceCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceCounts.ProtoReflect.Descriptor instead.
 func (*NamespaceCounts) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NamespaceCounts) GetReads() []uint64 {
@@ -1775,7 +1866,7 @@ type GetReadSampleRequest struct {
 
 func (x *GetReadSampleRequest) Reset() {
 	*x = GetReadSampleRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +1878,7 @@ func (x *GetReadSampleRequest) String() string {
 func (*GetReadSampleRequest) ProtoMessage() {}
 
 func (x *GetReadSampleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[15]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +1891,7 @@ func (x *GetReadSampleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadSampleRequest.ProtoReflect.Descriptor instead.
 func (*GetReadSampleRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetReadSampleRequest) GetName() string {
@@ -1829,7 +1920,7 @@ type GetReadSampleResponse struct {
 
 func (x *GetReadSampleResponse) Reset() {
 	*x = GetReadSampleResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1841,7 +1932,7 @@ func (x *GetReadSampleResponse) String() string {
 func (*GetReadSampleResponse) ProtoMessage() {}
 
 func (x *GetReadSampleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[16]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1854,7 +1945,7 @@ func (x *GetReadSampleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReadSampleResponse.ProtoReflect.Descriptor instead.
 func (*GetReadSampleResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetReadSampleResponse) GetChunks() []*SampleChunk {
@@ -1895,7 +1986,7 @@ type SampleChunk struct {
 
 func (x *SampleChunk) Reset() {
 	*x = SampleChunk{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +1998,7 @@ func (x *SampleChunk) String() string {
 func (*SampleChunk) ProtoMessage() {}
 
 func (x *SampleChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[17]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +2011,7 @@ func (x *SampleChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SampleChunk.ProtoReflect.Descriptor instead.
 func (*SampleChunk) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SampleChunk) GetBeganMs() uint64 {
@@ -1988,7 +2079,7 @@ type SampledShard struct {
 
 func (x *SampledShard) Reset() {
 	*x = SampledShard{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2000,7 +2091,7 @@ func (x *SampledShard) String() string {
 func (*SampledShard) ProtoMessage() {}
 
 func (x *SampledShard) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[18]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2013,7 +2104,7 @@ func (x *SampledShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SampledShard.ProtoReflect.Descriptor instead.
 func (*SampledShard) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SampledShard) GetThreshold() uint64 {
@@ -2064,7 +2155,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2167,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[19]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2180,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TransferLeaderRequest) GetGroup() uint64 {
@@ -2123,7 +2214,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2226,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[20]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2239,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TransferLeaderResponse) GetLeader() uint32 {
@@ -2168,7 +2259,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2271,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[21]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2284,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *WatchMapRequest) GetNamespace() string {
@@ -2213,7 +2304,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2316,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[22]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2329,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WatchMapResponse) GetClusterId() string {
@@ -2273,7 +2364,7 @@ type SplitShardRequest struct {
 
 func (x *SplitShardRequest) Reset() {
 	*x = SplitShardRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2376,7 @@ func (x *SplitShardRequest) String() string {
 func (*SplitShardRequest) ProtoMessage() {}
 
 func (x *SplitShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[23]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2389,7 @@ func (x *SplitShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShardRequest.ProtoReflect.Descriptor instead.
 func (*SplitShardRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SplitShardRequest) GetGroup() uint64 {
@@ -2419,7 +2510,7 @@ type MergeShardsRequest struct {
 
 func (x *MergeShardsRequest) Reset() {
 	*x = MergeShardsRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2522,7 @@ func (x *MergeShardsRequest) String() string {
 func (*MergeShardsRequest) ProtoMessage() {}
 
 func (x *MergeShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[24]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2535,7 @@ func (x *MergeShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShardsRequest.ProtoReflect.Descriptor instead.
 func (*MergeShardsRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MergeShardsRequest) GetGroup() uint64 {
@@ -2484,7 +2575,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2587,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[25]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2600,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MoveShardRequest) GetGroup() uint64 {
@@ -2559,7 +2650,7 @@ type ListPlansRequest struct {
 
 func (x *ListPlansRequest) Reset() {
 	*x = ListPlansRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2662,7 @@ func (x *ListPlansRequest) String() string {
 func (*ListPlansRequest) ProtoMessage() {}
 
 func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[26]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2675,7 @@ func (x *ListPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListPlansRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListPlansRequest) GetEnded() bool {
@@ -2610,7 +2701,7 @@ type ListPlansResponse struct {
 
 func (x *ListPlansResponse) Reset() {
 	*x = ListPlansResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2713,7 @@ func (x *ListPlansResponse) String() string {
 func (*ListPlansResponse) ProtoMessage() {}
 
 func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[27]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2726,7 @@ func (x *ListPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListPlansResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListPlansResponse) GetPlans() []*Plan {
@@ -2654,7 +2745,7 @@ type GetPlanRequest struct {
 
 func (x *GetPlanRequest) Reset() {
 	*x = GetPlanRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +2757,7 @@ func (x *GetPlanRequest) String() string {
 func (*GetPlanRequest) ProtoMessage() {}
 
 func (x *GetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[28]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +2770,7 @@ func (x *GetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanRequest.ProtoReflect.Descriptor instead.
 func (*GetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetPlanRequest) GetId() uint64 {
@@ -2698,7 +2789,7 @@ type CancelPlanRequest struct {
 
 func (x *CancelPlanRequest) Reset() {
 	*x = CancelPlanRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2710,7 +2801,7 @@ func (x *CancelPlanRequest) String() string {
 func (*CancelPlanRequest) ProtoMessage() {}
 
 func (x *CancelPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[29]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2723,7 +2814,7 @@ func (x *CancelPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPlanRequest.ProtoReflect.Descriptor instead.
 func (*CancelPlanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CancelPlanRequest) GetId() uint64 {
@@ -2743,7 +2834,7 @@ type SplitShardResponse struct {
 
 func (x *SplitShardResponse) Reset() {
 	*x = SplitShardResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2755,7 +2846,7 @@ func (x *SplitShardResponse) String() string {
 func (*SplitShardResponse) ProtoMessage() {}
 
 func (x *SplitShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[30]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2768,7 +2859,7 @@ func (x *SplitShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShardResponse.ProtoReflect.Descriptor instead.
 func (*SplitShardResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SplitShardResponse) GetPlan() *Plan {
@@ -2788,7 +2879,7 @@ type MergeShardsResponse struct {
 
 func (x *MergeShardsResponse) Reset() {
 	*x = MergeShardsResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2891,7 @@ func (x *MergeShardsResponse) String() string {
 func (*MergeShardsResponse) ProtoMessage() {}
 
 func (x *MergeShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[31]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2904,7 @@ func (x *MergeShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShardsResponse.ProtoReflect.Descriptor instead.
 func (*MergeShardsResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MergeShardsResponse) GetPlan() *Plan {
@@ -2833,7 +2924,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +2936,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[32]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +2949,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MoveShardResponse) GetPlan() *Plan {
@@ -2878,7 +2969,7 @@ type GetPlanResponse struct {
 
 func (x *GetPlanResponse) Reset() {
 	*x = GetPlanResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +2981,7 @@ func (x *GetPlanResponse) String() string {
 func (*GetPlanResponse) ProtoMessage() {}
 
 func (x *GetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[33]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +2994,7 @@ func (x *GetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanResponse.ProtoReflect.Descriptor instead.
 func (*GetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetPlanResponse) GetPlan() *Plan {
@@ -2923,7 +3014,7 @@ type CancelPlanResponse struct {
 
 func (x *CancelPlanResponse) Reset() {
 	*x = CancelPlanResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3026,7 @@ func (x *CancelPlanResponse) String() string {
 func (*CancelPlanResponse) ProtoMessage() {}
 
 func (x *CancelPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[34]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3039,7 @@ func (x *CancelPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPlanResponse.ProtoReflect.Descriptor instead.
 func (*CancelPlanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CancelPlanResponse) GetPlan() *Plan {
@@ -2981,7 +3072,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2993,7 +3084,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[35]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3006,7 +3097,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Plan) GetId() uint64 {
@@ -3072,6 +3163,131 @@ func (x *Plan) GetEndedMs() uint64 {
 	return 0
 }
 
+type InitClusterRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only asks whether this node is empty and waits.
+	DryRun bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// The new cluster serves only after a backup has been restored into it.
+	Restore       bool `protobuf:"varint,2,opt,name=restore,proto3" json:"restore,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitClusterRequest) Reset() {
+	*x = InitClusterRequest{}
+	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitClusterRequest) ProtoMessage() {}
+
+func (x *InitClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitClusterRequest.ProtoReflect.Descriptor instead.
+func (*InitClusterRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *InitClusterRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *InitClusterRequest) GetRestore() bool {
+	if x != nil {
+		return x.Restore
+	}
+	return false
+}
+
+type InitClusterResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in the node's configuration. The seeds are sorted.
+	ClusterId string   `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Seeds     []string `protobuf:"bytes,2,rep,name=seeds,proto3" json:"seeds,omitempty"`
+	// The address that this node advertises.
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// Random, made at the start of its process.
+	Incarnation   uint64 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitClusterResponse) Reset() {
+	*x = InitClusterResponse{}
+	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitClusterResponse) ProtoMessage() {}
+
+func (x *InitClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitClusterResponse.ProtoReflect.Descriptor instead.
+func (*InitClusterResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *InitClusterResponse) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *InitClusterResponse) GetSeeds() []string {
+	if x != nil {
+		return x.Seeds
+	}
+	return nil
+}
+
+func (x *InitClusterResponse) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *InitClusterResponse) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
 type JoinClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Addresses at which the node will serve gRPC and HTTP, HOST:PORT.
@@ -3089,14 +3305,16 @@ type JoinClusterRequest struct {
 	PeerPort uint32 `protobuf:"varint,9,opt,name=peer_port,json=peerPort,proto3" json:"peer_port,omitempty"`
 	// Refused unless the node gets one of these ids. Empty: any. A node that sees the caller's certificate
 	// replaces them by those of the certificate.
-	Ids           []uint32 `protobuf:"varint,10,rep,packed,name=ids,proto3" json:"ids,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Ids []uint32 `protobuf:"varint,10,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	// Refused if it would replace a node without which a group has no majority. That node's disk may come back.
+	KeepsMajorities bool `protobuf:"varint,11,opt,name=keeps_majorities,json=keepsMajorities,proto3" json:"keeps_majorities,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *JoinClusterRequest) Reset() {
 	*x = JoinClusterRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3108,7 +3326,7 @@ func (x *JoinClusterRequest) String() string {
 func (*JoinClusterRequest) ProtoMessage() {}
 
 func (x *JoinClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[36]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3121,7 +3339,7 @@ func (x *JoinClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinClusterRequest.ProtoReflect.Descriptor instead.
 func (*JoinClusterRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *JoinClusterRequest) GetAddress() string {
@@ -3194,6 +3412,13 @@ func (x *JoinClusterRequest) GetIds() []uint32 {
 	return nil
 }
 
+func (x *JoinClusterRequest) GetKeepsMajorities() bool {
+	if x != nil {
+		return x.KeepsMajorities
+	}
+	return false
+}
+
 type JoinClusterResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -3215,7 +3440,7 @@ type JoinClusterResponse struct {
 
 func (x *JoinClusterResponse) Reset() {
 	*x = JoinClusterResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3227,7 +3452,7 @@ func (x *JoinClusterResponse) String() string {
 func (*JoinClusterResponse) ProtoMessage() {}
 
 func (x *JoinClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[37]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3240,7 +3465,7 @@ func (x *JoinClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinClusterResponse.ProtoReflect.Descriptor instead.
 func (*JoinClusterResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *JoinClusterResponse) GetClusterId() string {
@@ -3313,7 +3538,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3325,7 +3550,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[38]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3338,7 +3563,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AddNodeRequest) GetAddress() string {
@@ -3393,7 +3618,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3630,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[39]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3643,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetNodeRequest) GetNode() uint32 {
@@ -3487,7 +3712,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3499,7 +3724,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[40]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3512,7 +3737,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RemoveNodeRequest) GetNode() uint32 {
@@ -3540,7 +3765,7 @@ type AddNodeResponse struct {
 
 func (x *AddNodeResponse) Reset() {
 	*x = AddNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3552,7 +3777,7 @@ func (x *AddNodeResponse) String() string {
 func (*AddNodeResponse) ProtoMessage() {}
 
 func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[41]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3565,7 +3790,7 @@ func (x *AddNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeResponse.ProtoReflect.Descriptor instead.
 func (*AddNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AddNodeResponse) GetNode() *Node {
@@ -3593,7 +3818,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3605,7 +3830,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[42]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3618,7 +3843,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetNodeResponse) GetNode() *Node {
@@ -3646,7 +3871,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3658,7 +3883,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[43]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3671,7 +3896,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveNodeResponse) GetNode() *Node {
@@ -3740,7 +3965,7 @@ type Namespace struct {
 
 func (x *Namespace) Reset() {
 	*x = Namespace{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3752,7 +3977,7 @@ func (x *Namespace) String() string {
 func (*Namespace) ProtoMessage() {}
 
 func (x *Namespace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[44]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3765,7 +3990,7 @@ func (x *Namespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Namespace.ProtoReflect.Descriptor instead.
 func (*Namespace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Namespace) GetName() string {
@@ -3902,7 +4127,7 @@ type ListNamespacesRequest struct {
 
 func (x *ListNamespacesRequest) Reset() {
 	*x = ListNamespacesRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3914,7 +4139,7 @@ func (x *ListNamespacesRequest) String() string {
 func (*ListNamespacesRequest) ProtoMessage() {}
 
 func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[45]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3927,7 +4152,7 @@ func (x *ListNamespacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesRequest.ProtoReflect.Descriptor instead.
 func (*ListNamespacesRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 type ListNamespacesResponse struct {
@@ -3944,7 +4169,7 @@ type ListNamespacesResponse struct {
 
 func (x *ListNamespacesResponse) Reset() {
 	*x = ListNamespacesResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3956,7 +4181,7 @@ func (x *ListNamespacesResponse) String() string {
 func (*ListNamespacesResponse) ProtoMessage() {}
 
 func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[46]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3969,7 +4194,7 @@ func (x *ListNamespacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNamespacesResponse.ProtoReflect.Descriptor instead.
 func (*ListNamespacesResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListNamespacesResponse) GetNamespaces() []*Namespace {
@@ -4011,7 +4236,7 @@ type CreateNamespaceRequest struct {
 
 func (x *CreateNamespaceRequest) Reset() {
 	*x = CreateNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4023,7 +4248,7 @@ func (x *CreateNamespaceRequest) String() string {
 func (*CreateNamespaceRequest) ProtoMessage() {}
 
 func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[47]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4036,7 +4261,7 @@ func (x *CreateNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CreateNamespaceRequest) GetNamespace() *Namespace {
@@ -4110,7 +4335,7 @@ type SetNamespaceRequest struct {
 
 func (x *SetNamespaceRequest) Reset() {
 	*x = SetNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4122,7 +4347,7 @@ func (x *SetNamespaceRequest) String() string {
 func (*SetNamespaceRequest) ProtoMessage() {}
 
 func (x *SetNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[48]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4135,7 +4360,7 @@ func (x *SetNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*SetNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetNamespaceRequest) GetName() string {
@@ -4241,7 +4466,7 @@ type DeleteNamespaceRequest struct {
 
 func (x *DeleteNamespaceRequest) Reset() {
 	*x = DeleteNamespaceRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4253,7 +4478,7 @@ func (x *DeleteNamespaceRequest) String() string {
 func (*DeleteNamespaceRequest) ProtoMessage() {}
 
 func (x *DeleteNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[49]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4266,7 +4491,7 @@ func (x *DeleteNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DeleteNamespaceRequest) GetName() string {
@@ -4302,7 +4527,7 @@ type CreateNamespaceResponse struct {
 
 func (x *CreateNamespaceResponse) Reset() {
 	*x = CreateNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4314,7 +4539,7 @@ func (x *CreateNamespaceResponse) String() string {
 func (*CreateNamespaceResponse) ProtoMessage() {}
 
 func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[50]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4327,7 +4552,7 @@ func (x *CreateNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CreateNamespaceResponse) GetNamespace() *Namespace {
@@ -4363,7 +4588,7 @@ type SetNamespaceResponse struct {
 
 func (x *SetNamespaceResponse) Reset() {
 	*x = SetNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4375,7 +4600,7 @@ func (x *SetNamespaceResponse) String() string {
 func (*SetNamespaceResponse) ProtoMessage() {}
 
 func (x *SetNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[51]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4388,7 +4613,7 @@ func (x *SetNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*SetNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetNamespaceResponse) GetNamespace() *Namespace {
@@ -4424,7 +4649,7 @@ type DeleteNamespaceResponse struct {
 
 func (x *DeleteNamespaceResponse) Reset() {
 	*x = DeleteNamespaceResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4661,7 @@ func (x *DeleteNamespaceResponse) String() string {
 func (*DeleteNamespaceResponse) ProtoMessage() {}
 
 func (x *DeleteNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[52]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4674,7 @@ func (x *DeleteNamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNamespaceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeleteNamespaceResponse) GetNamespace() *Namespace {
@@ -4500,7 +4725,7 @@ type Planning struct {
 
 func (x *Planning) Reset() {
 	*x = Planning{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4512,7 +4737,7 @@ func (x *Planning) String() string {
 func (*Planning) ProtoMessage() {}
 
 func (x *Planning) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[53]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4525,7 +4750,7 @@ func (x *Planning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Planning.ProtoReflect.Descriptor instead.
 func (*Planning) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Planning) GetPaused() []Planning_Policy {
@@ -4599,7 +4824,7 @@ type GetPlanningRequest struct {
 
 func (x *GetPlanningRequest) Reset() {
 	*x = GetPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4611,7 +4836,7 @@ func (x *GetPlanningRequest) String() string {
 func (*GetPlanningRequest) ProtoMessage() {}
 
 func (x *GetPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[54]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4624,7 +4849,7 @@ func (x *GetPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanningRequest.ProtoReflect.Descriptor instead.
 func (*GetPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 type SetPlanningRequest struct {
@@ -4640,7 +4865,7 @@ type SetPlanningRequest struct {
 
 func (x *SetPlanningRequest) Reset() {
 	*x = SetPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4652,7 +4877,7 @@ func (x *SetPlanningRequest) String() string {
 func (*SetPlanningRequest) ProtoMessage() {}
 
 func (x *SetPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[55]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4665,7 +4890,7 @@ func (x *SetPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanningRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetPlanningRequest) GetPause() []Planning_Policy {
@@ -4705,7 +4930,7 @@ type GetPlanningResponse struct {
 
 func (x *GetPlanningResponse) Reset() {
 	*x = GetPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4717,7 +4942,7 @@ func (x *GetPlanningResponse) String() string {
 func (*GetPlanningResponse) ProtoMessage() {}
 
 func (x *GetPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[56]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4730,7 +4955,7 @@ func (x *GetPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPlanningResponse.ProtoReflect.Descriptor instead.
 func (*GetPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetPlanningResponse) GetPlanning() *Planning {
@@ -4749,7 +4974,7 @@ type SetPlanningResponse struct {
 
 func (x *SetPlanningResponse) Reset() {
 	*x = SetPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4761,7 +4986,7 @@ func (x *SetPlanningResponse) String() string {
 func (*SetPlanningResponse) ProtoMessage() {}
 
 func (x *SetPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[57]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4774,7 +4999,7 @@ func (x *SetPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanningResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetPlanningResponse) GetPlanning() *Planning {
@@ -4792,7 +5017,7 @@ type ExplainPlanningRequest struct {
 
 func (x *ExplainPlanningRequest) Reset() {
 	*x = ExplainPlanningRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4804,7 +5029,7 @@ func (x *ExplainPlanningRequest) String() string {
 func (*ExplainPlanningRequest) ProtoMessage() {}
 
 func (x *ExplainPlanningRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[58]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4817,7 +5042,7 @@ func (x *ExplainPlanningRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlanningRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlanningRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 type ExplainPlanningResponse struct {
@@ -4832,7 +5057,7 @@ type ExplainPlanningResponse struct {
 
 func (x *ExplainPlanningResponse) Reset() {
 	*x = ExplainPlanningResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4844,7 +5069,7 @@ func (x *ExplainPlanningResponse) String() string {
 func (*ExplainPlanningResponse) ProtoMessage() {}
 
 func (x *ExplainPlanningResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[59]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4857,7 +5082,7 @@ func (x *ExplainPlanningResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlanningResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlanningResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ExplainPlanningResponse) GetProposals() []*Proposal {
@@ -4889,7 +5114,7 @@ type Proposal struct {
 
 func (x *Proposal) Reset() {
 	*x = Proposal{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4901,7 +5126,7 @@ func (x *Proposal) String() string {
 func (*Proposal) ProtoMessage() {}
 
 func (x *Proposal) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[60]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4914,7 +5139,7 @@ func (x *Proposal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proposal.ProtoReflect.Descriptor instead.
 func (*Proposal) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Proposal) GetPolicy() Planning_Policy {
@@ -4960,7 +5185,7 @@ type GetUpgradeRequest struct {
 
 func (x *GetUpgradeRequest) Reset() {
 	*x = GetUpgradeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5197,7 @@ func (x *GetUpgradeRequest) String() string {
 func (*GetUpgradeRequest) ProtoMessage() {}
 
 func (x *GetUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[61]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5210,7 @@ func (x *GetUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*GetUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 type GetUpgradeResponse struct {
@@ -4997,7 +5222,7 @@ type GetUpgradeResponse struct {
 
 func (x *GetUpgradeResponse) Reset() {
 	*x = GetUpgradeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5009,7 +5234,7 @@ func (x *GetUpgradeResponse) String() string {
 func (*GetUpgradeResponse) ProtoMessage() {}
 
 func (x *GetUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[62]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5022,7 +5247,7 @@ func (x *GetUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*GetUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetUpgradeResponse) GetUpgrade() *Upgrade {
@@ -5040,7 +5265,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5052,7 +5277,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[63]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5065,7 +5290,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -5080,7 +5305,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5092,7 +5317,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[64]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5105,7 +5330,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *FinalizeUpgradeResponse) GetUpgrade() *Upgrade {
@@ -5143,7 +5368,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5380,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[65]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5393,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Upgrade) GetActiveLevel() uint32 {
@@ -5237,7 +5462,7 @@ type UpgradeNode struct {
 
 func (x *UpgradeNode) Reset() {
 	*x = UpgradeNode{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5249,7 +5474,7 @@ func (x *UpgradeNode) String() string {
 func (*UpgradeNode) ProtoMessage() {}
 
 func (x *UpgradeNode) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[66]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5262,7 +5487,7 @@ func (x *UpgradeNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeNode.ProtoReflect.Descriptor instead.
 func (*UpgradeNode) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *UpgradeNode) GetId() uint32 {
@@ -5317,7 +5542,7 @@ type ListReplicasResponse_Figures struct {
 
 func (x *ListReplicasResponse_Figures) Reset() {
 	*x = ListReplicasResponse_Figures{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5329,7 +5554,7 @@ func (x *ListReplicasResponse_Figures) String() string {
 func (*ListReplicasResponse_Figures) ProtoMessage() {}
 
 func (x *ListReplicasResponse_Figures) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[70]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5342,7 +5567,7 @@ func (x *ListReplicasResponse_Figures) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReplicasResponse_Figures.ProtoReflect.Descriptor instead.
 func (*ListReplicasResponse_Figures) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{6, 1}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{7, 1}
 }
 
 func (x *ListReplicasResponse_Figures) GetNamespaces() map[string]*NodeFigures {
@@ -5366,7 +5591,7 @@ type NamespaceCounts_Refusals struct {
 
 func (x *NamespaceCounts_Refusals) Reset() {
 	*x = NamespaceCounts_Refusals{}
-	mi := &file_holdfast_v1_placement_proto_msgTypes[73]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5378,7 +5603,7 @@ func (x *NamespaceCounts_Refusals) String() string {
 func (*NamespaceCounts_Refusals) ProtoMessage() {}
 
 func (x *NamespaceCounts_Refusals) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_placement_proto_msgTypes[73]
+	mi := &file_holdfast_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5391,7 +5616,7 @@ func (x *NamespaceCounts_Refusals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceCounts_Refusals.ProtoReflect.Descriptor instead.
 func (*NamespaceCounts_Refusals) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{14, 0}
+	return file_holdfast_v1_placement_proto_rawDescGZIP(), []int{15, 0}
 }
 
 func (x *NamespaceCounts_Refusals) GetReason() string {
@@ -5430,7 +5655,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x10ListNodesRequest\"X\n" +
 	"\x11ListNodesResponse\x12'\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x11.holdfast.v1.NodeR\x05nodes\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x9a\b\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xef\b\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
@@ -5463,7 +5688,9 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"memoryFull\x12\x18\n" +
 	"\aproblem\x18\x1b \x01(\tR\aproblem\x12+\n" +
 	"\x0fdisk_free_bytes\x18\x1c \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01\x12\x12\n" +
-	"\x04disk\x18\x1d \x01(\tR\x04disk\x1a9\n" +
+	"\x04disk\x18\x1d \x01(\tR\x04disk\x12.\n" +
+	"\x04runs\x18\x1e \x01(\v2\x15.holdfast.v1.NodeRunsH\x01R\x04runs\x88\x01\x01\x12\x1a\n" +
+	"\breplaced\x18\x1f \x01(\bR\breplaced\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
@@ -5472,7 +5699,12 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\bSTATE_UP\x10\x01\x12\x0e\n" +
 	"\n" +
 	"STATE_DOWN\x10\x02B\x12\n" +
-	"\x10_disk_free_bytes\"\x89\x03\n" +
+	"\x10_disk_free_bytesB\a\n" +
+	"\x05_runs\"]\n" +
+	"\bNodeRuns\x12\x1b\n" +
+	"\tuptime_ms\x18\x01 \x01(\x04R\buptimeMs\x12\x1a\n" +
+	"\brestarts\x18\x02 \x01(\x04R\brestarts\x12\x18\n" +
+	"\acrashes\x18\x03 \x01(\x04R\acrashes\"\x89\x03\n" +
 	"\x13ListReplicasRequest\x12B\n" +
 	"\adigests\x18\x01 \x01(\x0e2(.holdfast.v1.ListReplicasRequest.DigestsR\adigests\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12K\n" +
@@ -5488,7 +5720,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\aDigests\x12\x17\n" +
 	"\x13DIGESTS_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fDIGESTS_OMITTED\x10\x01\x12\x14\n" +
-	"\x10DIGESTS_INCLUDED\x10\x02\"\xa1\a\n" +
+	"\x10DIGESTS_INCLUDED\x10\x02\"\xda\a\n" +
 	"\x14ListReplicasResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x126\n" +
 	"\breplicas\x18\x02 \x03(\v2\x1a.holdfast.v1.ReplicaStatusR\breplicas\x128\n" +
@@ -5501,7 +5733,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\tbackup_ms\x18\t \x01(\x04R\bbackupMs\x12V\n" +
 	"\rmirror_ages_s\x18\n" +
 	" \x03(\v22.holdfast.v1.ListReplicasResponse.MirrorAgesSEntryR\vmirrorAgesS\x12%\n" +
-	"\x0efenced_sources\x18\v \x03(\tR\rfencedSources\x1a>\n" +
+	"\x0efenced_sources\x18\v \x03(\tR\rfencedSources\x12.\n" +
+	"\x04runs\x18\f \x01(\v2\x15.holdfast.v1.NodeRunsH\x01R\x04runs\x88\x01\x01\x1a>\n" +
 	"\x10OwnProblemsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a\xbd\x01\n" +
@@ -5515,7 +5748,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\x10MirrorAgesSEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01B\x12\n" +
-	"\x10_disk_free_bytes\"\x83\x05\n" +
+	"\x10_disk_free_bytesB\a\n" +
+	"\x05_runs\"\x83\x05\n" +
 	"\rReplicaStatus\x12(\n" +
 	"\x05shard\x18\x01 \x01(\v2\x12.holdfast.v1.ShardR\x05shard\x123\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1f.holdfast.v1.ReplicaStatus.RoleR\x04role\x12\x12\n" +
@@ -5686,7 +5920,16 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"PHASE_DONE\x10\x04\x12\x14\n" +
 	"\x10PHASE_CANCELLING\x10\x05\x12\x13\n" +
-	"\x0fPHASE_CANCELLED\x10\x06\"\xfe\x02\n" +
+	"\x0fPHASE_CANCELLED\x10\x06\"G\n" +
+	"\x12InitClusterRequest\x12\x17\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x18\n" +
+	"\arestore\x18\x02 \x01(\bR\arestore\"\x86\x01\n" +
+	"\x13InitClusterResponse\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
+	"\x05seeds\x18\x02 \x03(\tR\x05seeds\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12 \n" +
+	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\"\xa9\x03\n" +
 	"\x12JoinClusterRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04http\x18\x02 \x01(\tR\x04http\x12\x12\n" +
@@ -5698,7 +5941,8 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\rprogram_level\x18\b \x01(\rR\fprogramLevel\x12\x1b\n" +
 	"\tpeer_port\x18\t \x01(\rR\bpeerPort\x12\x10\n" +
 	"\x03ids\x18\n" +
-	" \x03(\rR\x03ids\x1a9\n" +
+	" \x03(\rR\x03ids\x12)\n" +
+	"\x10keeps_majorities\x18\v \x01(\bR\x0fkeepsMajorities\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x02\n" +
@@ -5895,7 +6139,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\rprogram_level\x18\x05 \x01(\rH\x00R\fprogramLevel\x88\x01\x01\x12&\n" +
 	"\fstored_level\x18\x06 \x01(\rH\x01R\vstoredLevel\x88\x01\x01B\x10\n" +
 	"\x0e_program_levelB\x0f\n" +
-	"\r_stored_level2\xbf\x11\n" +
+	"\r_stored_level2\x91\x12\n" +
 	"\tPlacement\x12A\n" +
 	"\x06GetMap\x12\x1a.holdfast.v1.GetMapRequest\x1a\x1b.holdfast.v1.GetMapResponse\x12J\n" +
 	"\tListNodes\x12\x1d.holdfast.v1.ListNodesRequest\x1a\x1e.holdfast.v1.ListNodesResponse\x12S\n" +
@@ -5913,6 +6157,7 @@ const file_holdfast_v1_placement_proto_rawDesc = "" +
 	"\aGetPlan\x12\x1b.holdfast.v1.GetPlanRequest\x1a\x1c.holdfast.v1.GetPlanResponse\x12M\n" +
 	"\n" +
 	"CancelPlan\x12\x1e.holdfast.v1.CancelPlanRequest\x1a\x1f.holdfast.v1.CancelPlanResponse\x12P\n" +
+	"\vInitCluster\x12\x1f.holdfast.v1.InitClusterRequest\x1a .holdfast.v1.InitClusterResponse\x12P\n" +
 	"\vJoinCluster\x12\x1f.holdfast.v1.JoinClusterRequest\x1a .holdfast.v1.JoinClusterResponse\x12D\n" +
 	"\aAddNode\x12\x1b.holdfast.v1.AddNodeRequest\x1a\x1c.holdfast.v1.AddNodeResponse\x12D\n" +
 	"\aSetNode\x12\x1b.holdfast.v1.SetNodeRequest\x1a\x1c.holdfast.v1.SetNodeResponse\x12M\n" +
@@ -5943,7 +6188,7 @@ func file_holdfast_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
+var file_holdfast_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_holdfast_v1_placement_proto_goTypes = []any{
 	(Node_State)(0),                      // 0: holdfast.v1.Node.State
 	(ListReplicasRequest_Digests)(0),     // 1: holdfast.v1.ListReplicasRequest.Digests
@@ -5957,217 +6202,224 @@ var file_holdfast_v1_placement_proto_goTypes = []any{
 	(*ListNodesRequest)(nil),             // 9: holdfast.v1.ListNodesRequest
 	(*ListNodesResponse)(nil),            // 10: holdfast.v1.ListNodesResponse
 	(*Node)(nil),                         // 11: holdfast.v1.Node
-	(*ListReplicasRequest)(nil),          // 12: holdfast.v1.ListReplicasRequest
-	(*ListReplicasResponse)(nil),         // 13: holdfast.v1.ListReplicasResponse
-	(*ReplicaStatus)(nil),                // 14: holdfast.v1.ReplicaStatus
-	(*ListHotKeysRequest)(nil),           // 15: holdfast.v1.ListHotKeysRequest
-	(*ListHotKeysResponse)(nil),          // 16: holdfast.v1.ListHotKeysResponse
-	(*HotKey)(nil),                       // 17: holdfast.v1.HotKey
-	(*GetNamespaceFiguresRequest)(nil),   // 18: holdfast.v1.GetNamespaceFiguresRequest
-	(*GetNamespaceFiguresResponse)(nil),  // 19: holdfast.v1.GetNamespaceFiguresResponse
-	(*NodeFigures)(nil),                  // 20: holdfast.v1.NodeFigures
-	(*NamespaceCounts)(nil),              // 21: holdfast.v1.NamespaceCounts
-	(*GetReadSampleRequest)(nil),         // 22: holdfast.v1.GetReadSampleRequest
-	(*GetReadSampleResponse)(nil),        // 23: holdfast.v1.GetReadSampleResponse
-	(*SampleChunk)(nil),                  // 24: holdfast.v1.SampleChunk
-	(*SampledShard)(nil),                 // 25: holdfast.v1.SampledShard
-	(*TransferLeaderRequest)(nil),        // 26: holdfast.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),       // 27: holdfast.v1.TransferLeaderResponse
-	(*WatchMapRequest)(nil),              // 28: holdfast.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),             // 29: holdfast.v1.WatchMapResponse
-	(*SplitShardRequest)(nil),            // 30: holdfast.v1.SplitShardRequest
-	(*MergeShardsRequest)(nil),           // 31: holdfast.v1.MergeShardsRequest
-	(*MoveShardRequest)(nil),             // 32: holdfast.v1.MoveShardRequest
-	(*ListPlansRequest)(nil),             // 33: holdfast.v1.ListPlansRequest
-	(*ListPlansResponse)(nil),            // 34: holdfast.v1.ListPlansResponse
-	(*GetPlanRequest)(nil),               // 35: holdfast.v1.GetPlanRequest
-	(*CancelPlanRequest)(nil),            // 36: holdfast.v1.CancelPlanRequest
-	(*SplitShardResponse)(nil),           // 37: holdfast.v1.SplitShardResponse
-	(*MergeShardsResponse)(nil),          // 38: holdfast.v1.MergeShardsResponse
-	(*MoveShardResponse)(nil),            // 39: holdfast.v1.MoveShardResponse
-	(*GetPlanResponse)(nil),              // 40: holdfast.v1.GetPlanResponse
-	(*CancelPlanResponse)(nil),           // 41: holdfast.v1.CancelPlanResponse
-	(*Plan)(nil),                         // 42: holdfast.v1.Plan
-	(*JoinClusterRequest)(nil),           // 43: holdfast.v1.JoinClusterRequest
-	(*JoinClusterResponse)(nil),          // 44: holdfast.v1.JoinClusterResponse
-	(*AddNodeRequest)(nil),               // 45: holdfast.v1.AddNodeRequest
-	(*SetNodeRequest)(nil),               // 46: holdfast.v1.SetNodeRequest
-	(*RemoveNodeRequest)(nil),            // 47: holdfast.v1.RemoveNodeRequest
-	(*AddNodeResponse)(nil),              // 48: holdfast.v1.AddNodeResponse
-	(*SetNodeResponse)(nil),              // 49: holdfast.v1.SetNodeResponse
-	(*RemoveNodeResponse)(nil),           // 50: holdfast.v1.RemoveNodeResponse
-	(*Namespace)(nil),                    // 51: holdfast.v1.Namespace
-	(*ListNamespacesRequest)(nil),        // 52: holdfast.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 53: holdfast.v1.ListNamespacesResponse
-	(*CreateNamespaceRequest)(nil),       // 54: holdfast.v1.CreateNamespaceRequest
-	(*SetNamespaceRequest)(nil),          // 55: holdfast.v1.SetNamespaceRequest
-	(*DeleteNamespaceRequest)(nil),       // 56: holdfast.v1.DeleteNamespaceRequest
-	(*CreateNamespaceResponse)(nil),      // 57: holdfast.v1.CreateNamespaceResponse
-	(*SetNamespaceResponse)(nil),         // 58: holdfast.v1.SetNamespaceResponse
-	(*DeleteNamespaceResponse)(nil),      // 59: holdfast.v1.DeleteNamespaceResponse
-	(*Planning)(nil),                     // 60: holdfast.v1.Planning
-	(*GetPlanningRequest)(nil),           // 61: holdfast.v1.GetPlanningRequest
-	(*SetPlanningRequest)(nil),           // 62: holdfast.v1.SetPlanningRequest
-	(*GetPlanningResponse)(nil),          // 63: holdfast.v1.GetPlanningResponse
-	(*SetPlanningResponse)(nil),          // 64: holdfast.v1.SetPlanningResponse
-	(*ExplainPlanningRequest)(nil),       // 65: holdfast.v1.ExplainPlanningRequest
-	(*ExplainPlanningResponse)(nil),      // 66: holdfast.v1.ExplainPlanningResponse
-	(*Proposal)(nil),                     // 67: holdfast.v1.Proposal
-	(*GetUpgradeRequest)(nil),            // 68: holdfast.v1.GetUpgradeRequest
-	(*GetUpgradeResponse)(nil),           // 69: holdfast.v1.GetUpgradeResponse
-	(*FinalizeUpgradeRequest)(nil),       // 70: holdfast.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil),      // 71: holdfast.v1.FinalizeUpgradeResponse
-	(*Upgrade)(nil),                      // 72: holdfast.v1.Upgrade
-	(*UpgradeNode)(nil),                  // 73: holdfast.v1.UpgradeNode
-	nil,                                  // 74: holdfast.v1.Node.LabelsEntry
-	nil,                                  // 75: holdfast.v1.ListReplicasRequest.DigestAtEntry
-	nil,                                  // 76: holdfast.v1.ListReplicasResponse.OwnProblemsEntry
-	(*ListReplicasResponse_Figures)(nil), // 77: holdfast.v1.ListReplicasResponse.Figures
-	nil,                                  // 78: holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
-	nil,                                  // 79: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	(*NamespaceCounts_Refusals)(nil),     // 80: holdfast.v1.NamespaceCounts.Refusals
-	nil,                                  // 81: holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
-	nil,                                  // 82: holdfast.v1.SampleChunk.ShardsEntry
-	nil,                                  // 83: holdfast.v1.JoinClusterRequest.LabelsEntry
-	nil,                                  // 84: holdfast.v1.AddNodeRequest.LabelsEntry
-	nil,                                  // 85: holdfast.v1.SetNodeRequest.SetLabelsEntry
-	(*ShardMap)(nil),                     // 86: holdfast.v1.ShardMap
-	(*Shard)(nil),                        // 87: holdfast.v1.Shard
-	(*Replica)(nil),                      // 88: holdfast.v1.Replica
-	(*NamespaceLimits)(nil),              // 89: holdfast.v1.NamespaceLimits
-	(*Consumer)(nil),                     // 90: holdfast.v1.Consumer
-	(*Mirror)(nil),                       // 91: holdfast.v1.Mirror
+	(*NodeRuns)(nil),                     // 12: holdfast.v1.NodeRuns
+	(*ListReplicasRequest)(nil),          // 13: holdfast.v1.ListReplicasRequest
+	(*ListReplicasResponse)(nil),         // 14: holdfast.v1.ListReplicasResponse
+	(*ReplicaStatus)(nil),                // 15: holdfast.v1.ReplicaStatus
+	(*ListHotKeysRequest)(nil),           // 16: holdfast.v1.ListHotKeysRequest
+	(*ListHotKeysResponse)(nil),          // 17: holdfast.v1.ListHotKeysResponse
+	(*HotKey)(nil),                       // 18: holdfast.v1.HotKey
+	(*GetNamespaceFiguresRequest)(nil),   // 19: holdfast.v1.GetNamespaceFiguresRequest
+	(*GetNamespaceFiguresResponse)(nil),  // 20: holdfast.v1.GetNamespaceFiguresResponse
+	(*NodeFigures)(nil),                  // 21: holdfast.v1.NodeFigures
+	(*NamespaceCounts)(nil),              // 22: holdfast.v1.NamespaceCounts
+	(*GetReadSampleRequest)(nil),         // 23: holdfast.v1.GetReadSampleRequest
+	(*GetReadSampleResponse)(nil),        // 24: holdfast.v1.GetReadSampleResponse
+	(*SampleChunk)(nil),                  // 25: holdfast.v1.SampleChunk
+	(*SampledShard)(nil),                 // 26: holdfast.v1.SampledShard
+	(*TransferLeaderRequest)(nil),        // 27: holdfast.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),       // 28: holdfast.v1.TransferLeaderResponse
+	(*WatchMapRequest)(nil),              // 29: holdfast.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),             // 30: holdfast.v1.WatchMapResponse
+	(*SplitShardRequest)(nil),            // 31: holdfast.v1.SplitShardRequest
+	(*MergeShardsRequest)(nil),           // 32: holdfast.v1.MergeShardsRequest
+	(*MoveShardRequest)(nil),             // 33: holdfast.v1.MoveShardRequest
+	(*ListPlansRequest)(nil),             // 34: holdfast.v1.ListPlansRequest
+	(*ListPlansResponse)(nil),            // 35: holdfast.v1.ListPlansResponse
+	(*GetPlanRequest)(nil),               // 36: holdfast.v1.GetPlanRequest
+	(*CancelPlanRequest)(nil),            // 37: holdfast.v1.CancelPlanRequest
+	(*SplitShardResponse)(nil),           // 38: holdfast.v1.SplitShardResponse
+	(*MergeShardsResponse)(nil),          // 39: holdfast.v1.MergeShardsResponse
+	(*MoveShardResponse)(nil),            // 40: holdfast.v1.MoveShardResponse
+	(*GetPlanResponse)(nil),              // 41: holdfast.v1.GetPlanResponse
+	(*CancelPlanResponse)(nil),           // 42: holdfast.v1.CancelPlanResponse
+	(*Plan)(nil),                         // 43: holdfast.v1.Plan
+	(*InitClusterRequest)(nil),           // 44: holdfast.v1.InitClusterRequest
+	(*InitClusterResponse)(nil),          // 45: holdfast.v1.InitClusterResponse
+	(*JoinClusterRequest)(nil),           // 46: holdfast.v1.JoinClusterRequest
+	(*JoinClusterResponse)(nil),          // 47: holdfast.v1.JoinClusterResponse
+	(*AddNodeRequest)(nil),               // 48: holdfast.v1.AddNodeRequest
+	(*SetNodeRequest)(nil),               // 49: holdfast.v1.SetNodeRequest
+	(*RemoveNodeRequest)(nil),            // 50: holdfast.v1.RemoveNodeRequest
+	(*AddNodeResponse)(nil),              // 51: holdfast.v1.AddNodeResponse
+	(*SetNodeResponse)(nil),              // 52: holdfast.v1.SetNodeResponse
+	(*RemoveNodeResponse)(nil),           // 53: holdfast.v1.RemoveNodeResponse
+	(*Namespace)(nil),                    // 54: holdfast.v1.Namespace
+	(*ListNamespacesRequest)(nil),        // 55: holdfast.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 56: holdfast.v1.ListNamespacesResponse
+	(*CreateNamespaceRequest)(nil),       // 57: holdfast.v1.CreateNamespaceRequest
+	(*SetNamespaceRequest)(nil),          // 58: holdfast.v1.SetNamespaceRequest
+	(*DeleteNamespaceRequest)(nil),       // 59: holdfast.v1.DeleteNamespaceRequest
+	(*CreateNamespaceResponse)(nil),      // 60: holdfast.v1.CreateNamespaceResponse
+	(*SetNamespaceResponse)(nil),         // 61: holdfast.v1.SetNamespaceResponse
+	(*DeleteNamespaceResponse)(nil),      // 62: holdfast.v1.DeleteNamespaceResponse
+	(*Planning)(nil),                     // 63: holdfast.v1.Planning
+	(*GetPlanningRequest)(nil),           // 64: holdfast.v1.GetPlanningRequest
+	(*SetPlanningRequest)(nil),           // 65: holdfast.v1.SetPlanningRequest
+	(*GetPlanningResponse)(nil),          // 66: holdfast.v1.GetPlanningResponse
+	(*SetPlanningResponse)(nil),          // 67: holdfast.v1.SetPlanningResponse
+	(*ExplainPlanningRequest)(nil),       // 68: holdfast.v1.ExplainPlanningRequest
+	(*ExplainPlanningResponse)(nil),      // 69: holdfast.v1.ExplainPlanningResponse
+	(*Proposal)(nil),                     // 70: holdfast.v1.Proposal
+	(*GetUpgradeRequest)(nil),            // 71: holdfast.v1.GetUpgradeRequest
+	(*GetUpgradeResponse)(nil),           // 72: holdfast.v1.GetUpgradeResponse
+	(*FinalizeUpgradeRequest)(nil),       // 73: holdfast.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil),      // 74: holdfast.v1.FinalizeUpgradeResponse
+	(*Upgrade)(nil),                      // 75: holdfast.v1.Upgrade
+	(*UpgradeNode)(nil),                  // 76: holdfast.v1.UpgradeNode
+	nil,                                  // 77: holdfast.v1.Node.LabelsEntry
+	nil,                                  // 78: holdfast.v1.ListReplicasRequest.DigestAtEntry
+	nil,                                  // 79: holdfast.v1.ListReplicasResponse.OwnProblemsEntry
+	(*ListReplicasResponse_Figures)(nil), // 80: holdfast.v1.ListReplicasResponse.Figures
+	nil,                                  // 81: holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
+	nil,                                  // 82: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	(*NamespaceCounts_Refusals)(nil),     // 83: holdfast.v1.NamespaceCounts.Refusals
+	nil,                                  // 84: holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	nil,                                  // 85: holdfast.v1.SampleChunk.ShardsEntry
+	nil,                                  // 86: holdfast.v1.JoinClusterRequest.LabelsEntry
+	nil,                                  // 87: holdfast.v1.AddNodeRequest.LabelsEntry
+	nil,                                  // 88: holdfast.v1.SetNodeRequest.SetLabelsEntry
+	(*ShardMap)(nil),                     // 89: holdfast.v1.ShardMap
+	(*Shard)(nil),                        // 90: holdfast.v1.Shard
+	(*Replica)(nil),                      // 91: holdfast.v1.Replica
+	(*NamespaceLimits)(nil),              // 92: holdfast.v1.NamespaceLimits
+	(*Consumer)(nil),                     // 93: holdfast.v1.Consumer
+	(*Mirror)(nil),                       // 94: holdfast.v1.Mirror
 }
 var file_holdfast_v1_placement_proto_depIdxs = []int32{
-	86, // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
-	87, // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
-	11, // 2: holdfast.v1.ListNodesResponse.nodes:type_name -> holdfast.v1.Node
-	0,  // 3: holdfast.v1.Node.state:type_name -> holdfast.v1.Node.State
-	74, // 4: holdfast.v1.Node.labels:type_name -> holdfast.v1.Node.LabelsEntry
-	1,  // 5: holdfast.v1.ListReplicasRequest.digests:type_name -> holdfast.v1.ListReplicasRequest.Digests
-	75, // 6: holdfast.v1.ListReplicasRequest.digest_at:type_name -> holdfast.v1.ListReplicasRequest.DigestAtEntry
-	14, // 7: holdfast.v1.ListReplicasResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
-	14, // 8: holdfast.v1.ListReplicasResponse.placement:type_name -> holdfast.v1.ReplicaStatus
-	76, // 9: holdfast.v1.ListReplicasResponse.own_problems:type_name -> holdfast.v1.ListReplicasResponse.OwnProblemsEntry
-	77, // 10: holdfast.v1.ListReplicasResponse.figures:type_name -> holdfast.v1.ListReplicasResponse.Figures
-	17, // 11: holdfast.v1.ListReplicasResponse.hot_keys:type_name -> holdfast.v1.HotKey
-	78, // 12: holdfast.v1.ListReplicasResponse.mirror_ages_s:type_name -> holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
-	87, // 13: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
-	2,  // 14: holdfast.v1.ReplicaStatus.role:type_name -> holdfast.v1.ReplicaStatus.Role
-	17, // 15: holdfast.v1.ListHotKeysResponse.keys:type_name -> holdfast.v1.HotKey
-	20, // 16: holdfast.v1.GetNamespaceFiguresResponse.nodes:type_name -> holdfast.v1.NodeFigures
-	21, // 17: holdfast.v1.NodeFigures.total:type_name -> holdfast.v1.NamespaceCounts
-	21, // 18: holdfast.v1.NodeFigures.earlier:type_name -> holdfast.v1.NamespaceCounts
-	80, // 19: holdfast.v1.NamespaceCounts.refusals:type_name -> holdfast.v1.NamespaceCounts.Refusals
-	81, // 20: holdfast.v1.NamespaceCounts.evictions_by_cause:type_name -> holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
-	24, // 21: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
-	82, // 22: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
-	86, // 23: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
-	42, // 24: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
-	42, // 25: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 26: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 27: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 28: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
-	42, // 29: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
-	3,  // 30: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
-	4,  // 31: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
-	87, // 32: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
-	87, // 33: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
-	83, // 34: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
-	11, // 35: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
-	86, // 36: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
-	88, // 37: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
-	84, // 38: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
-	85, // 39: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
-	11, // 40: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
-	11, // 41: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
-	11, // 42: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
-	5,  // 43: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	89, // 44: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
-	90, // 45: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
-	91, // 46: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
-	51, // 47: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
-	51, // 48: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
-	5,  // 49: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
-	89, // 50: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
-	90, // 51: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
-	51, // 52: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	51, // 53: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	51, // 54: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
-	6,  // 55: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
-	6,  // 56: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
-	6,  // 57: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
-	60, // 58: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
-	60, // 59: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	60, // 60: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
-	67, // 61: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
-	6,  // 62: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
-	42, // 63: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
-	72, // 64: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	72, // 65: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
-	73, // 66: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
-	79, // 67: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
-	20, // 68: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
-	25, // 69: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
-	7,  // 70: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
-	9,  // 71: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
-	12, // 72: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
-	15, // 73: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
-	18, // 74: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
-	22, // 75: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
-	26, // 76: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	28, // 77: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
-	30, // 78: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
-	31, // 79: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
-	32, // 80: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
-	33, // 81: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
-	35, // 82: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
-	36, // 83: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
-	43, // 84: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
-	45, // 85: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
-	46, // 86: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
-	47, // 87: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	52, // 88: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
-	54, // 89: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
-	55, // 90: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
-	56, // 91: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
-	61, // 92: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
-	62, // 93: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
-	65, // 94: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
-	68, // 95: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
-	70, // 96: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	8,  // 97: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
-	10, // 98: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
-	13, // 99: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
-	16, // 100: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
-	19, // 101: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
-	23, // 102: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
-	27, // 103: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	29, // 104: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
-	37, // 105: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
-	38, // 106: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
-	39, // 107: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
-	34, // 108: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
-	40, // 109: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
-	41, // 110: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
-	44, // 111: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
-	48, // 112: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
-	49, // 113: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
-	50, // 114: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	53, // 115: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
-	57, // 116: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
-	58, // 117: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
-	59, // 118: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
-	63, // 119: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
-	64, // 120: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
-	66, // 121: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
-	69, // 122: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
-	71, // 123: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	97, // [97:124] is the sub-list for method output_type
-	70, // [70:97] is the sub-list for method input_type
-	70, // [70:70] is the sub-list for extension type_name
-	70, // [70:70] is the sub-list for extension extendee
-	0,  // [0:70] is the sub-list for field type_name
+	89,  // 0: holdfast.v1.GetMapResponse.map:type_name -> holdfast.v1.ShardMap
+	90,  // 1: holdfast.v1.GetMapResponse.placement:type_name -> holdfast.v1.Shard
+	11,  // 2: holdfast.v1.ListNodesResponse.nodes:type_name -> holdfast.v1.Node
+	0,   // 3: holdfast.v1.Node.state:type_name -> holdfast.v1.Node.State
+	77,  // 4: holdfast.v1.Node.labels:type_name -> holdfast.v1.Node.LabelsEntry
+	12,  // 5: holdfast.v1.Node.runs:type_name -> holdfast.v1.NodeRuns
+	1,   // 6: holdfast.v1.ListReplicasRequest.digests:type_name -> holdfast.v1.ListReplicasRequest.Digests
+	78,  // 7: holdfast.v1.ListReplicasRequest.digest_at:type_name -> holdfast.v1.ListReplicasRequest.DigestAtEntry
+	15,  // 8: holdfast.v1.ListReplicasResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
+	15,  // 9: holdfast.v1.ListReplicasResponse.placement:type_name -> holdfast.v1.ReplicaStatus
+	79,  // 10: holdfast.v1.ListReplicasResponse.own_problems:type_name -> holdfast.v1.ListReplicasResponse.OwnProblemsEntry
+	80,  // 11: holdfast.v1.ListReplicasResponse.figures:type_name -> holdfast.v1.ListReplicasResponse.Figures
+	18,  // 12: holdfast.v1.ListReplicasResponse.hot_keys:type_name -> holdfast.v1.HotKey
+	81,  // 13: holdfast.v1.ListReplicasResponse.mirror_ages_s:type_name -> holdfast.v1.ListReplicasResponse.MirrorAgesSEntry
+	12,  // 14: holdfast.v1.ListReplicasResponse.runs:type_name -> holdfast.v1.NodeRuns
+	90,  // 15: holdfast.v1.ReplicaStatus.shard:type_name -> holdfast.v1.Shard
+	2,   // 16: holdfast.v1.ReplicaStatus.role:type_name -> holdfast.v1.ReplicaStatus.Role
+	18,  // 17: holdfast.v1.ListHotKeysResponse.keys:type_name -> holdfast.v1.HotKey
+	21,  // 18: holdfast.v1.GetNamespaceFiguresResponse.nodes:type_name -> holdfast.v1.NodeFigures
+	22,  // 19: holdfast.v1.NodeFigures.total:type_name -> holdfast.v1.NamespaceCounts
+	22,  // 20: holdfast.v1.NodeFigures.earlier:type_name -> holdfast.v1.NamespaceCounts
+	83,  // 21: holdfast.v1.NamespaceCounts.refusals:type_name -> holdfast.v1.NamespaceCounts.Refusals
+	84,  // 22: holdfast.v1.NamespaceCounts.evictions_by_cause:type_name -> holdfast.v1.NamespaceCounts.EvictionsByCauseEntry
+	25,  // 23: holdfast.v1.GetReadSampleResponse.chunks:type_name -> holdfast.v1.SampleChunk
+	85,  // 24: holdfast.v1.SampleChunk.shards:type_name -> holdfast.v1.SampleChunk.ShardsEntry
+	89,  // 25: holdfast.v1.WatchMapResponse.map:type_name -> holdfast.v1.ShardMap
+	43,  // 26: holdfast.v1.ListPlansResponse.plans:type_name -> holdfast.v1.Plan
+	43,  // 27: holdfast.v1.SplitShardResponse.plan:type_name -> holdfast.v1.Plan
+	43,  // 28: holdfast.v1.MergeShardsResponse.plan:type_name -> holdfast.v1.Plan
+	43,  // 29: holdfast.v1.MoveShardResponse.plan:type_name -> holdfast.v1.Plan
+	43,  // 30: holdfast.v1.GetPlanResponse.plan:type_name -> holdfast.v1.Plan
+	43,  // 31: holdfast.v1.CancelPlanResponse.plan:type_name -> holdfast.v1.Plan
+	3,   // 32: holdfast.v1.Plan.kind:type_name -> holdfast.v1.Plan.Kind
+	4,   // 33: holdfast.v1.Plan.phase:type_name -> holdfast.v1.Plan.Phase
+	90,  // 34: holdfast.v1.Plan.sources:type_name -> holdfast.v1.Shard
+	90,  // 35: holdfast.v1.Plan.targets:type_name -> holdfast.v1.Shard
+	86,  // 36: holdfast.v1.JoinClusterRequest.labels:type_name -> holdfast.v1.JoinClusterRequest.LabelsEntry
+	11,  // 37: holdfast.v1.JoinClusterResponse.nodes:type_name -> holdfast.v1.Node
+	89,  // 38: holdfast.v1.JoinClusterResponse.map:type_name -> holdfast.v1.ShardMap
+	91,  // 39: holdfast.v1.JoinClusterResponse.placement:type_name -> holdfast.v1.Replica
+	87,  // 40: holdfast.v1.AddNodeRequest.labels:type_name -> holdfast.v1.AddNodeRequest.LabelsEntry
+	88,  // 41: holdfast.v1.SetNodeRequest.set_labels:type_name -> holdfast.v1.SetNodeRequest.SetLabelsEntry
+	11,  // 42: holdfast.v1.AddNodeResponse.node:type_name -> holdfast.v1.Node
+	11,  // 43: holdfast.v1.SetNodeResponse.node:type_name -> holdfast.v1.Node
+	11,  // 44: holdfast.v1.RemoveNodeResponse.node:type_name -> holdfast.v1.Node
+	5,   // 45: holdfast.v1.Namespace.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	92,  // 46: holdfast.v1.Namespace.limits:type_name -> holdfast.v1.NamespaceLimits
+	93,  // 47: holdfast.v1.Namespace.consumers:type_name -> holdfast.v1.Consumer
+	94,  // 48: holdfast.v1.Namespace.mirror:type_name -> holdfast.v1.Mirror
+	54,  // 49: holdfast.v1.ListNamespacesResponse.namespaces:type_name -> holdfast.v1.Namespace
+	54,  // 50: holdfast.v1.CreateNamespaceRequest.namespace:type_name -> holdfast.v1.Namespace
+	5,   // 51: holdfast.v1.SetNamespaceRequest.eviction:type_name -> holdfast.v1.Namespace.Eviction
+	92,  // 52: holdfast.v1.SetNamespaceRequest.limits:type_name -> holdfast.v1.NamespaceLimits
+	93,  // 53: holdfast.v1.SetNamespaceRequest.set_consumer:type_name -> holdfast.v1.Consumer
+	54,  // 54: holdfast.v1.CreateNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	54,  // 55: holdfast.v1.SetNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	54,  // 56: holdfast.v1.DeleteNamespaceResponse.namespace:type_name -> holdfast.v1.Namespace
+	6,   // 57: holdfast.v1.Planning.paused:type_name -> holdfast.v1.Planning.Policy
+	6,   // 58: holdfast.v1.SetPlanningRequest.pause:type_name -> holdfast.v1.Planning.Policy
+	6,   // 59: holdfast.v1.SetPlanningRequest.resume:type_name -> holdfast.v1.Planning.Policy
+	63,  // 60: holdfast.v1.SetPlanningRequest.limits:type_name -> holdfast.v1.Planning
+	63,  // 61: holdfast.v1.GetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	63,  // 62: holdfast.v1.SetPlanningResponse.planning:type_name -> holdfast.v1.Planning
+	70,  // 63: holdfast.v1.ExplainPlanningResponse.proposals:type_name -> holdfast.v1.Proposal
+	6,   // 64: holdfast.v1.Proposal.policy:type_name -> holdfast.v1.Planning.Policy
+	43,  // 65: holdfast.v1.Proposal.plan:type_name -> holdfast.v1.Plan
+	75,  // 66: holdfast.v1.GetUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	75,  // 67: holdfast.v1.FinalizeUpgradeResponse.upgrade:type_name -> holdfast.v1.Upgrade
+	76,  // 68: holdfast.v1.Upgrade.nodes:type_name -> holdfast.v1.UpgradeNode
+	82,  // 69: holdfast.v1.ListReplicasResponse.Figures.namespaces:type_name -> holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry
+	21,  // 70: holdfast.v1.ListReplicasResponse.Figures.NamespacesEntry.value:type_name -> holdfast.v1.NodeFigures
+	26,  // 71: holdfast.v1.SampleChunk.ShardsEntry.value:type_name -> holdfast.v1.SampledShard
+	7,   // 72: holdfast.v1.Placement.GetMap:input_type -> holdfast.v1.GetMapRequest
+	9,   // 73: holdfast.v1.Placement.ListNodes:input_type -> holdfast.v1.ListNodesRequest
+	13,  // 74: holdfast.v1.Placement.ListReplicas:input_type -> holdfast.v1.ListReplicasRequest
+	16,  // 75: holdfast.v1.Placement.ListHotKeys:input_type -> holdfast.v1.ListHotKeysRequest
+	19,  // 76: holdfast.v1.Placement.GetNamespaceFigures:input_type -> holdfast.v1.GetNamespaceFiguresRequest
+	23,  // 77: holdfast.v1.Placement.GetReadSample:input_type -> holdfast.v1.GetReadSampleRequest
+	27,  // 78: holdfast.v1.Placement.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	29,  // 79: holdfast.v1.Placement.WatchMap:input_type -> holdfast.v1.WatchMapRequest
+	31,  // 80: holdfast.v1.Placement.SplitShard:input_type -> holdfast.v1.SplitShardRequest
+	32,  // 81: holdfast.v1.Placement.MergeShards:input_type -> holdfast.v1.MergeShardsRequest
+	33,  // 82: holdfast.v1.Placement.MoveShard:input_type -> holdfast.v1.MoveShardRequest
+	34,  // 83: holdfast.v1.Placement.ListPlans:input_type -> holdfast.v1.ListPlansRequest
+	36,  // 84: holdfast.v1.Placement.GetPlan:input_type -> holdfast.v1.GetPlanRequest
+	37,  // 85: holdfast.v1.Placement.CancelPlan:input_type -> holdfast.v1.CancelPlanRequest
+	44,  // 86: holdfast.v1.Placement.InitCluster:input_type -> holdfast.v1.InitClusterRequest
+	46,  // 87: holdfast.v1.Placement.JoinCluster:input_type -> holdfast.v1.JoinClusterRequest
+	48,  // 88: holdfast.v1.Placement.AddNode:input_type -> holdfast.v1.AddNodeRequest
+	49,  // 89: holdfast.v1.Placement.SetNode:input_type -> holdfast.v1.SetNodeRequest
+	50,  // 90: holdfast.v1.Placement.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	55,  // 91: holdfast.v1.Placement.ListNamespaces:input_type -> holdfast.v1.ListNamespacesRequest
+	57,  // 92: holdfast.v1.Placement.CreateNamespace:input_type -> holdfast.v1.CreateNamespaceRequest
+	58,  // 93: holdfast.v1.Placement.SetNamespace:input_type -> holdfast.v1.SetNamespaceRequest
+	59,  // 94: holdfast.v1.Placement.DeleteNamespace:input_type -> holdfast.v1.DeleteNamespaceRequest
+	64,  // 95: holdfast.v1.Placement.GetPlanning:input_type -> holdfast.v1.GetPlanningRequest
+	65,  // 96: holdfast.v1.Placement.SetPlanning:input_type -> holdfast.v1.SetPlanningRequest
+	68,  // 97: holdfast.v1.Placement.ExplainPlanning:input_type -> holdfast.v1.ExplainPlanningRequest
+	71,  // 98: holdfast.v1.Placement.GetUpgrade:input_type -> holdfast.v1.GetUpgradeRequest
+	73,  // 99: holdfast.v1.Placement.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	8,   // 100: holdfast.v1.Placement.GetMap:output_type -> holdfast.v1.GetMapResponse
+	10,  // 101: holdfast.v1.Placement.ListNodes:output_type -> holdfast.v1.ListNodesResponse
+	14,  // 102: holdfast.v1.Placement.ListReplicas:output_type -> holdfast.v1.ListReplicasResponse
+	17,  // 103: holdfast.v1.Placement.ListHotKeys:output_type -> holdfast.v1.ListHotKeysResponse
+	20,  // 104: holdfast.v1.Placement.GetNamespaceFigures:output_type -> holdfast.v1.GetNamespaceFiguresResponse
+	24,  // 105: holdfast.v1.Placement.GetReadSample:output_type -> holdfast.v1.GetReadSampleResponse
+	28,  // 106: holdfast.v1.Placement.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	30,  // 107: holdfast.v1.Placement.WatchMap:output_type -> holdfast.v1.WatchMapResponse
+	38,  // 108: holdfast.v1.Placement.SplitShard:output_type -> holdfast.v1.SplitShardResponse
+	39,  // 109: holdfast.v1.Placement.MergeShards:output_type -> holdfast.v1.MergeShardsResponse
+	40,  // 110: holdfast.v1.Placement.MoveShard:output_type -> holdfast.v1.MoveShardResponse
+	35,  // 111: holdfast.v1.Placement.ListPlans:output_type -> holdfast.v1.ListPlansResponse
+	41,  // 112: holdfast.v1.Placement.GetPlan:output_type -> holdfast.v1.GetPlanResponse
+	42,  // 113: holdfast.v1.Placement.CancelPlan:output_type -> holdfast.v1.CancelPlanResponse
+	45,  // 114: holdfast.v1.Placement.InitCluster:output_type -> holdfast.v1.InitClusterResponse
+	47,  // 115: holdfast.v1.Placement.JoinCluster:output_type -> holdfast.v1.JoinClusterResponse
+	51,  // 116: holdfast.v1.Placement.AddNode:output_type -> holdfast.v1.AddNodeResponse
+	52,  // 117: holdfast.v1.Placement.SetNode:output_type -> holdfast.v1.SetNodeResponse
+	53,  // 118: holdfast.v1.Placement.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	56,  // 119: holdfast.v1.Placement.ListNamespaces:output_type -> holdfast.v1.ListNamespacesResponse
+	60,  // 120: holdfast.v1.Placement.CreateNamespace:output_type -> holdfast.v1.CreateNamespaceResponse
+	61,  // 121: holdfast.v1.Placement.SetNamespace:output_type -> holdfast.v1.SetNamespaceResponse
+	62,  // 122: holdfast.v1.Placement.DeleteNamespace:output_type -> holdfast.v1.DeleteNamespaceResponse
+	66,  // 123: holdfast.v1.Placement.GetPlanning:output_type -> holdfast.v1.GetPlanningResponse
+	67,  // 124: holdfast.v1.Placement.SetPlanning:output_type -> holdfast.v1.SetPlanningResponse
+	69,  // 125: holdfast.v1.Placement.ExplainPlanning:output_type -> holdfast.v1.ExplainPlanningResponse
+	72,  // 126: holdfast.v1.Placement.GetUpgrade:output_type -> holdfast.v1.GetUpgradeResponse
+	74,  // 127: holdfast.v1.Placement.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	100, // [100:128] is the sub-list for method output_type
+	72,  // [72:100] is the sub-list for method input_type
+	72,  // [72:72] is the sub-list for extension type_name
+	72,  // [72:72] is the sub-list for extension extendee
+	0,   // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_placement_proto_init() }
@@ -6178,24 +6430,24 @@ func file_holdfast_v1_placement_proto_init() {
 	file_holdfast_v1_cache_proto_init()
 	file_holdfast_v1_types_proto_init()
 	file_holdfast_v1_placement_proto_msgTypes[4].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[6].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[23].OneofWrappers = []any{
+	file_holdfast_v1_placement_proto_msgTypes[7].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[24].OneofWrappers = []any{
 		(*SplitShardRequest_Key)(nil),
 		(*SplitShardRequest_Middle)(nil),
 		(*SplitShardRequest_ByLoad)(nil),
 		(*SplitShardRequest_Place)(nil),
 		(*SplitShardRequest_KeyText)(nil),
 	}
-	file_holdfast_v1_placement_proto_msgTypes[39].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[48].OneofWrappers = []any{}
-	file_holdfast_v1_placement_proto_msgTypes[66].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[42].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[51].OneofWrappers = []any{}
+	file_holdfast_v1_placement_proto_msgTypes[69].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_placement_proto_rawDesc), len(file_holdfast_v1_placement_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   79,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -35,6 +35,7 @@ const (
 	Placement_ListPlans_FullMethodName           = "/holdfast.v1.Placement/ListPlans"
 	Placement_GetPlan_FullMethodName             = "/holdfast.v1.Placement/GetPlan"
 	Placement_CancelPlan_FullMethodName          = "/holdfast.v1.Placement/CancelPlan"
+	Placement_InitCluster_FullMethodName         = "/holdfast.v1.Placement/InitCluster"
 	Placement_JoinCluster_FullMethodName         = "/holdfast.v1.Placement/JoinCluster"
 	Placement_AddNode_FullMethodName             = "/holdfast.v1.Placement/AddNode"
 	Placement_SetNode_FullMethodName             = "/holdfast.v1.Placement/SetNode"
@@ -89,8 +90,12 @@ type PlacementClient interface {
 	// Cancels a plan. Refused once the map has its new shards. If the logs of its old shards have decided for the
 	// plan by then, it is completed anyway; see GetPlan.
 	CancelPlan(ctx context.Context, in *CancelPlanRequest, opts ...grpc.CallOption) (*CancelPlanResponse, error)
-	// Called by a node that joins the cluster (`holdfast serve --join`): returns its id. The same incarnation gets the
-	// same answer again.
+	// Founds a cluster (`holdfast cluster init`). Only an empty node that waits serves it, and only the first of its
+	// `seeds` founds, once all of them have answered that they are empty. The others then join. The caller needs the
+	// certificate of the user admin, or admin.sock. A node with data refuses with CONDITION_FAILED. No node can know
+	// of a disk that is not mounted: the caller must be sure that the cluster is new.
+	InitCluster(ctx context.Context, in *InitClusterRequest, opts ...grpc.CallOption) (*InitClusterResponse, error)
+	// Called by a node that joins the cluster: returns its id. The same incarnation gets the same answer again.
 	JoinCluster(ctx context.Context, in *JoinClusterRequest, opts ...grpc.CallOption) (*JoinClusterResponse, error)
 	// Registers a node before it joins from this address, so that it gets these settings.
 	AddNode(ctx context.Context, in *AddNodeRequest, opts ...grpc.CallOption) (*AddNodeResponse, error)
@@ -286,6 +291,16 @@ func (c *placementClient) CancelPlan(ctx context.Context, in *CancelPlanRequest,
 	return out, nil
 }
 
+func (c *placementClient) InitCluster(ctx context.Context, in *InitClusterRequest, opts ...grpc.CallOption) (*InitClusterResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InitClusterResponse)
+	err := c.cc.Invoke(ctx, Placement_InitCluster_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *placementClient) JoinCluster(ctx context.Context, in *JoinClusterRequest, opts ...grpc.CallOption) (*JoinClusterResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(JoinClusterResponse)
@@ -455,8 +470,12 @@ type PlacementServer interface {
 	// Cancels a plan. Refused once the map has its new shards. If the logs of its old shards have decided for the
 	// plan by then, it is completed anyway; see GetPlan.
 	CancelPlan(context.Context, *CancelPlanRequest) (*CancelPlanResponse, error)
-	// Called by a node that joins the cluster (`holdfast serve --join`): returns its id. The same incarnation gets the
-	// same answer again.
+	// Founds a cluster (`holdfast cluster init`). Only an empty node that waits serves it, and only the first of its
+	// `seeds` founds, once all of them have answered that they are empty. The others then join. The caller needs the
+	// certificate of the user admin, or admin.sock. A node with data refuses with CONDITION_FAILED. No node can know
+	// of a disk that is not mounted: the caller must be sure that the cluster is new.
+	InitCluster(context.Context, *InitClusterRequest) (*InitClusterResponse, error)
+	// Called by a node that joins the cluster: returns its id. The same incarnation gets the same answer again.
 	JoinCluster(context.Context, *JoinClusterRequest) (*JoinClusterResponse, error)
 	// Registers a node before it joins from this address, so that it gets these settings.
 	AddNode(context.Context, *AddNodeRequest) (*AddNodeResponse, error)
@@ -544,6 +563,9 @@ func (UnimplementedPlacementServer) GetPlan(context.Context, *GetPlanRequest) (*
 }
 func (UnimplementedPlacementServer) CancelPlan(context.Context, *CancelPlanRequest) (*CancelPlanResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CancelPlan not implemented")
+}
+func (UnimplementedPlacementServer) InitCluster(context.Context, *InitClusterRequest) (*InitClusterResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method InitCluster not implemented")
 }
 func (UnimplementedPlacementServer) JoinCluster(context.Context, *JoinClusterRequest) (*JoinClusterResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method JoinCluster not implemented")
@@ -850,6 +872,24 @@ func _Placement_CancelPlan_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Placement_InitCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InitClusterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).InitCluster(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_InitCluster_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).InitCluster(ctx, req.(*InitClusterRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Placement_JoinCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(JoinClusterRequest)
 	if err := dec(in); err != nil {
@@ -1142,6 +1182,10 @@ var Placement_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CancelPlan",
 			Handler:    _Placement_CancelPlan_Handler,
+		},
+		{
+			MethodName: "InitCluster",
+			Handler:    _Placement_InitCluster_Handler,
 		},
 		{
 			MethodName: "JoinCluster",

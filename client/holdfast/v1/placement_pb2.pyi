@@ -183,6 +183,8 @@ class Node(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
     DISK_FIELD_NUMBER: _builtins.int
+    RUNS_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     address: _builtins.str
     """gRPC address, HOST:PORT."""
@@ -242,8 +244,14 @@ class Node(_message.Message):
     """Only in Cluster.GetStatus: "ok", or "low", "full" or "fault", as the findings disk-low, disk-full and disk-fault.
     Empty: not known.
     """
+    replaced: _builtins.bool
+    """A node with a new data directory has joined at its address, so it can never return."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def runs(self) -> Global___NodeRuns:
+        """Only in Cluster.GetStatus. Absent: it has not answered, or runs an earlier release."""
+
     def __init__(
         self,
         *,
@@ -276,16 +284,53 @@ class Node(_message.Message):
         problem: _builtins.str = ...,
         disk_free_bytes: _builtins.int | None = ...,
         disk: _builtins.str = ...,
+        runs: Global___NodeRuns | None = ...,
+        replaced: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "disk_free_bytes", b"disk_free_bytes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_runs", b"_runs", "disk_free_bytes", b"disk_free_bytes", "runs", b"runs"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "disk", b"disk", "disk_free_bytes", b"disk_free_bytes", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "memory_full", b"memory_full", "memory_limit_bytes", b"memory_limit_bytes", "memory_used_bytes", b"memory_used_bytes", "peer_port", b"peer_port", "pid", b"pid", "problem", b"problem", "replicas", b"replicas", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_runs", b"_runs", "address", b"address", "busy_percent", b"busy_percent", "bytes", b"bytes", "clock_offset_ms", b"clock_offset_ms", "cordoned_until_ms", b"cordoned_until_ms", "disk", b"disk", "disk_free_bytes", b"disk_free_bytes", "draining", b"draining", "expected", b"expected", "heard_ms_ago", b"heard_ms_ago", "http", b"http", "id", b"id", "incarnation", b"incarnation", "insecure", b"insecure", "labels", b"labels", "leaders", b"leaders", "memory_full", b"memory_full", "memory_limit_bytes", b"memory_limit_bytes", "memory_used_bytes", b"memory_used_bytes", "peer_port", b"peer_port", "pid", b"pid", "problem", b"problem", "replaced", b"replaced", "replicas", b"replicas", "runs", b"runs", "state", b"state", "tls", b"tls", "uncounted_shards", b"uncounted_shards", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__runs: _TypeAlias = _typing.Literal["runs"]  # noqa: Y015
+    _WhichOneofArgType__runs: _TypeAlias = _typing.Literal["_runs", b"_runs"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__disk_free_bytes) -> _WhichOneofReturnType__disk_free_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__runs) -> _WhichOneofReturnType__runs | None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class NodeRuns(_message.Message):
+    """The processes that have run on a node's data directory. Those of releases up to 0.3.0 are not counted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPTIME_MS_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
+    CRASHES_FIELD_NUMBER: _builtins.int
+    uptime_ms: _builtins.int
+    """Since the present one started."""
+    restarts: _builtins.int
+    """The starts after the first."""
+    crashes: _builtins.int
+    """Those of them that followed a crash."""
+    def __init__(
+        self,
+        *,
+        uptime_ms: _builtins.int = ...,
+        restarts: _builtins.int = ...,
+        crashes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["crashes", b"crashes", "restarts", b"restarts", "uptime_ms", b"uptime_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeRuns: _TypeAlias = NodeRuns  # noqa: Y015
 
 @_typing.final
 class ListReplicasRequest(_message.Message):
@@ -473,6 +518,7 @@ class ListReplicasResponse(_message.Message):
     BACKUP_MS_FIELD_NUMBER: _builtins.int
     MIRROR_AGES_S_FIELD_NUMBER: _builtins.int
     FENCED_SOURCES_FIELD_NUMBER: _builtins.int
+    RUNS_FIELD_NUMBER: _builtins.int
     node: _builtins.int
     disk_free_bytes: _builtins.int
     """As in Node."""
@@ -508,6 +554,10 @@ class ListReplicasResponse(_message.Message):
     def fenced_sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Sources of which it leads a shard that refuses writes, because the mirror has been silent for `silence_ms`."""
 
+    @_builtins.property
+    def runs(self) -> Global___NodeRuns:
+        """As in Node."""
+
     def __init__(
         self,
         *,
@@ -522,14 +572,20 @@ class ListReplicasResponse(_message.Message):
         backup_ms: _builtins.int = ...,
         mirror_ages_s: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
         fenced_sources: _abc.Iterable[_builtins.str] | None = ...,
+        runs: Global___NodeRuns | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "disk_free_bytes", b"disk_free_bytes", "figures", b"figures"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_runs", b"_runs", "disk_free_bytes", b"disk_free_bytes", "figures", b"figures", "runs", b"runs"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "backup_ms", b"backup_ms", "disk_free_bytes", b"disk_free_bytes", "fenced_sources", b"fenced_sources", "figures", b"figures", "hot_keys", b"hot_keys", "mirror_ages_s", b"mirror_ages_s", "node", b"node", "own_problems", b"own_problems", "placement", b"placement", "problems", b"problems", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes", "_runs", b"_runs", "backup_ms", b"backup_ms", "disk_free_bytes", b"disk_free_bytes", "fenced_sources", b"fenced_sources", "figures", b"figures", "hot_keys", b"hot_keys", "mirror_ages_s", b"mirror_ages_s", "node", b"node", "own_problems", b"own_problems", "placement", b"placement", "problems", b"problems", "replicas", b"replicas", "runs", b"runs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__disk_free_bytes: _TypeAlias = _typing.Literal["disk_free_bytes"]  # noqa: Y015
     _WhichOneofArgType__disk_free_bytes: _TypeAlias = _typing.Literal["_disk_free_bytes", b"_disk_free_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__runs: _TypeAlias = _typing.Literal["runs"]  # noqa: Y015
+    _WhichOneofArgType__runs: _TypeAlias = _typing.Literal["_runs", b"_runs"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__disk_free_bytes) -> _WhichOneofReturnType__disk_free_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__runs) -> _WhichOneofReturnType__runs | None: ...
 
 Global___ListReplicasResponse: _TypeAlias = ListReplicasResponse  # noqa: Y015
 
@@ -1544,6 +1600,62 @@ class Plan(_message.Message):
 Global___Plan: _TypeAlias = Plan  # noqa: Y015
 
 @_typing.final
+class InitClusterRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    RESTORE_FIELD_NUMBER: _builtins.int
+    dry_run: _builtins.bool
+    """Only asks whether this node is empty and waits."""
+    restore: _builtins.bool
+    """The new cluster serves only after a backup has been restored into it."""
+    def __init__(
+        self,
+        *,
+        dry_run: _builtins.bool = ...,
+        restore: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "restore", b"restore"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InitClusterRequest: _TypeAlias = InitClusterRequest  # noqa: Y015
+
+@_typing.final
+class InitClusterResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    SEEDS_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """As in the node's configuration. The seeds are sorted."""
+    address: _builtins.str
+    """The address that this node advertises."""
+    incarnation: _builtins.int
+    """Random, made at the start of its process."""
+    @_builtins.property
+    def seeds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        seeds: _abc.Iterable[_builtins.str] | None = ...,
+        address: _builtins.str = ...,
+        incarnation: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "incarnation", b"incarnation", "seeds", b"seeds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InitClusterResponse: _TypeAlias = InitClusterResponse  # noqa: Y015
+
+@_typing.final
 class JoinClusterRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1577,6 +1689,7 @@ class JoinClusterRequest(_message.Message):
     PROGRAM_LEVEL_FIELD_NUMBER: _builtins.int
     PEER_PORT_FIELD_NUMBER: _builtins.int
     IDS_FIELD_NUMBER: _builtins.int
+    KEEPS_MAJORITIES_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Addresses at which the node will serve gRPC and HTTP, HOST:PORT."""
     http: _builtins.str
@@ -1589,6 +1702,8 @@ class JoinClusterRequest(_message.Message):
     """The highest feature level that its program knows. It must not be below the cluster's."""
     peer_port: _builtins.int
     """As in Node. Other values than 0 need feature level 1."""
+    keeps_majorities: _builtins.bool
+    """Refused if it would replace a node without which a group has no majority. That node's disk may come back."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -1610,10 +1725,11 @@ class JoinClusterRequest(_message.Message):
         program_level: _builtins.int = ...,
         peer_port: _builtins.int = ...,
         ids: _abc.Iterable[_builtins.int] | None = ...,
+        keeps_majorities: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "ids", b"ids", "incarnation", b"incarnation", "labels", b"labels", "peer_port", b"peer_port", "program_level", b"program_level", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "http", b"http", "ids", b"ids", "incarnation", b"incarnation", "keeps_majorities", b"keeps_majorities", "labels", b"labels", "peer_port", b"peer_port", "program_level", b"program_level", "version", b"version", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

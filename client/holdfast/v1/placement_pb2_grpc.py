@@ -110,6 +110,11 @@ class PlacementStub(object):
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.CancelPlanRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_placement__pb2.CancelPlanResponse.FromString,
                 _registered_method=True)
+        self.InitCluster = channel.unary_unary(
+                '/holdfast.v1.Placement/InitCluster',
+                request_serializer=holdfast_dot_v1_dot_placement__pb2.InitClusterRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_placement__pb2.InitClusterResponse.FromString,
+                _registered_method=True)
         self.JoinCluster = channel.unary_unary(
                 '/holdfast.v1.Placement/JoinCluster',
                 request_serializer=holdfast_dot_v1_dot_placement__pb2.JoinClusterRequest.SerializeToString,
@@ -289,9 +294,18 @@ class PlacementServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def InitCluster(self, request, context):
+        """Founds a cluster (`holdfast cluster init`). Only an empty node that waits serves it, and only the first of its
+        `seeds` founds, once all of them have answered that they are empty. The others then join. The caller needs the
+        certificate of the user admin, or admin.sock. A node with data refuses with CONDITION_FAILED. No node can know
+        of a disk that is not mounted: the caller must be sure that the cluster is new.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def JoinCluster(self, request, context):
-        """Called by a node that joins the cluster (`holdfast serve --join`): returns its id. The same incarnation gets the
-        same answer again.
+        """Called by a node that joins the cluster: returns its id. The same incarnation gets the same answer again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -464,6 +478,11 @@ def add_PlacementServicer_to_server(servicer, server):
                     servicer.CancelPlan,
                     request_deserializer=holdfast_dot_v1_dot_placement__pb2.CancelPlanRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_placement__pb2.CancelPlanResponse.SerializeToString,
+            ),
+            'InitCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.InitCluster,
+                    request_deserializer=holdfast_dot_v1_dot_placement__pb2.InitClusterRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_placement__pb2.InitClusterResponse.SerializeToString,
             ),
             'JoinCluster': grpc.unary_unary_rpc_method_handler(
                     servicer.JoinCluster,
@@ -910,6 +929,33 @@ class Placement(object):
             '/holdfast.v1.Placement/CancelPlan',
             holdfast_dot_v1_dot_placement__pb2.CancelPlanRequest.SerializeToString,
             holdfast_dot_v1_dot_placement__pb2.CancelPlanResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def InitCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Placement/InitCluster',
+            holdfast_dot_v1_dot_placement__pb2.InitClusterRequest.SerializeToString,
+            holdfast_dot_v1_dot_placement__pb2.InitClusterResponse.FromString,
             options,
             channel_credentials,
             insecure,

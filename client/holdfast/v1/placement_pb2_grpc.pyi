@@ -77,10 +77,14 @@ class PlacementStub:
     """Cancels a plan. Refused once the map has its new shards. If the logs of its old shards have decided for the
     plan by then, it is completed anyway; see GetPlan.
     """
-    JoinCluster: _grpc.UnaryUnaryMultiCallable[_placement_pb2.JoinClusterRequest, _placement_pb2.JoinClusterResponse]
-    """Called by a node that joins the cluster (`holdfast serve --join`): returns its id. The same incarnation gets the
-    same answer again.
+    InitCluster: _grpc.UnaryUnaryMultiCallable[_placement_pb2.InitClusterRequest, _placement_pb2.InitClusterResponse]
+    """Founds a cluster (`holdfast cluster init`). Only an empty node that waits serves it, and only the first of its
+    `seeds` founds, once all of them have answered that they are empty. The others then join. The caller needs the
+    certificate of the user admin, or admin.sock. A node with data refuses with CONDITION_FAILED. No node can know
+    of a disk that is not mounted: the caller must be sure that the cluster is new.
     """
+    JoinCluster: _grpc.UnaryUnaryMultiCallable[_placement_pb2.JoinClusterRequest, _placement_pb2.JoinClusterResponse]
+    """Called by a node that joins the cluster: returns its id. The same incarnation gets the same answer again."""
     AddNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]
     """Registers a node before it joins from this address, so that it gets these settings."""
     SetNode: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNodeRequest, _placement_pb2.SetNodeResponse]
@@ -170,10 +174,14 @@ class PlacementAsyncStub(PlacementStub):
     """Cancels a plan. Refused once the map has its new shards. If the logs of its old shards have decided for the
     plan by then, it is completed anyway; see GetPlan.
     """
-    JoinCluster: _aio.UnaryUnaryMultiCallable[_placement_pb2.JoinClusterRequest, _placement_pb2.JoinClusterResponse]  # type: ignore[assignment]
-    """Called by a node that joins the cluster (`holdfast serve --join`): returns its id. The same incarnation gets the
-    same answer again.
+    InitCluster: _aio.UnaryUnaryMultiCallable[_placement_pb2.InitClusterRequest, _placement_pb2.InitClusterResponse]  # type: ignore[assignment]
+    """Founds a cluster (`holdfast cluster init`). Only an empty node that waits serves it, and only the first of its
+    `seeds` founds, once all of them have answered that they are empty. The others then join. The caller needs the
+    certificate of the user admin, or admin.sock. A node with data refuses with CONDITION_FAILED. No node can know
+    of a disk that is not mounted: the caller must be sure that the cluster is new.
     """
+    JoinCluster: _aio.UnaryUnaryMultiCallable[_placement_pb2.JoinClusterRequest, _placement_pb2.JoinClusterResponse]  # type: ignore[assignment]
+    """Called by a node that joins the cluster: returns its id. The same incarnation gets the same answer again."""
     AddNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.AddNodeRequest, _placement_pb2.AddNodeResponse]  # type: ignore[assignment]
     """Registers a node before it joins from this address, so that it gets these settings."""
     SetNode: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNodeRequest, _placement_pb2.SetNodeResponse]  # type: ignore[assignment]
@@ -346,14 +354,24 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def InitCluster(
+        self,
+        request: _placement_pb2.InitClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_placement_pb2.InitClusterResponse, _abc.Awaitable[_placement_pb2.InitClusterResponse]]:
+        """Founds a cluster (`holdfast cluster init`). Only an empty node that waits serves it, and only the first of its
+        `seeds` founds, once all of them have answered that they are empty. The others then join. The caller needs the
+        certificate of the user admin, or admin.sock. A node with data refuses with CONDITION_FAILED. No node can know
+        of a disk that is not mounted: the caller must be sure that the cluster is new.
+        """
+
+    @_abc_1.abstractmethod
     def JoinCluster(
         self,
         request: _placement_pb2.JoinClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.JoinClusterResponse, _abc.Awaitable[_placement_pb2.JoinClusterResponse]]:
-        """Called by a node that joins the cluster (`holdfast serve --join`): returns its id. The same incarnation gets the
-        same answer again.
-        """
+        """Called by a node that joins the cluster: returns its id. The same incarnation gets the same answer again."""
 
     @_abc_1.abstractmethod
     def AddNode(

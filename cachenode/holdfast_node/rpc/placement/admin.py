@@ -52,6 +52,7 @@ class PlacementAdmin:
         self._context = context
         self._core = core
         self._leader = leader
+        self._replacing = asyncio.Lock()
 
     def handlers(self) -> dict[str, Handler]:
         """The handlers by method name."""
@@ -62,7 +63,7 @@ class PlacementAdmin:
             "ListPlans": self._list_plans,
             "GetPlan": self._get_plan,
             "CancelPlan": self._cancel_plan,
-            "JoinCluster": self._join,
+            "JoinCluster": self._join_in_turn,
             "AddNode": self._add_node,
             "SetNode": self._set_node,
             "RemoveNode": self._remove_node,
@@ -161,6 +162,14 @@ class PlacementAdmin:
         answer = await self._leader.if_led(kept, request, call, within_s=LIST_TIMEOUT_S)
         nodes = () if answer is None else answer.nodes
         return {node.id: node for node in nodes if node.weight or node.incarnation or node.expected}
+
+    async def _join_in_turn(self, leading: Leading, request: Any) -> Any:
+        """Two empty nodes must not each count on the node that the other one replaces."""
+        if not request.keeps_majorities:
+            return await self._join(leading, request)
+        async with self._replacing:
+            _check_majorities(leading.state, request)
+            return await self._join(leading, request)
 
     async def _join(self, leading: Leading, request: Any) -> Any:
         self._check_join(leading.state, request)
@@ -451,6 +460,21 @@ def _rights_notes(leading: Leading, name: str) -> list[str]:
         f" {', '.join(names)}. If it has another owner, revoke them: see `holdfast role show {names[0]}`"
     )
     return [warning]
+
+
+def _check_majorities(state: PlacementState, request: pb.JoinClusterRequest) -> None:
+    """Raises HoldfastError if a group would lose its majority for good with the node that is replaced."""
+    there = state.at_address(request.address)
+    if there is None or any(node.incarnation == request.incarnation for node in state.nodes.values()):
+        return
+    left = state.members().keys() - {there.id}
+    for row in (state.placement, *state.shards.values()):
+        if there.id in row.replicas and 2 * len(left.intersection(row.replicas)) <= len(row.replicas):
+            raise error(
+                Reason.CONDITION_FAILED,
+                f"it would replace node {there.id}, without which group {row.group} has no majority. Mount"
+                " that node's disk and restart it. If the disk is lost for good, run `holdfast recover plan`",
+            )
 
 
 def _check_reachable(state: PlacementState, request: pb.JoinClusterRequest) -> None:

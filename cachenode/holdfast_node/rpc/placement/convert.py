@@ -154,7 +154,7 @@ def wish_message(content: Content, proposal: Proposal, now_ms: int) -> pb.Propos
 def node_fields(node: Node) -> dict[str, Any]:
     """What the placement group keeps of a node, as fields of pb.Node."""
     fields = node._asdict() | {"labels": dict(node.labels)}
-    del fields["gone"]
+    fields["replaced"] = fields.pop("gone")
     return fields
 
 

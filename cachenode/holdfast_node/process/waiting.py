@@ -1,0 +1,252 @@
+"""How a node with `seeds` finds out who it is. The data directory decides, never the configuration.
+
+- With data, it is the node that the directory names.
+- Without, it waits. If a seed is a member of the cluster, it joins under a new id (node/joining.py).
+- While no seed answers as a member, it listens for InitCluster. That makes a cluster of this node alone,
+  which the others then join.
+
+Invariants (docs/design/setup.md):
+- Only the first seed founds, only when asked, and only after each seed has answered that it is empty.
+- Every other empty node gets its id from the placement group, which never gives one twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.v1 import placement_pb2 as pb
+
+from holdfast_node.access.gate import LOCAL, Gate
+from holdfast_node.config import Config, ConfigError, first_map, split_address
+from holdfast_node.config.node_config import NodeEntry
+from holdfast_node.monitoring import health
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.http import HttpServer
+from holdfast_node.network.server import Server
+from holdfast_node.node import joining
+from holdfast_node.node.data_directory import (
+    DataDirectory,
+    DirectoryRefusedError,
+    check_new,
+    new_incarnation,
+    shape_of,
+)
+from holdfast_node.process.node_parts import forwarder_of
+from holdfast_node.requests.call import Call, Code, StatusError
+from holdfast_node.requests.caller import Caller, Credentials
+from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.requests.stages import Stages
+from holdfast_node.rpc import convert, errors
+
+log = logging.getLogger(__name__)
+
+PAUSE_S: Final = 0.5
+"""Between two rounds of questions to the seeds."""
+ANSWER_S: Final = 2.0
+FOUNDER: Final = "admin"
+"""The user whose certificate may found a cluster. That of a node may not."""
+_SILENT: Final = (Reason.STOPPED, Reason.DEADLINE)
+
+
+async def settle(
+    config: Config, check: Callable[[Config], list[int]]
+) -> tuple[Config, joining.Joined | None]:
+    """As `joining.settle`, but it waits for as long as it takes. Raises what that raises."""
+    known = DataDirectory.peek(config.data_dir)
+    if known is None:
+        check_new(config.data_dir)
+    elif known.cluster_id != config.cluster_id:
+        raise DirectoryRefusedError(
+            f"data directory {config.data_dir} belongs to cluster {known.cluster_id!r}, the configuration"
+            f" names {config.cluster_id!r}: correct `cluster_id` or `data_dir`"
+        )
+    else:
+        has_news = joining.has_news(config.data_dir) or DataDirectory.restore_metadata(config.data_dir)
+        shape = DataDirectory.peek_shape(config.data_dir)
+        if shape == shape_of(first_map(_as_founder(config))):
+            return _as_founder(config), None
+        if has_news or shape:  # the directory refuses the shape of a list [[nodes]], and says why
+            return replace(config, node=known.node, join=config.seeds[0]), None
+    if check(config) and known is None:
+        message = "was issued with --id, but the cluster chooses the id: issue one without"
+        raise ConfigError("tls.cert_file", message)
+    return await _Waiting(config, is_empty=known is None).run()
+
+
+def _as_founder(config: Config) -> Config:
+    own = NodeEntry(1, config.advertise, config.advertised_http, config.zone, config.advertised_peer_port)
+    return replace(config, node=own.id, nodes=(own,))
+
+
+class _Waiting:
+    """A node that is in no cluster yet. It is the context and the methods of its own `Server`."""
+
+    def __init__(self, config: Config, *, is_empty: bool) -> None:
+        self.now: Callable[[], float] = time.monotonic
+        self.stages = Stages()
+        self._config = config
+        self._may_found = is_empty and config.advertise in config.seeds
+        # Also if clients need no certificate later: there are no tokens yet.
+        settings = config.tls and replace(config.tls, require_client_cert=True)
+        self._port_config = replace(config, tls=settings, direct=False, shared_port=0, device_port=0)
+        self._tls = NodeCertificates(self._port_config) if settings else None
+        if self._tls is not None:
+            self._tls.members = dict(enumerate(config.seeds, 1))
+        self._channels = forwarder_of(self._tls)
+        self._gate = Gate(None)
+        self._own = pb.InitClusterResponse(
+            cluster_id=config.cluster_id,
+            seeds=config.seeds,
+            address=config.advertise,
+            incarnation=new_incarnation(),
+        )
+        (self._method,) = methods_of(pb, "Placement", {"InitCluster": self._init})
+        self._server: Server | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._founded: asyncio.Future[Config] = asyncio.get_running_loop().create_future()
+        self._why = "the node has no data, and asks its seeds"
+
+    async def run(self) -> tuple[Config, joining.Joined | None]:
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self._channels.close)
+            stack.push_async_callback(self._close_port)
+            http = HttpServer(health.starting_pages(lambda: self._why), self._tls)
+            stack.push_async_callback(http.close)
+            await http.start(*split_address("http_address", self._config.http_address))
+            if self._tls is not None:
+                stack.callback(asyncio.create_task(self._tls.follow_files(lambda: None)).cancel)
+            while not self._founded.done():
+                if (joined := await self._try_seeds()) is not None:
+                    return joined
+                gc.collect()  # automatic collections are off until the node is ready
+                await asyncio.wait([self._founded], timeout=PAUSE_S)
+            return self._founded.result(), None
+
+    async def _try_seeds(self) -> tuple[Config, joining.Joined | None] | None:
+        config = self._config
+        others = [seed for seed in config.seeds if seed != config.advertise]
+        silences = dict(zip(others, await asyncio.gather(*map(self._why_silent, others)), strict=True))
+        members = [seed for seed, why in silences.items() if not why]
+        if not members:
+            self._open_port()
+            self._report(
+                "the node has no data, and no seed serves a cluster. If it had data, mount its disk and"
+                " restart it. `holdfast cluster init` founds a new cluster"
+                + "".join(f". {seed}: {why}" for seed, why in silences.items())
+            )
+            return None
+        await self._close_port()  # clients would otherwise prefer it to the members
+        refusals = []
+        for seed in () if self._founded.done() else members:
+            try:
+                return await joining.settle(
+                    replace(config, join=seed),
+                    lambda: forwarder_of(self._tls),
+                    lambda _: (),
+                    self._own.incarnation,
+                )
+            except joining.JoinRefusedError as refusal:
+                refusals.append(str(refusal))
+                self._report(refusals[0])
+        return None
+
+    async def _why_silent(self, seed: str) -> str:
+        """Empty if it answers as a member of a cluster, even by a refusal."""
+        try:
+            await self._channels.ask(seed, pb.GetMapRequest(), ANSWER_S, metadata=())
+        except HoldfastError as problem:
+            if problem.field == "seeds":
+                return "waits too"
+            if problem.reason in _SILENT:
+                return await self._channels.diagnose(seed, problem.message) or "does not answer"
+        return ""
+
+    def _report(self, why: str) -> None:
+        if why != self._why:
+            log.warning("node.waiting: %s", why)
+        self._why = why
+
+    def _open_port(self) -> None:
+        if self._may_found and self._server is None:
+            self._config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)  # for admin.sock
+            self._server = Server(self._port_config, self, self._tls)
+            self._server.open(self, self, None, None)
+
+    async def _close_port(self) -> None:
+        server, self._server = self._server, None
+        if server is not None:
+            await server.close()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    # ---- the port ----
+
+    def caller(self, credentials: Credentials) -> Caller:
+        return Caller(self._gate, credentials, lambda _: False)
+
+    def find(self, path: bytes) -> Method:
+        if path == self._method.path.encode():
+            return self._method
+        return Method(path[:200].decode(errors="replace"), None, None, takes_stream=True, gives_stream=True)
+
+    def status_of(self, problem: HoldfastError, code: Code | None = None) -> StatusError:
+        return errors.status_of(problem, code)
+
+    def start(self, method: Method, data: bytes, call: Call) -> None:
+        if method.serve is None:
+            message = f"{self._config.advertise} has no data: it waits for its cluster, or for `cluster init`"
+            call.finish(errors.status_of(error(Reason.STOPPED, message, field="seeds")))
+            return
+        self._tasks.add(task := asyncio.create_task(self._answer(data, call)))
+        task.add_done_callback(self._tasks.discard)
+        call.on_end(task.cancel)
+
+    async def _answer(self, data: bytes, call: Call) -> None:
+        try:
+            answer = await self._init(convert.parsed(pb.InitClusterRequest, data), call)
+            call.finish(answer.SerializeToString())
+        except HoldfastError as problem:
+            call.finish(errors.status_of(problem))
+
+    async def _init(self, request: Any, call: Call) -> pb.InitClusterResponse:
+        config, caller = self._config, call.caller
+        if not request.dry_run:
+            if self._tls is not None and (caller.claim.name not in (FOUNDER, LOCAL) or caller.claim.device):
+                message = f"only the certificate of the user {FOUNDER} may found a cluster, or admin.sock"
+                raise error(Reason.PERMISSION_DENIED, message)
+            if config.advertise != config.seeds[0]:
+                raise error(Reason.INVALID, f"only the first seed founds the cluster: ask {config.seeds[0]}")
+            await asyncio.gather(*map(self._check_empty, config.seeds))
+        if self._founded.done() or self._server is None:
+            raise error(Reason.CONDITION_FAILED, f"cluster {config.cluster_id!r} exists already")
+        if not request.dry_run:
+            log.info("node.founding cluster=%s restore=%s", config.cluster_id, request.restore)
+            self._founded.set_result(replace(_as_founder(config), init=True, restore=request.restore))
+        return self._own
+
+    async def _check_empty(self, seed: str) -> None:
+        """Also of this node's own address: two hosts may have been given the same files."""
+        try:
+            found = await self._channels.ask(seed, pb.InitClusterRequest(dry_run=True), ANSWER_S, metadata=())
+        except HoldfastError as problem:
+            if problem.reason in _SILENT:
+                why = await self._channels.diagnose(seed, problem.message) or problem.message
+                raise error(Reason.STOPPED, f"{self._config.advertise} cannot reach {seed}: {why}") from None
+            raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {problem.message}") from None
+        own = self._own
+        if (found.cluster_id, list(found.seeds), found.address) != (own.cluster_id, list(own.seeds), seed):
+            raise error(
+                Reason.INVALID,
+                f"{seed} advertises {found.address} in cluster {found.cluster_id!r} with the seeds"
+                f" {','.join(found.seeds)}, but this node expects it in {own.cluster_id!r} with"
+                f" {','.join(own.seeds)}: install each host's own file, with `node install --replace`",
+            )
+        if seed == own.address and found.incarnation != own.incarnation:
+            raise error(Reason.INVALID, f"two processes advertise {seed}: give each host its own file")

@@ -1,0 +1,189 @@
+"""`holdfast cluster init`: asks the first host to found the cluster, and waits until the others are in it.
+
+The node checks that all hosts are empty (holdfast_node/process/waiting.py). It cannot know that they once had
+data, so the context remembers how far this command has come.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import click
+from holdfast._shared import retry
+from holdfast.errors import HoldfastError, Reason
+from holdfast.types import Outcome
+
+from holdfast_cli import context_file
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, cluster_options, note
+from holdfast_cli.lazy import access_pb2, admin_failures, asyncio, polling
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import print_result, remark, warn
+from holdfast_cli.parameters import SECONDS
+
+if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
+
+EXAMPLES = """
+# Found the cluster of the current context
+$ holdfast cluster init
+
+# After the loss of all disks: found it again, to restore a backup
+$ holdfast cluster init --restore
+"""
+
+REPLICAS: Final = 3
+_AGAIN: Final = "run `holdfast cluster init` again"
+
+
+class Result(NamedTuple):
+    """The JSON fields. founded: by this run."""
+
+    cluster_id: str
+    founded: bool
+    rights: bool
+
+
+@click.option("--restore", is_flag=True, help="Serve only after `holdfast backup restore`. Implies --again.")
+@click.option("--again", is_flag=True, help="Found it although it has existed before, and its data is lost.")
+@click.option("--wait", "wait_s", type=SECONDS, default="2m", help="Time limit for all of it. Default: 2m.")
+@cluster_options
+def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
+    """Founds the cluster, once all its hosts answer and are empty.
+
+    It waits until all have joined and hold the replicas, and turns rights on if the nodes have TLS. It needs
+    the certificate of the user admin, or the admin.sock of the host whose address sorts first.
+
+    It is safe to run again: it finishes an interrupted run, and otherwise leaves a cluster as it is.
+    """
+    founding = _Founding(options, wait_s, restore=restore, again=again or restore)
+    found = ask(options, founding.run, writes=True, continues=f"to finish, {_AGAIN}")
+    what = "is founded" if found.founded else "exists already"
+    text = f"cluster {found.cluster_id} {what}; rights are {'on' if found.rights else 'off'}"
+    print_result(options, found._asdict(), text)
+    if restore and found.founded:
+        remark(options, "Next: holdfast backup restore")
+    elif not found.rights and options.tls:
+        warn(options, "every certificate of the CA may do everything until you run `holdfast auth enable`")
+
+
+class _Founding:
+    """Each step returns what it still waits for; empty: it is done."""
+
+    def __init__(self, options: Options, wait_s: float, *, restore: bool, again: bool) -> None:
+        context = options.context
+        self._context = context.name if context and context.endpoints == options.endpoints else ""
+        self._state = context_file.init_state(self._context) if self._context else ""
+        self._deadline = time.monotonic() + wait_s
+        self._restore, self._again = restore, again
+        self._has_founded = False
+        self._seeds: Sequence[str] = ()
+
+    async def run(self, admin: Connection) -> Result:
+        self._seeds = [address for address in admin.endpoints if not address.startswith("unix:")]
+        await self._repeat(partial(self._found, admin))
+        if self._state in ("begun", "restoring"):
+            await self._repeat(partial(self._missing_replicas, admin))
+        if self._state == "begun":
+            await self._repeat(partial(_turn_rights_on, admin))
+        rights = (await admin.get_access(access_pb2.GetAccessRequest())).enabled
+        self._remember("done")
+        return Result((await admin.get_map(pb.GetMapRequest())).cluster_id, self._has_founded, rights)
+
+    async def _repeat(self, step: Callable[[], Awaitable[str]]) -> None:
+        said, quiet_until = "", time.monotonic() + 5
+        while True:
+            try:
+                missing = await step()
+            except HoldfastError as problem:
+                if not _may_pass(problem):
+                    raise
+                missing = problem.message
+            if not missing:
+                return
+            if time.monotonic() > self._deadline:
+                code = EXIT_UNKNOWN if self._state in ("begun", "restoring") else EXIT_REFUSED
+                raise CommandError(f"{missing}. `journalctl -u holdfast` on a host says why; {_AGAIN}", code)
+            if missing != said and time.monotonic() > quiet_until:
+                note(f"waiting: {(said := missing)}")
+            await asyncio.sleep(polling.POLL_S)
+
+    def _remember(self, state: str) -> None:
+        if self._context and state != self._state:
+            with context_file.changing() as document:
+                document["contexts"][self._context]["init"] = state
+        self._state = state
+
+    async def _found(self, admin: Connection) -> str:
+        question = pb.InitClusterRequest(dry_run=True)
+        asked = (admin.at(address).init_cluster(question) for address in admin.endpoints)
+        answers = await asyncio.gather(*asked, return_exceptions=True)
+        failures = [answer for answer in answers if isinstance(answer, BaseException)]
+        if any(map(_has_data, failures)):
+            return ""
+        if failures:
+            raise next((each for each in failures if not _may_pass(each)), failures[0])
+        if self._state == "done" and not self._again:
+            raise CommandError(
+                f"all hosts are empty, but the cluster of context {self._context} has existed: mount their"
+                " disks, and restart them. If its data is lost, add --restore or --again",
+                EXIT_REFUSED,
+            )
+        found = [answer for answer in answers if not isinstance(answer, BaseException)]
+        routes = {answer.address: address for answer, address in zip(found, admin.endpoints, strict=True)}
+        self._seeds, before = found[0].seeds, self._state
+        self._remember("restoring" if self._restore else "begun")
+        try:
+            first = admin.at(routes.get(self._seeds[0], self._seeds[0]))
+            await first.init_cluster(pb.InitClusterRequest(restore=self._restore))
+        except HoldfastError as problem:
+            if problem.outcome is Outcome.REFUSED:
+                self._remember(before)
+            raise
+        self._has_founded = True
+        return ""
+
+    async def _missing_replicas(self, admin: Connection) -> str:
+        nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
+        up = {node.address for node in nodes if node.state == pb.Node.STATE_UP}
+        if missing := [seed for seed in self._seeds if seed not in up]:
+            return f"{', '.join(missing)} {'has' if len(missing) == 1 else 'have'} not joined"
+        if len(self._seeds) < REPLICAS:
+            return ""
+        hosts = min(REPLICAS, len({seed.rpartition(":")[0] for seed in self._seeds}))
+        found = await admin.get_map(pb.GetMapRequest())
+        for shard in (found.placement, *found.map.shards):
+            used = {replica.address.rpartition(":")[0] for replica in shard.replicas}
+            if len(shard.replicas) < REPLICAS or len(used) < hosts:
+                return "the replicas are not on all hosts yet"
+        return ""
+
+
+async def _turn_rights_on(admin: Connection) -> str:
+    """The administrator has a certificate, so the token that comes with the rights is not needed."""
+    nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
+    if any(node.tls not in ("require", "") for node in nodes):
+        return ""
+    if (await admin.get_access(access_pb2.GetAccessRequest())).enabled:
+        return ""
+    try:
+        enabled = await admin.enable_access(access_pb2.EnableAccessRequest())
+    except HoldfastError as problem:
+        if problem.reason is not Reason.CONDITION_FAILED:
+            raise
+        return problem.message  # a further process has only just joined
+    await admin.revoke_token(access_pb2.RevokeTokenRequest(id=enabled.token.id))
+    return ""
+
+
+def _has_data(failure: BaseException) -> bool:
+    """An earlier release lacks the method, and serves only with data."""
+    is_member = isinstance(failure, HoldfastError) and failure.reason is Reason.CONDITION_FAILED
+    return is_member or isinstance(failure, admin_failures.UnsupportedError)
+
+
+def _may_pass(failure: BaseException) -> bool:
+    return isinstance(failure, HoldfastError) and (retry.may_pass(failure.reason) or _has_data(failure))

@@ -1,0 +1,138 @@
+"""`holdfast node install`: puts a host's file in place, with a user and a unit, and starts the service."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import Final
+
+import click
+
+from holdfast_cli.commands import CommandError, Options, output_option
+from holdfast_cli.output import print_result, remark
+from holdfast_cli.safe_files import replacing
+from holdfast_cli.server import requirements
+from holdfast_cli.setup import host_file
+
+EXAMPLES = """
+# As root, on the host cache-1
+$ /opt/holdfast/bin/holdfast node install cache-1.tar
+"""
+
+USER: Final = "holdfast"
+FOLDER: Final = Path("/etc/holdfast")
+STATE: Final = Path("/var/lib/holdfast")
+UNIT: Final = Path("/etc/systemd/system/holdfast.service")
+_PROGRAM: Final = "/opt/holdfast/bin/holdfast"
+"""As the unit in this folder names it."""
+
+
+@click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
+@click.option("--replace", is_flag=True, help="Replace the host's node.toml too, and lose changes of it.")
+@output_option
+def install(options: Options, file: Path, replace: bool) -> None:
+    """Installs a file of `holdfast cluster prepare` on this host, and starts the service.
+
+    It creates the user holdfast, the files in /etc/holdfast and the unit holdfast.service. An empty node then
+    joins its cluster, or waits for `holdfast cluster init`.
+
+    It is safe to run again: it keeps the data and your node.toml, and restarts no running node. That node
+    uses new certificates by itself.
+    """
+    requirements.check()
+    files = host_file.read(file)
+    keeps_config = _check_config(file, files[host_file.CONFIG], replace)
+    if os.geteuid():
+        raise CommandError(f"only root can create the user {USER} and its unit: run this with sudo")
+    if shutil.which("systemctl") is None:
+        raise CommandError(
+            f"this host has no systemd. Unpack the file with `tar -xf {file} -C {FOLDER}`, and let your"
+            f" service manager run `holdfast serve --config {FOLDER / host_file.CONFIG}`"
+        )
+    changed = _make_user()
+    FOLDER.mkdir(exist_ok=True)
+    FOLDER.chmod(0o755)
+    if not STATE.exists():
+        STATE.mkdir(mode=0o700)
+    shutil.chown(STATE, USER, USER)
+    for name, mode in host_file.MODES.items():
+        if not (keeps_config and name == host_file.CONFIG):
+            changed += _write(FOLDER / name, files[name], mode, USER)
+    unit = Path(__file__).with_name(UNIT.name).read_text(encoding="utf-8")
+    program = Path(sys.executable).with_name("holdfast")
+    command = str(program) if program.exists() else f"{sys.executable} -m holdfast_cli"
+    changed += _write(UNIT, unit.replace(_PROGRAM, command).encode(), 0o644, "root")
+    _run("systemctl", "daemon-reload")
+    advice = f". `journalctl -u holdfast` says why. The service cannot read a Python in a home: {program}"
+    _run("systemctl", "enable", "--now", UNIT.stem, advice=advice)
+    done = f"changed: {', '.join(changed)}" if changed else "no change: it was so before"
+    print_result(options, {"changed": bool(changed), "changes": changed}, f"the service runs; {done}")
+    config = FOLDER / host_file.CONFIG
+    if keeps_config and config.read_bytes() != files[host_file.CONFIG]:
+        remark(options, f"{config} differs from that in {file}, and is kept; --replace replaces it")
+    elif replace and str(config) in changed:
+        remark(options, "a node that was running uses the new node.toml after `systemctl restart holdfast`")
+
+
+def _check_config(file: Path, text: bytes, replace: bool) -> bool:
+    """Returns whether the host has a configuration that stays. Raises CommandError."""
+    import tomllib
+
+    from holdfast_node.config import ConfigError, from_mapping, load
+    from holdfast_node.node.data_directory import DataDirectory, DirectoryRefusedError
+
+    path = FOLDER / host_file.CONFIG
+    try:
+        new = from_mapping(tomllib.loads(text.decode()))
+        old = load(path) if path.exists() and not replace else None
+        owner = DataDirectory.peek(new.data_dir) if old is None else None
+        shape = owner and DataDirectory.peek_shape(new.data_dir)
+    except (ConfigError, DirectoryRefusedError, ValueError) as problem:
+        raise CommandError(f"{file} is not installed: {problem}") from None
+    if old is not None and (old.advertise != new.advertise or old.cluster_id not in ("", new.cluster_id)):
+        raise CommandError(
+            f"{file} is for {new.advertise} in cluster {new.cluster_id!r}, but {path} is for {old.advertise}"
+            f" in {old.cluster_id!r}: take the file of this host, or add --replace"
+        )
+    if owner is not None and owner.cluster_id != new.cluster_id:
+        raise CommandError(
+            f"{file} is for cluster {new.cluster_id!r}, but {new.data_dir} has data of {owner.cluster_id!r}:"
+            " take the file of that cluster, or move the directory away"
+        )
+    if shape and shape != [["default", "", "", 2, [1]]]:
+        raise CommandError(
+            f"the node in {new.data_dir} was founded with a list [[nodes]], and needs that node.toml for as"
+            " long as it has its data: keep the file, and leave --replace out"
+        )
+    return old is not None
+
+
+def _make_user() -> list[str]:
+    import pwd  # exists on Unix only
+
+    try:
+        pwd.getpwnam(USER)
+    except KeyError:
+        _run("useradd", "--system", "--user-group", "--shell", "/usr/sbin/nologin", USER)
+        return [f"user {USER}"]
+    return []
+
+
+def _write(path: Path, data: bytes, mode: int, group: str) -> list[str]:
+    """Returns the path if it has changed. A running node never sees a file that it cannot read."""
+    if path.exists() and path.read_bytes() == data:
+        return []
+    with replacing(path, mode) as file:
+        shutil.chown(file.name, "root", group)
+        file.write(data)
+    return [str(path)]
+
+
+def _run(*command: str, advice: str = "") -> None:
+    import subprocess
+
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - constants
+    if ended.returncode:
+        raise CommandError(f"`{' '.join(command)}` has failed: {ended.stderr.strip().rstrip('.')}{advice}")

@@ -1,0 +1,144 @@
+"""`holdfast cluster prepare`: makes the certificates, a file for each host, and the operator's context."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from holdfast_cli import certs, context_file
+from holdfast_cli.commands import CommandError, Options, output_option
+from holdfast_cli.output import print_rows, remark
+from holdfast_cli.safe_files import locked, replace_file
+from holdfast_cli.setup import host_file
+
+if TYPE_CHECKING:
+    from holdfast_cli.certs.authority import Authority
+    from holdfast_cli.setup.host_file import Host
+
+EXAMPLES = """
+# Make certs/cache-1.tar and so on, and the context prod
+$ holdfast cluster prepare prod cache-1 cache-2 cache-3
+
+# With zones, and a name under which a load balancer reaches every host
+$ holdfast cluster prepare prod 10.0.0.1=a 10.0.0.2=b 10.0.0.3=c --also cache.example.com
+"""
+
+HOSTS_MAX: Final = 64
+ADMIN: Final = "admin"
+_PORTS: Final = range(1124, 55_536)  # the shared port is 100 below, and that for other nodes 10 000 above
+_NAME: Final = r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?"
+_HOST: Final = re.compile(rf"(?:\[([0-9a-fA-F:]+)\]|(\w[\w.-]{{0,199}}))(?::([0-9]{{1,5}}))?(?:=({_NAME}))?")
+
+
+@click.argument("name")
+@click.argument("hosts", nargs=-1, required=True)
+@click.option("--also", multiple=True, metavar="HOST", help="A further name in each new certificate.")
+@click.option(
+    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), default="certs",
+    help="Folder of the CA, the certificates and the files. Default: ./certs.",
+)  # fmt: skip
+@output_option
+def prepare(options: Options, name: str, hosts: tuple[str, ...], also: tuple[str, ...], folder: Path) -> None:
+    """Makes a file for each host of the cluster NAME, with its configuration and certificate.
+
+    HOSTS are all hosts of the cluster, each as HOST[:PORT][=ZONE], by the names under which nodes and clients
+    reach them. It also makes a CA, the certificate of the user admin, and the context NAME. Certificates that
+    exist are kept, so run it again to add a host, or after `holdfast certs renew`.
+
+    Each file has the key of its host. Copy it there, and run `holdfast node install`.
+    """
+    if not re.fullmatch(_NAME, name):
+        raise click.UsageError(f"{name!r}: the name of a cluster has 1 to 64 of A-Z a-z 0-9 . _ -")
+    named = _parsed(hosts)
+    _check_context(name, named, folder)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with locked(folder):
+        signer = certs.authority.Authority(folder)
+        if not (signer.bundle.exists() or signer.key_file.exists()):
+            signer.create(timedelta(3650))
+        _certify(signer, ADMIN, ADMIN, ())
+        rows = [_pack(signer, name, host, named, also) for host in named]
+    with context_file.changing() as document:
+        table = document.setdefault("contexts", {}).setdefault(name, {})
+        table["endpoints"] = ",".join(host.address for host in named)
+        for field, file in (("ca", "ca.crt"), ("cert", f"{ADMIN}.crt"), ("key", f"{ADMIN}.key")):
+            table.setdefault(f"tls_{field}", str((folder / file).absolute()))
+        context = "" if document.setdefault("current", name) == name else f" --context {name}"
+    print_rows(options, rows, {"ADDRESS": "address", "FILE": "file", "CHANGED": "changed"})
+    then = "" if context_file.init_state(name) else f", then `holdfast cluster init{context}` here"
+    remark(options, f"Next: copy each file to its host and run `holdfast node install FILE` there{then}")
+
+
+def _parsed(texts: Sequence[str]) -> list[Host]:
+    hosts: dict[str, Host] = {}
+    if len(texts) > HOSTS_MAX:
+        raise click.UsageError(f"a cluster has at most {HOSTS_MAX} nodes, not {len(texts)}")
+    for text in texts:
+        found = _HOST.fullmatch(text) if text.isascii() else None
+        if found is None or (port := int(found[3] or host_file.PORT)) not in _PORTS:
+            raise click.UsageError(
+                f"{text!r} is not HOST[:PORT][=ZONE] with a port of {_PORTS[0]} to {_PORTS[-1]}. Write an"
+                " IPv6 address in brackets"
+            )
+        host = host_file.Host((found[1] or found[2]).lower(), port, found[4] or "")
+        certs.authority.alternative_name(host.name)
+        if host.stem in ("ca", ADMIN, *hosts):
+            raise click.UsageError(f"{host.stem}.crt would be made twice: name each host once, and in full")
+        hosts[host.stem] = host
+    return list(hosts.values())
+
+
+def _check_context(name: str, hosts: Sequence[Host], folder: Path) -> None:
+    """A second CA, or a list without the present hosts, would make another cluster of that name."""
+    known = context_file.read().named.get(name)
+    if known is None:
+        return
+    ca, own = Path(known.tls_ca or ""), folder / "ca.crt"
+    other_way = f"For a new cluster, choose another name, or run `holdfast context remove {name}`"
+    if not (ca.is_file() and own.is_file() and ca.read_bytes() == own.read_bytes()):
+        raise CommandError(
+            f"the context {name} trusts {known.tls_ca or 'no CA'}, not {own}: give the folder of its CA with"
+            f" --dir. {other_way}"
+        )
+    if {host.address for host in hosts}.isdisjoint(known.endpoints.split(",")):
+        raise CommandError(f"the cluster {name} is at {known.endpoints}: name all its hosts. {other_way}")
+
+
+def _certify(signer: Authority, stem: str, name: str, hosts: Sequence[str]) -> None:
+    file = signer.folder / f"{stem}.crt"
+    if not file.exists():
+        signer.issue(stem, name, hosts, timedelta(365))
+        return
+    found = certs.authority.describe(file)[0]
+    wanted = {host: str(certs.authority.alternative_name(host).value) for host in hosts}
+    for host, name_in_file in wanted.items():
+        if {name_in_file, f"*.{name_in_file.partition('.')[2]}"}.isdisjoint(found["hosts"]):
+            raise CommandError(
+                f"{file} is not valid for {host}: run `holdfast certs node --replace --file {stem}"
+                f" {' '.join(hosts)}`"
+            )
+    if found["state"] == "expired":
+        raise CommandError(f"{file} has expired: run `holdfast certs renew`")
+
+
+def _pack(
+    signer: Authority, cluster: str, host: Host, hosts: Sequence[Host], also: Sequence[str]
+) -> dict[str, object]:
+    _certify(signer, host.stem, "holdfast-node", (host.name, *also))
+    data = host_file.packed(
+        {
+            "ca.crt": signer.bundle.read_bytes(),
+            "node.crt": (signer.folder / f"{host.stem}.crt").read_bytes(),
+            "node.key": (signer.folder / f"{host.stem}.key").read_bytes(),
+            host_file.CONFIG: host_file.configuration(cluster, host, hosts).encode(),
+        }
+    )
+    file = signer.folder / f"{host.stem}.tar"
+    if has_changed := not file.exists() or file.read_bytes() != data:
+        replace_file(file, data)
+    return {"address": host.address, "file": str(file), "changed": has_changed}

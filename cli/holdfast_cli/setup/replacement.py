@@ -1,0 +1,72 @@
+"""`holdfast node replace`: follows a host that has lost its disk, and removes its former nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+from holdfast._shared.status.overview import is_placed
+from holdfast.errors import HoldfastError, Reason
+
+from holdfast_cli.admin.waiting import Step, wait_until_done
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options
+from holdfast_cli.lazy import admin_failures
+from holdfast_cli.lazy import placement_pb2 as pb
+from holdfast_cli.output import print_result
+
+if TYPE_CHECKING:
+    from holdfast._admin.connection import Connection
+
+EXAMPLES = """
+# cache-3 has been started with a new disk
+$ holdfast node replace cache-3
+"""
+
+
+@click.argument("host")
+@cluster_options
+def replace(options: Options, host: str) -> None:
+    """Finishes the replacement of a lost disk.
+
+    HOST has been started with an empty data directory, so its nodes join under new ids. This waits until they
+    are up and the replicas of the former ids are replaced, and removes those ids. It removes no node that
+    could still return.
+    """
+    removed: list[int] = []
+    ask(
+        options,
+        lambda admin: wait_until_done(lambda: _advance(admin, host, removed), lambda step: step, host),
+        writes=True,
+        continues=f"the cluster goes on; `holdfast node replace {host}` finishes it",
+    )
+    former = f"former nodes are removed: {', '.join(map(str, removed))}" if removed else "none was replaced"
+    print_result(options, {"host": host, "removed": removed}, f"all nodes of {host} are up; {former}")
+
+
+async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
+    """Removes the former nodes that hold nothing. The cluster refuses the others."""
+    nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
+    if not any(map(is_placed, nodes)):
+        raise admin_failures.UnansweredError(Reason.NO_QUORUM, "the placement group does not answer")
+    own = [node for node in nodes if host.lower() in (node.address.lower(), _host_of(node.address))]
+    if not own:
+        hosts = ", ".join(sorted({_host_of(node.address) for node in nodes}))
+        raise CommandError(f"there is no node at {host}; the hosts are {hosts}", EXIT_REFUSED)
+    waiting = []
+    for node in own:
+        if node.replaced:
+            try:
+                await admin.remove_node(pb.RemoveNodeRequest(node=node.id))
+                removed.append(node.id)
+            except HoldfastError as problem:
+                if problem.reason is not Reason.CONDITION_FAILED:
+                    raise
+                waiting.append(f"former node {node.id} still has replicas")
+        elif node.state != pb.Node.STATE_UP:
+            waiting.append(f"node {node.id} at {node.address} is down, and no new node has joined there")
+    return Step(len(removed), len(removed) + len(waiting), "; ".join(waiting) or "done", not waiting)
+
+
+def _host_of(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]").lower()
