@@ -36,6 +36,14 @@ groups:
           runbook_url: docs/operations/runbooks.md#holdfastnodedown
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} does not answer"
           action: "One node may be down without loss; a second one stops writes. Look at its log, start it again."
+      - alert: HoldfastNodeKeepsCrashing
+        # The node is down between its crashes, often too briefly for HoldfastNodeDown.
+        expr: max_over_time(holdfast_recent_crashes[5m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          runbook_url: docs/operations/runbooks.md#holdfastnodekeepscrashing
+          summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} has crashed 3 times or more within an hour"
+          action: "holdfast cluster events; read its log before each crash, and the kernel's log for lack of memory."
       - alert: HoldfastShardWithoutLeader
         # The second part finds shards whose nodes are all down: nobody reports a leader of theirs, not even 0.
         # A shard has ended if a node answered without it. Followers also prove a leader that is not scraped.

@@ -23,7 +23,7 @@ VIEWS = """
     overview devices devices?namespace=fleet&device=sim-10
     rollouts rollouts?namespace=fleet&name=mtu-1400 rollouts?namespace=fleet&name=firmware-2.6.0
     namespaces namespaces?name=sessions keys keys?namespace=default&key=cart/17 jobs
-    nodes nodes?id=3 shards shards?id=2 plans slow users
+    nodes nodes?id=3 events shards shards?id=2 plans slow users
 """
 GAP = 24
 LOADED = "() => !document.querySelector('.loading')"

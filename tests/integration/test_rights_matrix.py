@@ -404,7 +404,16 @@ def test_a_prefix_watch_ends_with_its_right(cluster):
         assert staying.until(lambda: staying.table).table == {b"left/k": b"secret"}
 
 
-FOR_ALL = {"WhoAmI", "GetMap", "WatchMap", "ListNamespaces", "GetStatus", "ListJobs"}
+FOR_ALL = {
+    "WhoAmI",
+    "GetMap",
+    "WatchMap",
+    "ListNamespaces",
+    "GetStatus",
+    "ListJobs",
+    "ListEvents",
+    "ListSamples",
+}
 TO_MONITOR = {
     "ListNodes",
     "ListReplicas",

@@ -35,6 +35,7 @@ tests:
       - {series: 'holdfast_disk_needed_bytes{cluster="blue", instance="n1"}', values: "79x120"}
       - {series: 'holdfast_disk_limit_bytes{cluster="blue", instance="n1"}', values: "100x120"}
       - {series: 'holdfast_disk_fault{cluster="blue", instance="n1"}', values: "0x120"}
+      - {series: 'holdfast_recent_crashes{cluster="blue", instance="n1"}', values: "2x120"}
       - {series: 'holdfast_shard_bytes{cluster="blue", instance="n1", shard="2"}', values: "89x120"}
       - {series: 'holdfast_shard_budget_bytes{cluster="blue", instance="n1", shard="2"}', values: "100x120"}
       - {series: 'holdfast_shard_evicts{cluster="blue", instance="n1", shard="2"}', values: "0x120"}
@@ -249,6 +250,16 @@ tests:
           - {labels: 'ALERTS{alertname="HoldfastShardNearlyFull", alertstate="firing", severity="warning", cluster="blue", shard="2"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastClockOff", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
           - {labels: 'ALERTS{alertname="HoldfastLoopStalls", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
+
+  - name: a node that keeps crashing, and is down just now
+    interval: 15s
+    input_series:
+      - {series: 'holdfast_recent_crashes{cluster="blue", instance="n1"}', values: "2x4 3x2 stale"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="HoldfastNodeKeepsCrashing", alertstate="firing", severity="warning", cluster="blue", instance="n1"}', value: 1}
 
   - name: a disk that runs low, one with room, and one that is full
     interval: 15s

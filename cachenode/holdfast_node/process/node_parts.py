@@ -7,8 +7,9 @@ import contextlib
 import logging
 import os
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
+from typing import Any
 
 from holdfast._shared.distribution import installed_version
 from holdfast._shared.http.pages import METRICS_TYPE, Page
@@ -85,6 +86,9 @@ from holdfast_node.rpc.watch_service import WatchService
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.watcher import WatchBudget
 from holdfast_node.status.comparison import Comparison
+from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.recorder import Recorder
+from holdfast_node.status.events.service import EventsService
 from holdfast_node.status.gathering import Gatherer
 from holdfast_node.status.service import ClusterService
 from holdfast_node.status.slow_operations import TracingService
@@ -130,6 +134,8 @@ class NodeParts:
         self._stopping, self._fatal, self._stack = stopping, fatal, stack
         self._loop = asyncio.get_running_loop()
         self._clock, self._stages = SystemClock(), Stages()
+        self._diary = Diary(directory, self._clock, installed_version())
+        stack.push(lambda _kind, problem, _trace: self._diary.close(problem or self.restart_reason))
         self._traffic = Traffic()
         self._wal = stored[1]
         self._directory = directory
@@ -138,6 +144,7 @@ class NodeParts:
         self._forwarder = forwarder_of(tls)
         stack.push_async_callback(self._forwarder.close)
         self._is_open = False  # whether the gRPC port is open
+        self._copied_nodes: object = None  # those of the metadata that was last stored durably
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(stored)
         self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)
@@ -215,7 +222,7 @@ class NodeParts:
     def _make_stats(self) -> NodeStats:
         return NodeStats(
             self.config, installed_version(), self._driver, self._transport, self._core, self._tls,
-            self._gate, self._directory, self._context.tenants,
+            self._gate, self._directory, self._context.tenants, self._diary,
         )  # fmt: skip
 
     def _make_context(self) -> NodeContext:
@@ -471,7 +478,10 @@ class NodeParts:
             elif metadata.level > directory.active_level:  # not on the loop: all nodes would stall together
                 store = partial(directory.store_level, metadata.level, is_active=True)
                 self._driver.files(store, lambda _: None)
-            directory.save_metadata(node_messages.encode(metadata))
+            directory.save_metadata(encoded := node_messages.encode(metadata))
+            if self.config.seeds and metadata.nodes != self._copied_nodes:
+                self._copied_nodes = metadata.nodes
+                self._driver.files(partial(directory.copy_metadata, encoded), lambda _: None)
             directory.save_published_addresses(
                 {n.id: n.address for n in self.config.nodes if not self._core.addresses.has_moved(n.id)}
             )
@@ -512,13 +522,17 @@ class NodeParts:
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
-        for work in background:
-            task = self._loop.create_task(work)
-            task.add_done_callback(_log_failure)
-            self._stack.push_async_callback(_cancelled, task)
+        self._recorder = Recorder(self._diary, self._core, self._node.nodes, self._traffic.namespaces)
+        self._keep_running(*background, self._recorder.run())
         self._transport.start()
         self._core.start()
         self._driver.wake_soon()
+
+    def _keep_running(self, *works: Coroutine[Any, Any, None]) -> None:
+        for work in works:
+            task = self._loop.create_task(work)
+            task.add_done_callback(_log_failure)
+            self._stack.push_async_callback(_cancelled, task)
 
     def _measure_memory(self, least_bytes: int) -> memory.Use | None:
         hosts = [node.address.rpartition(":")[0] for node in self._core.addresses.nodes()]
@@ -568,7 +582,11 @@ class NodeParts:
         queues = Queues(context, self._core, self._gateway)
         placement = PlacementService(context, self._node, self._core, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
-        gatherer = Gatherer(context, self._core, placement, self._forwarder, devices.store, self._survivor)
+        sources = context, self._core, placement, self._forwarder, devices.store, self._survivor
+        gatherer, events = (
+            Gatherer(*sources),
+            EventsService(context, self._core, self._forwarder, self._diary),
+        )
         admin = placement.admin.handlers()
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         context.range_guards[JOBS_NAMESPACE] = check_range
@@ -577,7 +595,7 @@ class NodeParts:
         methods = [
             *for_devices,
             *devices.history_methods(self._cache.history),
-            *ClusterService(context, gatherer, devices.store).methods(),
+            *ClusterService(context, gatherer, devices.store).methods(events),
             *RolloutsService(context, self._core, devices.store, create_namespace).methods(),
             *self._cache.methods(),
             *ChangesService(context, queues, self._forwarder).methods(),
@@ -597,16 +615,19 @@ class NodeParts:
             Handlers(context, config, for_devices + checks),
         )
         api = Api(handlers[0])
-        for part in (gatherer, devices, recovery, *handlers, api, self._server):
+        for part in (gatherer, events, devices, recovery, *handlers, api, self._server):
             self._stack.push_async_callback(part.close)
         site = Site(config.web_mode, self._gate, self._is_own_name, api)
         self._server.open(*handlers, partial(self._cache.stream, is_direct=True), site)
+        self._server.share_while(lambda: bool(self._driver.groups) or not self._driver.is_cut_off())
         if config.direct:
             host, _, port = config.advertise.rpartition(":")
             context.direct_address = f"{host}:{config.direct_port or port}"
         # Closed before the gRPC server, so that peers do not wait for the remaining calls.
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True
+        self._diary.serving()
+        self._keep_running(self._recorder.watch_findings(Gatherer(*sources).once))
         if interval_s := config.compare_interval_ms / 1000:
             comparison = Comparison(
                 self._core,

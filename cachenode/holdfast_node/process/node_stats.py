@@ -18,6 +18,7 @@ from holdfast._shared.text import size_text
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
+from holdfast.v1.placement_pb2 import NodeRuns
 from holdfast_raft.errors import RaftError
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.node.nap_cache import NapCache
@@ -49,6 +50,7 @@ from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.group_clock import median
 from holdfast_node.shard.shard import ShardFigures
 from holdfast_node.status.differences import Differences
+from holdfast_node.status.events.diary import Diary
 
 log = logging.getLogger(__name__)
 
@@ -84,8 +86,9 @@ class NodeStats:
         gate: Gate,
         directory: DataDirectory,
         tenants: Tenants,
+        diary: Diary,
     ) -> None:
-        self._tenants = tenants
+        self._tenants, self._diary = tenants, diary
         self.backups = BackupTimes(directory)
         self._tls = tls
         self._gate = gate
@@ -137,6 +140,7 @@ class NodeStats:
     def own_problems(self) -> Mapping[str, str]:
         found = {"disk-full": self._disk_shortages(), **self._warnings()}
         found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
+        found["node-crashing"] = self._diary.problems()
         return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
 
     def disk_free_bytes(self) -> int | None:
@@ -144,6 +148,9 @@ class NodeStats:
             return None if self._driver.disk.is_lagging else self._driver.store.disk.free_bytes()
         except OSError:
             return None
+
+    def runs(self) -> NodeRuns:
+        return self._diary.runs()
 
     def backup_ms(self) -> int:
         return 1000 * self.backups.whole
@@ -341,6 +348,7 @@ class NodeStats:
             "other_cluster_nodes": len(self.other_cluster.addresses()),
             "insecure": float(self._is_insecure),
             "auth_stale": float(self._gate.is_stale),
+            **self._diary.figures(),
         }
         offsets = self._clock_offsets()
         if len(offsets) > 1 or not self._core.addresses.peers_of(self._config.node):
@@ -370,6 +378,8 @@ class NodeStats:
         for node in self._core.addresses.peers_of(self._config.node):
             yield "peer_connected", (node,), float(self._peers.is_connected(node))
         yield from self.differences.samples()
+        for of, at_s in self._gate.token_expiries().items() if self._gate.enabled else ():
+            yield "token_expiry_timestamp_seconds", (of,), at_s
         yield from self._namespace_figures()
         yield from (("mirror_age_seconds", (name,), age_s) for name, age_s in self.mirror_ages().items())
 

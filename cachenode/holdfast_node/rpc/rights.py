@@ -50,7 +50,7 @@ DATA: Final = frozenset(
 # Their handlers answer with what the caller may see.
 _FOR_ANY_USER: Final = frozenset((
     "Access/WhoAmI", "Cache/History", "Placement/GetMap", "Placement/WatchMap", "Placement/ListNamespaces",
-    "Cluster/GetStatus", "Cluster/ListJobs", "Cache/GetTime",
+    "Cluster/GetStatus", "Cluster/ListJobs", "Cluster/ListEvents", "Cluster/ListSamples", "Cache/GetTime",
 ))  # fmt: skip
 _FOR_MONITORS: Final = frozenset((
     "Placement/ListNodes", "Placement/ListReplicas", "Placement/ListPlans", "Placement/GetPlan",

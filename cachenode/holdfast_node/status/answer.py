@@ -95,13 +95,13 @@ def _add_namespaces(answer: pb.GetStatusResponse, found: Gathered, grants: Grant
         if name != JOBS_NAMESPACE:
             total.update(rates)
         nodes = {replica.node for replicas in {shard.replicas for shard in shards} for replica in replicas}
-        status.rates.CopyFrom(_rates_message(rates, is_partial=not nodes <= picture.counting))
+        status.rates.CopyFrom(rates_message(rates, is_partial=not nodes <= picture.counting))
         status.hot_keys.extend(picture.hot_keys.get(name, ()))
         for hot in status.hot_keys:
             if not hot.key.startswith(grants.to_keys(name).read):
                 hot.ClearField("key")
     if counted := [status.rates for status in answer.namespaces if status.HasField("rates")]:
-        answer.rates.CopyFrom(_rates_message(total, is_partial=any(each.is_partial for each in counted)))
+        answer.rates.CopyFrom(rates_message(total, is_partial=any(each.is_partial for each in counted)))
     return visible
 
 
@@ -123,7 +123,7 @@ def _add_shards(answer: pb.GetStatusResponse, found: Gathered, shards: list[Shar
                 row.ClearField(field)
 
 
-def _rates_message(rates: Sums, *, is_partial: bool) -> pb.Rates:
+def rates_message(rates: Sums, *, is_partial: bool) -> pb.Rates:
     gets = rates["hits"] + rates["misses"]
     return pb.Rates(
         **{f"{name}_per_s": round(rates[name], 2) for name in _PER_SECOND},
@@ -141,7 +141,7 @@ def _latency(rates: Sums, name: str) -> pb.Latency | None:
 
 def visible_problems(problems: list[Problem], grants: Grants) -> list[Problem]:
     """The problems that the caller may see, in the same order."""
-    return problems if grants.may_monitor else [each for each in problems if _concerns(each, grants)]
+    return problems if grants.may_monitor else [each for each in problems if concerns(each, grants)]
 
 
 def severity_number(problem: Problem) -> pb.Finding.Severity.ValueType:
@@ -161,7 +161,7 @@ def findings_of(visible: Iterable[Problem], grants: Grants) -> list[pb.Finding]:
     return found
 
 
-def _concerns(problem: Problem, grants: Grants) -> bool:
+def concerns(problem: Problem, grants: Grants) -> bool:
     """Whether a caller without the role monitor may see the problem."""
     if problem.job:
         return may_read_job(grants, problem.namespace, problem.job)

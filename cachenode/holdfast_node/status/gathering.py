@@ -1,7 +1,8 @@
 """Asks all nodes and the placement leader for GetStatus, and shares the result between callers.
 
 Invariants:
-- Only a call starts a gathering. Without callers nothing runs.
+- Only a call starts a gathering. The recorder of events has a gatherer of its own, so callers get no older
+  figures because of it.
 - At most one runs at a time, and it waits at most twice ANSWER_S. Unconnected nodes are not asked.
 - The node asks in its own name. answer.py applies the rights of each caller.
 """
@@ -92,6 +93,14 @@ class Gathered(NamedTuple):
     refresh_ms: int
 
 
+def why_silent(problem: HoldfastError) -> str:
+    """The end of a sentence about a node that was asked."""
+    if problem.reason is Reason.DEADLINE:
+        return f"did not answer within {ANSWER_S:g} s"
+    is_closed = problem.reason is Reason.STOPPED
+    return "does not answer on its main port" if is_closed else f"gave no status: {problem.message}"
+
+
 class Gatherer:
     """See the module docstring."""
 
@@ -110,6 +119,7 @@ class Gatherer:
         self._caller = context.caller(Credentials(holder=Holder(NODE)))
         self._task: asyncio.Task[Gathered] | None = None
         self._last: Picture | None = None
+        self._outages: set[tuple[int, int]] = set()
         self._signs: object = None
         self._shared_until = self._calm_until = self._stored_until = -math.inf
         self._stored: Stored | None = None
@@ -122,6 +132,11 @@ class Gatherer:
         if self._task is None or (self._task.done() and self._is_due()):
             self._task = asyncio.create_task(self._gather())
         return await asyncio.shield(self._task)  # others wait for it, too
+
+    async def once(self) -> Gathered:
+        """A new gathering that is not kept, for a single caller that asks rarely."""
+        found, self._last = await self._gather(), None
+        return found
 
     async def close(self) -> None:
         if self._task is not None:
@@ -148,12 +163,11 @@ class Gatherer:
         others = [self._ask_placement()] if asks_stored else []
         wall_ms, stored = context.wall_ms(), asyncio.gather(self._read_jobs(), *others)
         picture, shards = await self._look(stored)
-        known = self._last.outages if self._last is not None else set()
-        if picture.outages - known and context.now() < began + ANSWER_S:  # later, a node is really silent
+        if picture.outages - self._outages and context.now() < began + ANSWER_S:  # later, a node is silent
             await asyncio.sleep(began + SETTLE_S - context.now())
             wall_ms, signs = context.wall_ms(), self._local_signs()
             picture, shards = await self._look(stored)
-        self._last, self._signs = picture, signs
+        self._last, self._outages, self._signs = picture, picture.outages, signs
 
         spaces = known_namespaces(self._core.namespaces, shards)
         nodes = picture.overview.nodes
@@ -247,10 +261,7 @@ class Gatherer:
         try:
             answer = await self._forwarder.ask(context.address_of(node), _REQUEST, ANSWER_S)
         except HoldfastError as problem:
-            if problem.reason is Reason.DEADLINE:
-                return f"did not answer within {ANSWER_S:g} s"
-            is_closed = problem.reason is Reason.STOPPED
-            return "does not answer on its main port" if is_closed else f"gave no status: {problem.message}"
+            return why_silent(problem)
         return Report(answer, context.now()) if answer.node == node else "has another node at its address"
 
     def _call(self) -> Call:

@@ -166,8 +166,11 @@ class Picture:
             each.disk = reports[each.id].disk if each.id in reports else ""
             if each.id not in reports:
                 each.state = each.STATE_DOWN
-            elif reports[each.id].answer.HasField("disk_free_bytes"):
-                each.disk_free_bytes = reports[each.id].answer.disk_free_bytes
+                continue
+            if (answer := reports[each.id].answer).HasField("disk_free_bytes"):
+                each.disk_free_bytes = answer.disk_free_bytes
+            if answer.HasField("runs"):
+                each.runs.CopyFrom(answer.runs)
 
 
 def _hot_keys(reports: Iterable[Report]) -> dict[str, list[placement.HotKey]]:

@@ -12,8 +12,9 @@ from holdfast.v1 import cluster_pb2 as pb
 from holdfast_node.jobs import listing as jobs
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.requests.methods import Handler, Method, methods_of
 from holdfast_node.status.answer import status_message
+from holdfast_node.status.events.service import EventsService
 from holdfast_node.status.gathering import Gatherer
 
 
@@ -23,9 +24,10 @@ class ClusterService:
     def __init__(self, context: NodeContext, gatherer: Gatherer, store: Callable[[str, Call], Store]) -> None:
         self._context, self._gatherer, self._store = context, gatherer, store
 
-    def methods(self) -> list[Method]:
+    def methods(self, events: EventsService) -> list[Method]:
         """What the ports serve."""
-        return methods_of(pb, "Cluster", {"GetStatus": self._get_status, "ListJobs": self._list_jobs})
+        own: dict[str, Handler] = {"GetStatus": self._get_status, "ListJobs": self._list_jobs}
+        return methods_of(pb, "Cluster", own | events.handlers())
 
     async def _get_status(self, request: pb.GetStatusRequest, call: Call) -> pb.GetStatusResponse:
         context, found = self._context, await self._gatherer.latest()

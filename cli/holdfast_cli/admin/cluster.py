@@ -8,7 +8,7 @@ import click
 from holdfast._shared.status.overview import PLANS_MAX, Overview, clock_offset_ms, node_state
 from holdfast.errors import HoldfastError
 
-from holdfast_cli.admin import cluster_check, cluster_health, cluster_slow, cluster_upgrade
+from holdfast_cli.admin import cluster_check, cluster_events, cluster_health, cluster_slow, cluster_upgrade
 from holdfast_cli.admin.overview import (
     node_fields,
     note_unanswered,
@@ -24,6 +24,7 @@ from holdfast_cli.commands import Options, cluster_options, noun, verb
 from holdfast_cli.lazy import admin_failures, asyncio, survey
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import Columns, Fields, count_text, print_rows, remark, size_text, warn
+from holdfast_cli.setup import founding, prepare
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
@@ -52,9 +53,12 @@ $ holdfast cluster status --endpoints 127.0.0.1:7402
 def register(root: click.Group) -> None:
     """Registers the commands."""
     group = noun(root, "cluster", "Shows and checks the whole cluster.", EXAMPLES)
+    verb(group, "prepare", prepare.EXAMPLES)(prepare.prepare)
+    verb(group, "init", founding.EXAMPLES)(founding.init)
     verb(group, "status", _STATUS)(status)
     verb(group, "health", cluster_health.EXAMPLES)(cluster_health.health)
     verb(group, "check", cluster_check.EXAMPLES)(cluster_check.check)
+    verb(group, "events", cluster_events.EXAMPLES)(cluster_events.events)
     verb(group, "upgrade", cluster_upgrade.EXAMPLES)(cluster_upgrade.cluster_upgrade)
     verb(group, "slow", cluster_slow.EXAMPLES)(cluster_slow.slow)
 

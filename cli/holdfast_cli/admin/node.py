@@ -22,13 +22,16 @@ from holdfast_cli.admin.overview import (
     offset_text,
     read_overview,
     replica_fields,
+    restarts_text,
     state_text,
     unknown_replica_fields,
+    uptime_text,
 )
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import shard_messages, survey
 from holdfast_cli.output import Columns, Fields, age_text, namespace_text, print_rows, remark, size_text, warn
+from holdfast_cli.setup import install, replacement
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
@@ -62,7 +65,8 @@ $ holdfast node show 2
 _COLUMNS: Columns[Node] = {
     "NODE": "id", "ADDRESS": "address", "HTTP": "http", "ZONE": "zone", "STATE": state_text,
     "SCHEDULING": "standing", "PID": "pid", "VERSION": "version", "REPLICAS": "replicas",
-    "LEADERS": "leaders", "SIZE": ("bytes", size_text), "MEMORY": memory_text,
+    "LEADERS": "leaders", "SIZE": ("bytes", size_text), "MEMORY": memory_text, "UPTIME": uptime_text,
+    "RESTARTS": restarts_text,
 }  # fmt: skip
 
 
@@ -73,6 +77,8 @@ def register(root: click.Group) -> None:
     verb(group, "show", _SHOW)(show)
     node_settings.register(group)
     verb(group, "drain", node_drain.EXAMPLES)(node_drain.drain)
+    verb(group, "install", install.EXAMPLES)(install.install)
+    verb(group, "replace", replacement.EXAMPLES)(replacement.replace)
     verb(group, "reset", node_reset.EXAMPLES)(node_reset.reset)
 
 
@@ -83,7 +89,7 @@ def list_nodes(options: Options) -> None:
     STATE is up or down, and adds disk-low, disk-full or disk-fault: see `holdfast cluster health`.
     SCHEDULING is whether the planner places replicas on the node: serving (yes),
     cordoned, draining or expected to join (no). MEMORY is the share of its limit that the node uses;
-    full: shards that never evict refuse to grow.
+    full: shards that never evict refuse to grow. `holdfast cluster events` tells when nodes have restarted.
     """
     nodes, warnings = ask(options, lambda admin: survey.nodes(admin, with_disks=True))
     warn(options, *warnings)
@@ -120,6 +126,7 @@ def show(options: Options, node: int) -> None:
         options,
         f"node {node} at {found.address}: {state_text(found)}, pid {pid}, {offset}",
         _scheduling_text(found),
+        f"uptime {uptime_text(found) or 'unknown'}, restarts {restarts_text(found) or 'unknown'}",
     )
     states = _replicas_on(overview, node)
 

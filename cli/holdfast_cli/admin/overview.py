@@ -18,7 +18,7 @@ from holdfast._shared.status.overview import (
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import CommandError, Options
 from holdfast_cli.lazy import survey
-from holdfast_cli.output import Fields, json_fields, range_text, remark, shard_fields, warn
+from holdfast_cli.output import Fields, age_text, json_fields, range_text, remark, shard_fields, warn
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
@@ -125,12 +125,24 @@ def node_fields(node: Node) -> Fields:
         "busy_percent": node.busy_percent if reports else None,
         **json_fields(node, "heard_ms_ago? memory_used_bytes? memory_limit_bytes?"),
         "memory_full": node.memory_full if node.memory_limit_bytes else None,
+        **{name: value if node.HasField("runs") else None for name, value in json_fields(node.runs).items()},
     }
 
 
 def state_text(node: Node) -> str:
     """Up or down, with any fault of its disk."""
     return node_state(node) + (f",disk-{node.disk}" if node.disk not in ("", "ok") else "")
+
+
+def uptime_text(node: Node) -> str | None:
+    """None: unknown."""
+    return age_text(node.runs.uptime_ms / 1000) if node.HasField("runs") else None
+
+
+def restarts_text(node: Node) -> str | None:
+    """With the crashes among them. None: unknown."""
+    crashes = f" ({node.runs.crashes} crashed)" if node.runs.crashes else ""
+    return f"{node.runs.restarts}{crashes}" if node.HasField("runs") else None
 
 
 def keys_text(shard: Shard) -> str | None:

@@ -132,6 +132,62 @@ func (ShardStatus_State) EnumDescriptor() ([]byte, []int) {
 	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{3, 0}
 }
 
+type ClusterEvent_State int32
+
+const (
+	// It has no duration. `last_ms` is when it last happened.
+	ClusterEvent_STATE_UNSPECIFIED ClusterEvent_State = 0
+	// It lasts. `last_ms` is the present.
+	ClusterEvent_STATE_ONGOING ClusterEvent_State = 1
+	// It was over at `last_ms`. A node that had stopped or crashed started again then.
+	ClusterEvent_STATE_ENDED ClusterEvent_State = 2
+	// It lasted at `last_ms`, and no node that answers has seen its end.
+	ClusterEvent_STATE_END_UNKNOWN ClusterEvent_State = 3
+)
+
+// Enum value maps for ClusterEvent_State.
+var (
+	ClusterEvent_State_name = map[int32]string{
+		0: "STATE_UNSPECIFIED",
+		1: "STATE_ONGOING",
+		2: "STATE_ENDED",
+		3: "STATE_END_UNKNOWN",
+	}
+	ClusterEvent_State_value = map[string]int32{
+		"STATE_UNSPECIFIED": 0,
+		"STATE_ONGOING":     1,
+		"STATE_ENDED":       2,
+		"STATE_END_UNKNOWN": 3,
+	}
+)
+
+func (x ClusterEvent_State) Enum() *ClusterEvent_State {
+	p := new(ClusterEvent_State)
+	*p = x
+	return p
+}
+
+func (x ClusterEvent_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ClusterEvent_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_holdfast_v1_cluster_proto_enumTypes[2].Descriptor()
+}
+
+func (ClusterEvent_State) Type() protoreflect.EnumType {
+	return &file_holdfast_v1_cluster_proto_enumTypes[2]
+}
+
+func (x ClusterEvent_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ClusterEvent_State.Descriptor instead.
+func (ClusterEvent_State) EnumDescriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{10, 0}
+}
+
 type GetStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Also answer with `map` and `shards`.
@@ -874,6 +930,657 @@ func (x *Latency) GetP99Ms() float64 {
 	return 0
 }
 
+type ListEventsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most so many events, 1..1000. 0: 100.
+	Limit uint32 `protobuf:"varint,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Only those about this node, or this namespace. It need not exist any more. 0, empty: all.
+	Node      uint32 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Namespace string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Only those of these kinds. Empty: all.
+	Kinds []string `protobuf:"bytes,4,rep,name=kinds,proto3" json:"kinds,omitempty"`
+	// Only those that have happened or lasted within so many ms before now. 0: all.
+	WithinMs uint64 `protobuf:"varint,5,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
+	// As nodes ask each other: the answering node's own list, with no filter but `limit`. Needs the right to monitor.
+	Local         bool `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEventsRequest) Reset() {
+	*x = ListEventsRequest{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEventsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEventsRequest) ProtoMessage() {}
+
+func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
+func (*ListEventsRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListEventsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListEventsRequest) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *ListEventsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListEventsRequest) GetKinds() []string {
+	if x != nil {
+		return x.Kinds
+	}
+	return nil
+}
+
+func (x *ListEventsRequest) GetWithinMs() uint64 {
+	if x != nil {
+		return x.WithinMs
+	}
+	return 0
+}
+
+func (x *ListEventsRequest) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
+}
+
+type ListEventsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The latest `time_ms` first. Without the right to monitor, only findings about the caller's namespaces.
+	Events []*ClusterEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	// What only these nodes have seen is missing.
+	MissingNodes []*MissingNode `protobuf:"bytes,2,rep,name=missing_nodes,json=missingNodes,proto3" json:"missing_nodes,omitempty"`
+	// The present, by the clock of the events: the median of the nodes' clocks, ms since 1970.
+	NowMs uint64 `protobuf:"varint,3,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	// There are earlier events than `limit` permits.
+	HasMore       bool `protobuf:"varint,4,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListEventsResponse) Reset() {
+	*x = ListEventsResponse{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListEventsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListEventsResponse) ProtoMessage() {}
+
+func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
+func (*ListEventsResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+func (x *ListEventsResponse) GetMissingNodes() []*MissingNode {
+	if x != nil {
+		return x.MissingNodes
+	}
+	return nil
+}
+
+func (x *ListEventsResponse) GetNowMs() uint64 {
+	if x != nil {
+		return x.NowMs
+	}
+	return 0
+}
+
+func (x *ListEventsResponse) GetHasMore() bool {
+	if x != nil {
+		return x.HasMore
+	}
+	return false
+}
+
+type MissingNode struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0 for a caller without the right to monitor.
+	Node uint32 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Why, for people, such as "is down".
+	Problem       string `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingNode) Reset() {
+	*x = MissingNode{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingNode) ProtoMessage() {}
+
+func (x *MissingNode) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
+func (*MissingNode) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *MissingNode) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *MissingNode) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+// Something that has happened, once or several times in a row.
+type ClusterEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When it happened or began, ms since 1970.
+	TimeMs uint64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// For programs: node-started, node-stopped, node-crashed, node-cut-off, node-lost (down or cut off: the node has not
+	// told which), node-joined, node-removed, election, plan, upgrade, finding or events-lost. More may be added.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Of a finding: its Finding.kind. Of a plan: split, merge, move or cancelled. Of an upgrade: the version or level.
+	Topic    string           `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	Severity Finding_Severity `protobuf:"varint,4,opt,name=severity,proto3,enum=holdfast.v1.Finding_Severity" json:"severity,omitempty"`
+	// For people. It may quote names.
+	Text string `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`
+	// What it is about, as far as that applies. 0, empty: it does not, or it is about several.
+	Node      uint32 `protobuf:"varint,6,opt,name=node,proto3" json:"node,omitempty"`
+	Group     uint64 `protobuf:"varint,7,opt,name=group,proto3" json:"group,omitempty"`
+	Namespace string `protobuf:"bytes,8,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Job       string `protobuf:"bytes,9,opt,name=job,proto3" json:"job,omitempty"`
+	// How often it has happened between `time_ms` and `last_ms`. At least 1.
+	Count  uint64             `protobuf:"varint,10,opt,name=count,proto3" json:"count,omitempty"`
+	State  ClusterEvent_State `protobuf:"varint,11,opt,name=state,proto3,enum=holdfast.v1.ClusterEvent_State" json:"state,omitempty"`
+	LastMs uint64             `protobuf:"varint,12,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	// The nodes that have recorded it. Empty without the right to monitor.
+	SeenBy        []uint32 `protobuf:"varint,13,rep,packed,name=seen_by,json=seenBy,proto3" json:"seen_by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterEvent) Reset() {
+	*x = ClusterEvent{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterEvent) ProtoMessage() {}
+
+func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
+func (*ClusterEvent) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ClusterEvent) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetSeverity() Finding_Severity {
+	if x != nil {
+		return x.Severity
+	}
+	return Finding_SEVERITY_UNSPECIFIED
+}
+
+func (x *ClusterEvent) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetNode() uint32 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetJob() string {
+	if x != nil {
+		return x.Job
+	}
+	return ""
+}
+
+func (x *ClusterEvent) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetState() ClusterEvent_State {
+	if x != nil {
+		return x.State
+	}
+	return ClusterEvent_STATE_UNSPECIFIED
+}
+
+func (x *ClusterEvent) GetLastMs() uint64 {
+	if x != nil {
+		return x.LastMs
+	}
+	return 0
+}
+
+func (x *ClusterEvent) GetSeenBy() []uint32 {
+	if x != nil {
+		return x.SeenBy
+	}
+	return nil
+}
+
+type ListSamplesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sum the rates of these namespaces, at most 1000. Each needs the right to monitor, or to read all its keys. Empty: as
+	// GetStatusResponse.rates.
+	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
+	// As nodes ask each other: the answering node's own samples, with `counts`. Needs the right to monitor.
+	Local         bool `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSamplesRequest) Reset() {
+	*x = ListSamplesRequest{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSamplesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSamplesRequest) ProtoMessage() {}
+
+func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSamplesRequest.ProtoReflect.Descriptor instead.
+func (*ListSamplesRequest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ListSamplesRequest) GetNamespaces() []string {
+	if x != nil {
+		return x.Namespaces
+	}
+	return nil
+}
+
+func (x *ListSamplesRequest) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
+}
+
+type ListSamplesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The oldest first. A time at which none of the answering nodes ran has none.
+	Samples []*Sample `protobuf:"bytes,1,rep,name=samples,proto3" json:"samples,omitempty"`
+	// The operations and the load of these nodes are missing.
+	MissingNodes []*MissingNode `protobuf:"bytes,2,rep,name=missing_nodes,json=missingNodes,proto3" json:"missing_nodes,omitempty"`
+	// The time between samples.
+	StepMs        uint32 `protobuf:"varint,3,opt,name=step_ms,json=stepMs,proto3" json:"step_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSamplesResponse) Reset() {
+	*x = ListSamplesResponse{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSamplesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSamplesResponse) ProtoMessage() {}
+
+func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSamplesResponse.ProtoReflect.Descriptor instead.
+func (*ListSamplesResponse) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ListSamplesResponse) GetSamples() []*Sample {
+	if x != nil {
+		return x.Samples
+	}
+	return nil
+}
+
+func (x *ListSamplesResponse) GetMissingNodes() []*MissingNode {
+	if x != nil {
+		return x.MissingNodes
+	}
+	return nil
+}
+
+func (x *ListSamplesResponse) GetStepMs() uint32 {
+	if x != nil {
+		return x.StepMs
+	}
+	return 0
+}
+
+// The averages of one step.
+type Sample struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its end, ms since 1970, by the clock of GetStatusResponse.gathered_ms. With `local`: by that of events.
+	TimeMs uint64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// Absent: the caller may see none. A node keeps only the 50 namespaces with the most operations of a step apart, so
+	// for another one they are partial.
+	Rates *Rates `protobuf:"bytes,2,opt,name=rates,proto3" json:"rates,omitempty"`
+	// By node. It needs the right to monitor.
+	Nodes map[uint32]*NodeSample `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// If the request names one namespace: its size at the end. Absent: not all its shards were counted.
+	Bytes *uint64 `protobuf:"varint,4,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
+	// The operations of `span_ms`, by namespace. The name "" has the sum of all, as in GetStatusResponse.rates.
+	Counts map[string]*NamespaceCounts `protobuf:"bytes,5,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	SpanMs uint32                      `protobuf:"varint,6,opt,name=span_ms,json=spanMs,proto3" json:"span_ms,omitempty"`
+	// Some namespaces are only in that sum.
+	IsCut         bool                    `protobuf:"varint,7,opt,name=is_cut,json=isCut,proto3" json:"is_cut,omitempty"`
+	Sizes         map[string]*Sample_Size `protobuf:"bytes,8,rep,name=sizes,proto3" json:"sizes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sample) Reset() {
+	*x = Sample{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sample) ProtoMessage() {}
+
+func (x *Sample) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sample.ProtoReflect.Descriptor instead.
+func (*Sample) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Sample) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *Sample) GetRates() *Rates {
+	if x != nil {
+		return x.Rates
+	}
+	return nil
+}
+
+func (x *Sample) GetNodes() map[uint32]*NodeSample {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Sample) GetBytes() uint64 {
+	if x != nil && x.Bytes != nil {
+		return *x.Bytes
+	}
+	return 0
+}
+
+func (x *Sample) GetCounts() map[string]*NamespaceCounts {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
+func (x *Sample) GetSpanMs() uint32 {
+	if x != nil {
+		return x.SpanMs
+	}
+	return 0
+}
+
+func (x *Sample) GetIsCut() bool {
+	if x != nil {
+		return x.IsCut
+	}
+	return false
+}
+
+func (x *Sample) GetSizes() map[string]*Sample_Size {
+	if x != nil {
+		return x.Sizes
+	}
+	return nil
+}
+
+// As in Node.
+type NodeSample struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	BusyPercent     uint32                 `protobuf:"varint,1,opt,name=busy_percent,json=busyPercent,proto3" json:"busy_percent,omitempty"`
+	MemoryUsedBytes uint64                 `protobuf:"varint,2,opt,name=memory_used_bytes,json=memoryUsedBytes,proto3" json:"memory_used_bytes,omitempty"`
+	Leaders         uint32                 `protobuf:"varint,3,opt,name=leaders,proto3" json:"leaders,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *NodeSample) Reset() {
+	*x = NodeSample{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeSample) ProtoMessage() {}
+
+func (x *NodeSample) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
+func (*NodeSample) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *NodeSample) GetBusyPercent() uint32 {
+	if x != nil {
+		return x.BusyPercent
+	}
+	return 0
+}
+
+func (x *NodeSample) GetMemoryUsedBytes() uint64 {
+	if x != nil {
+		return x.MemoryUsedBytes
+	}
+	return 0
+}
+
+func (x *NodeSample) GetLeaders() uint32 {
+	if x != nil {
+		return x.Leaders
+	}
+	return 0
+}
+
 type ListJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only the jobs of this namespace. Absent: of all.
@@ -884,7 +1591,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -896,7 +1603,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[7]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -909,7 +1616,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListJobsRequest) GetNamespace() string {
@@ -930,7 +1637,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1649,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[8]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1662,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListJobsResponse) GetJobs() []*Job {
@@ -1009,7 +1716,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1728,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[9]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1741,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Job) GetNamespace() string {
@@ -1170,7 +1877,7 @@ type Worker struct {
 
 func (x *Worker) Reset() {
 	*x = Worker{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1889,7 @@ func (x *Worker) String() string {
 func (*Worker) ProtoMessage() {}
 
 func (x *Worker) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[10]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1902,7 @@ func (x *Worker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Worker.ProtoReflect.Descriptor instead.
 func (*Worker) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Worker) GetName() string {
@@ -1224,6 +1931,68 @@ func (x *Worker) GetDestinations() []string {
 		return x.Destinations
 	}
 	return nil
+}
+
+// Of the shards that the node leads, by namespace, for the 50 largest.
+type Sample_Size struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Bytes     uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	LedShards uint32                 `protobuf:"varint,2,opt,name=led_shards,json=ledShards,proto3" json:"led_shards,omitempty"`
+	// Those of the whole namespace.
+	Shards        uint32 `protobuf:"varint,3,opt,name=shards,proto3" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sample_Size) Reset() {
+	*x = Sample_Size{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sample_Size) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sample_Size) ProtoMessage() {}
+
+func (x *Sample_Size) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sample_Size.ProtoReflect.Descriptor instead.
+func (*Sample_Size) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{13, 2}
+}
+
+func (x *Sample_Size) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Sample_Size) GetLedShards() uint32 {
+	if x != nil {
+		return x.LedShards
+	}
+	return 0
+}
+
+func (x *Sample_Size) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
 }
 
 var File_holdfast_v1_cluster_proto protoreflect.FileDescriptor
@@ -1326,7 +2095,82 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\aLatency\x12\x15\n" +
 	"\x06p50_ms\x18\x01 \x01(\x01R\x05p50Ms\x12\x15\n" +
 	"\x06p90_ms\x18\x02 \x01(\x01R\x05p90Ms\x12\x15\n" +
-	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\"/\n" +
+	"\x06p99_ms\x18\x03 \x01(\x01R\x05p99Ms\"\xa4\x01\n" +
+	"\x11ListEventsRequest\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\rR\x04node\x12\x1c\n" +
+	"\tnamespace\x18\x03 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05kinds\x18\x04 \x03(\tR\x05kinds\x12\x1b\n" +
+	"\twithin_ms\x18\x05 \x01(\x04R\bwithinMs\x12\x14\n" +
+	"\x05local\x18\x06 \x01(\bR\x05local\"\xb8\x01\n" +
+	"\x12ListEventsResponse\x121\n" +
+	"\x06events\x18\x01 \x03(\v2\x19.holdfast.v1.ClusterEventR\x06events\x12=\n" +
+	"\rmissing_nodes\x18\x02 \x03(\v2\x18.holdfast.v1.MissingNodeR\fmissingNodes\x12\x15\n" +
+	"\x06now_ms\x18\x03 \x01(\x04R\x05nowMs\x12\x19\n" +
+	"\bhas_more\x18\x04 \x01(\bR\ahasMore\";\n" +
+	"\vMissingNode\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\rR\x04node\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"\xd4\x03\n" +
+	"\fClusterEvent\x12\x17\n" +
+	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\x129\n" +
+	"\bseverity\x18\x04 \x01(\x0e2\x1d.holdfast.v1.Finding.SeverityR\bseverity\x12\x12\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\x12\x12\n" +
+	"\x04node\x18\x06 \x01(\rR\x04node\x12\x14\n" +
+	"\x05group\x18\a \x01(\x04R\x05group\x12\x1c\n" +
+	"\tnamespace\x18\b \x01(\tR\tnamespace\x12\x10\n" +
+	"\x03job\x18\t \x01(\tR\x03job\x12\x14\n" +
+	"\x05count\x18\n" +
+	" \x01(\x04R\x05count\x125\n" +
+	"\x05state\x18\v \x01(\x0e2\x1f.holdfast.v1.ClusterEvent.StateR\x05state\x12\x17\n" +
+	"\alast_ms\x18\f \x01(\x04R\x06lastMs\x12\x17\n" +
+	"\aseen_by\x18\r \x03(\rR\x06seenBy\"Y\n" +
+	"\x05State\x12\x15\n" +
+	"\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rSTATE_ONGOING\x10\x01\x12\x0f\n" +
+	"\vSTATE_ENDED\x10\x02\x12\x15\n" +
+	"\x11STATE_END_UNKNOWN\x10\x03\"J\n" +
+	"\x12ListSamplesRequest\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x01 \x03(\tR\n" +
+	"namespaces\x12\x14\n" +
+	"\x05local\x18\x02 \x01(\bR\x05local\"\x9c\x01\n" +
+	"\x13ListSamplesResponse\x12-\n" +
+	"\asamples\x18\x01 \x03(\v2\x13.holdfast.v1.SampleR\asamples\x12=\n" +
+	"\rmissing_nodes\x18\x02 \x03(\v2\x18.holdfast.v1.MissingNodeR\fmissingNodes\x12\x17\n" +
+	"\astep_ms\x18\x03 \x01(\rR\x06stepMs\"\x9a\x05\n" +
+	"\x06Sample\x12\x17\n" +
+	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12(\n" +
+	"\x05rates\x18\x02 \x01(\v2\x12.holdfast.v1.RatesR\x05rates\x124\n" +
+	"\x05nodes\x18\x03 \x03(\v2\x1e.holdfast.v1.Sample.NodesEntryR\x05nodes\x12\x19\n" +
+	"\x05bytes\x18\x04 \x01(\x04H\x00R\x05bytes\x88\x01\x01\x127\n" +
+	"\x06counts\x18\x05 \x03(\v2\x1f.holdfast.v1.Sample.CountsEntryR\x06counts\x12\x17\n" +
+	"\aspan_ms\x18\x06 \x01(\rR\x06spanMs\x12\x15\n" +
+	"\x06is_cut\x18\a \x01(\bR\x05isCut\x124\n" +
+	"\x05sizes\x18\b \x03(\v2\x1e.holdfast.v1.Sample.SizesEntryR\x05sizes\x1aQ\n" +
+	"\n" +
+	"NodesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12-\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.holdfast.v1.NodeSampleR\x05value:\x028\x01\x1aW\n" +
+	"\vCountsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x122\n" +
+	"\x05value\x18\x02 \x01(\v2\x1c.holdfast.v1.NamespaceCountsR\x05value:\x028\x01\x1aS\n" +
+	"\x04Size\x12\x14\n" +
+	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x1d\n" +
+	"\n" +
+	"led_shards\x18\x02 \x01(\rR\tledShards\x12\x16\n" +
+	"\x06shards\x18\x03 \x01(\rR\x06shards\x1aR\n" +
+	"\n" +
+	"SizesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.holdfast.v1.Sample.SizeR\x05value:\x028\x01B\b\n" +
+	"\x06_bytes\"u\n" +
+	"\n" +
+	"NodeSample\x12!\n" +
+	"\fbusy_percent\x18\x01 \x01(\rR\vbusyPercent\x12*\n" +
+	"\x11memory_used_bytes\x18\x02 \x01(\x04R\x0fmemoryUsedBytes\x12\x18\n" +
+	"\aleaders\x18\x03 \x01(\rR\aleaders\"/\n" +
 	"\x0fListJobsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"g\n" +
 	"\x10ListJobsResponse\x12$\n" +
@@ -1362,10 +2206,13 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x14\n" +
 	"\x05kinds\x18\x03 \x03(\tR\x05kinds\x12\"\n" +
-	"\fdestinations\x18\x04 \x03(\tR\fdestinations2\x9e\x01\n" +
+	"\fdestinations\x18\x04 \x03(\tR\fdestinations2\xbf\x02\n" +
 	"\aCluster\x12J\n" +
 	"\tGetStatus\x12\x1d.holdfast.v1.GetStatusRequest\x1a\x1e.holdfast.v1.GetStatusResponse\x12G\n" +
-	"\bListJobs\x12\x1c.holdfast.v1.ListJobsRequest\x1a\x1d.holdfast.v1.ListJobsResponseB%\n" +
+	"\bListJobs\x12\x1c.holdfast.v1.ListJobsRequest\x1a\x1d.holdfast.v1.ListJobsResponse\x12M\n" +
+	"\n" +
+	"ListEvents\x12\x1e.holdfast.v1.ListEventsRequest\x1a\x1f.holdfast.v1.ListEventsResponse\x12P\n" +
+	"\vListSamples\x12\x1f.holdfast.v1.ListSamplesRequest\x1a .holdfast.v1.ListSamplesResponseB%\n" +
 	"\vholdfast.v1Z\x16holdfast/v1;holdfastv1b\x06proto3"
 
 var (
@@ -1380,63 +2227,94 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_cluster_proto_rawDescData
 }
 
-var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
-	(Finding_Severity)(0),     // 0: holdfast.v1.Finding.Severity
-	(ShardStatus_State)(0),    // 1: holdfast.v1.ShardStatus.State
-	(*GetStatusRequest)(nil),  // 2: holdfast.v1.GetStatusRequest
-	(*GetStatusResponse)(nil), // 3: holdfast.v1.GetStatusResponse
-	(*Finding)(nil),           // 4: holdfast.v1.Finding
-	(*ShardStatus)(nil),       // 5: holdfast.v1.ShardStatus
-	(*NamespaceStatus)(nil),   // 6: holdfast.v1.NamespaceStatus
-	(*Rates)(nil),             // 7: holdfast.v1.Rates
-	(*Latency)(nil),           // 8: holdfast.v1.Latency
-	(*ListJobsRequest)(nil),   // 9: holdfast.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),  // 10: holdfast.v1.ListJobsResponse
-	(*Job)(nil),               // 11: holdfast.v1.Job
-	(*Worker)(nil),            // 12: holdfast.v1.Worker
-	nil,                       // 13: holdfast.v1.GetStatusResponse.ReplicasEntry
-	(*ShardMap)(nil),          // 14: holdfast.v1.ShardMap
-	(*Node)(nil),              // 15: holdfast.v1.Node
-	(*Shard)(nil),             // 16: holdfast.v1.Shard
-	(*Plan)(nil),              // 17: holdfast.v1.Plan
-	(*Namespace)(nil),         // 18: holdfast.v1.Namespace
-	(*HotKey)(nil),            // 19: holdfast.v1.HotKey
-	(*ReplicaStatus)(nil),     // 20: holdfast.v1.ReplicaStatus
+	(Finding_Severity)(0),       // 0: holdfast.v1.Finding.Severity
+	(ShardStatus_State)(0),      // 1: holdfast.v1.ShardStatus.State
+	(ClusterEvent_State)(0),     // 2: holdfast.v1.ClusterEvent.State
+	(*GetStatusRequest)(nil),    // 3: holdfast.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),   // 4: holdfast.v1.GetStatusResponse
+	(*Finding)(nil),             // 5: holdfast.v1.Finding
+	(*ShardStatus)(nil),         // 6: holdfast.v1.ShardStatus
+	(*NamespaceStatus)(nil),     // 7: holdfast.v1.NamespaceStatus
+	(*Rates)(nil),               // 8: holdfast.v1.Rates
+	(*Latency)(nil),             // 9: holdfast.v1.Latency
+	(*ListEventsRequest)(nil),   // 10: holdfast.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),  // 11: holdfast.v1.ListEventsResponse
+	(*MissingNode)(nil),         // 12: holdfast.v1.MissingNode
+	(*ClusterEvent)(nil),        // 13: holdfast.v1.ClusterEvent
+	(*ListSamplesRequest)(nil),  // 14: holdfast.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil), // 15: holdfast.v1.ListSamplesResponse
+	(*Sample)(nil),              // 16: holdfast.v1.Sample
+	(*NodeSample)(nil),          // 17: holdfast.v1.NodeSample
+	(*ListJobsRequest)(nil),     // 18: holdfast.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),    // 19: holdfast.v1.ListJobsResponse
+	(*Job)(nil),                 // 20: holdfast.v1.Job
+	(*Worker)(nil),              // 21: holdfast.v1.Worker
+	nil,                         // 22: holdfast.v1.GetStatusResponse.ReplicasEntry
+	nil,                         // 23: holdfast.v1.Sample.NodesEntry
+	nil,                         // 24: holdfast.v1.Sample.CountsEntry
+	(*Sample_Size)(nil),         // 25: holdfast.v1.Sample.Size
+	nil,                         // 26: holdfast.v1.Sample.SizesEntry
+	(*ShardMap)(nil),            // 27: holdfast.v1.ShardMap
+	(*Node)(nil),                // 28: holdfast.v1.Node
+	(*Shard)(nil),               // 29: holdfast.v1.Shard
+	(*Plan)(nil),                // 30: holdfast.v1.Plan
+	(*Namespace)(nil),           // 31: holdfast.v1.Namespace
+	(*HotKey)(nil),              // 32: holdfast.v1.HotKey
+	(*ReplicaStatus)(nil),       // 33: holdfast.v1.ReplicaStatus
+	(*NamespaceCounts)(nil),     // 34: holdfast.v1.NamespaceCounts
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
-	4,  // 0: holdfast.v1.GetStatusResponse.findings:type_name -> holdfast.v1.Finding
-	6,  // 1: holdfast.v1.GetStatusResponse.namespaces:type_name -> holdfast.v1.NamespaceStatus
-	7,  // 2: holdfast.v1.GetStatusResponse.rates:type_name -> holdfast.v1.Rates
-	5,  // 3: holdfast.v1.GetStatusResponse.shards:type_name -> holdfast.v1.ShardStatus
-	14, // 4: holdfast.v1.GetStatusResponse.map:type_name -> holdfast.v1.ShardMap
-	15, // 5: holdfast.v1.GetStatusResponse.nodes:type_name -> holdfast.v1.Node
-	16, // 6: holdfast.v1.GetStatusResponse.placement:type_name -> holdfast.v1.Shard
-	5,  // 7: holdfast.v1.GetStatusResponse.placement_status:type_name -> holdfast.v1.ShardStatus
-	17, // 8: holdfast.v1.GetStatusResponse.plans:type_name -> holdfast.v1.Plan
-	13, // 9: holdfast.v1.GetStatusResponse.replicas:type_name -> holdfast.v1.GetStatusResponse.ReplicasEntry
+	5,  // 0: holdfast.v1.GetStatusResponse.findings:type_name -> holdfast.v1.Finding
+	7,  // 1: holdfast.v1.GetStatusResponse.namespaces:type_name -> holdfast.v1.NamespaceStatus
+	8,  // 2: holdfast.v1.GetStatusResponse.rates:type_name -> holdfast.v1.Rates
+	6,  // 3: holdfast.v1.GetStatusResponse.shards:type_name -> holdfast.v1.ShardStatus
+	27, // 4: holdfast.v1.GetStatusResponse.map:type_name -> holdfast.v1.ShardMap
+	28, // 5: holdfast.v1.GetStatusResponse.nodes:type_name -> holdfast.v1.Node
+	29, // 6: holdfast.v1.GetStatusResponse.placement:type_name -> holdfast.v1.Shard
+	6,  // 7: holdfast.v1.GetStatusResponse.placement_status:type_name -> holdfast.v1.ShardStatus
+	30, // 8: holdfast.v1.GetStatusResponse.plans:type_name -> holdfast.v1.Plan
+	22, // 9: holdfast.v1.GetStatusResponse.replicas:type_name -> holdfast.v1.GetStatusResponse.ReplicasEntry
 	0,  // 10: holdfast.v1.Finding.severity:type_name -> holdfast.v1.Finding.Severity
 	1,  // 11: holdfast.v1.ShardStatus.state:type_name -> holdfast.v1.ShardStatus.State
-	18, // 12: holdfast.v1.NamespaceStatus.namespace:type_name -> holdfast.v1.Namespace
+	31, // 12: holdfast.v1.NamespaceStatus.namespace:type_name -> holdfast.v1.Namespace
 	1,  // 13: holdfast.v1.NamespaceStatus.state:type_name -> holdfast.v1.ShardStatus.State
-	7,  // 14: holdfast.v1.NamespaceStatus.rates:type_name -> holdfast.v1.Rates
-	19, // 15: holdfast.v1.NamespaceStatus.hot_keys:type_name -> holdfast.v1.HotKey
+	8,  // 14: holdfast.v1.NamespaceStatus.rates:type_name -> holdfast.v1.Rates
+	32, // 15: holdfast.v1.NamespaceStatus.hot_keys:type_name -> holdfast.v1.HotKey
 	0,  // 16: holdfast.v1.NamespaceStatus.severity:type_name -> holdfast.v1.Finding.Severity
-	8,  // 17: holdfast.v1.Rates.read_latency:type_name -> holdfast.v1.Latency
-	8,  // 18: holdfast.v1.Rates.write_latency:type_name -> holdfast.v1.Latency
-	11, // 19: holdfast.v1.ListJobsResponse.jobs:type_name -> holdfast.v1.Job
-	12, // 20: holdfast.v1.ListJobsResponse.workers:type_name -> holdfast.v1.Worker
-	20, // 21: holdfast.v1.GetStatusResponse.ReplicasEntry.value:type_name -> holdfast.v1.ReplicaStatus
-	2,  // 22: holdfast.v1.Cluster.GetStatus:input_type -> holdfast.v1.GetStatusRequest
-	9,  // 23: holdfast.v1.Cluster.ListJobs:input_type -> holdfast.v1.ListJobsRequest
-	3,  // 24: holdfast.v1.Cluster.GetStatus:output_type -> holdfast.v1.GetStatusResponse
-	10, // 25: holdfast.v1.Cluster.ListJobs:output_type -> holdfast.v1.ListJobsResponse
-	24, // [24:26] is the sub-list for method output_type
-	22, // [22:24] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	9,  // 17: holdfast.v1.Rates.read_latency:type_name -> holdfast.v1.Latency
+	9,  // 18: holdfast.v1.Rates.write_latency:type_name -> holdfast.v1.Latency
+	13, // 19: holdfast.v1.ListEventsResponse.events:type_name -> holdfast.v1.ClusterEvent
+	12, // 20: holdfast.v1.ListEventsResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
+	0,  // 21: holdfast.v1.ClusterEvent.severity:type_name -> holdfast.v1.Finding.Severity
+	2,  // 22: holdfast.v1.ClusterEvent.state:type_name -> holdfast.v1.ClusterEvent.State
+	16, // 23: holdfast.v1.ListSamplesResponse.samples:type_name -> holdfast.v1.Sample
+	12, // 24: holdfast.v1.ListSamplesResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
+	8,  // 25: holdfast.v1.Sample.rates:type_name -> holdfast.v1.Rates
+	23, // 26: holdfast.v1.Sample.nodes:type_name -> holdfast.v1.Sample.NodesEntry
+	24, // 27: holdfast.v1.Sample.counts:type_name -> holdfast.v1.Sample.CountsEntry
+	26, // 28: holdfast.v1.Sample.sizes:type_name -> holdfast.v1.Sample.SizesEntry
+	20, // 29: holdfast.v1.ListJobsResponse.jobs:type_name -> holdfast.v1.Job
+	21, // 30: holdfast.v1.ListJobsResponse.workers:type_name -> holdfast.v1.Worker
+	33, // 31: holdfast.v1.GetStatusResponse.ReplicasEntry.value:type_name -> holdfast.v1.ReplicaStatus
+	17, // 32: holdfast.v1.Sample.NodesEntry.value:type_name -> holdfast.v1.NodeSample
+	34, // 33: holdfast.v1.Sample.CountsEntry.value:type_name -> holdfast.v1.NamespaceCounts
+	25, // 34: holdfast.v1.Sample.SizesEntry.value:type_name -> holdfast.v1.Sample.Size
+	3,  // 35: holdfast.v1.Cluster.GetStatus:input_type -> holdfast.v1.GetStatusRequest
+	18, // 36: holdfast.v1.Cluster.ListJobs:input_type -> holdfast.v1.ListJobsRequest
+	10, // 37: holdfast.v1.Cluster.ListEvents:input_type -> holdfast.v1.ListEventsRequest
+	14, // 38: holdfast.v1.Cluster.ListSamples:input_type -> holdfast.v1.ListSamplesRequest
+	4,  // 39: holdfast.v1.Cluster.GetStatus:output_type -> holdfast.v1.GetStatusResponse
+	19, // 40: holdfast.v1.Cluster.ListJobs:output_type -> holdfast.v1.ListJobsResponse
+	11, // 41: holdfast.v1.Cluster.ListEvents:output_type -> holdfast.v1.ListEventsResponse
+	15, // 42: holdfast.v1.Cluster.ListSamples:output_type -> holdfast.v1.ListSamplesResponse
+	39, // [39:43] is the sub-list for method output_type
+	35, // [35:39] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -1451,14 +2329,15 @@ func file_holdfast_v1_cluster_proto_init() {
 	file_holdfast_v1_cluster_proto_msgTypes[3].OneofWrappers = []any{}
 	file_holdfast_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
 	file_holdfast_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_holdfast_v1_cluster_proto_msgTypes[9].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[13].OneofWrappers = []any{}
+	file_holdfast_v1_cluster_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   12,
+			NumEnums:      3,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,8 +21,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Cluster_GetStatus_FullMethodName = "/holdfast.v1.Cluster/GetStatus"
-	Cluster_ListJobs_FullMethodName  = "/holdfast.v1.Cluster/ListJobs"
+	Cluster_GetStatus_FullMethodName   = "/holdfast.v1.Cluster/GetStatus"
+	Cluster_ListJobs_FullMethodName    = "/holdfast.v1.Cluster/ListJobs"
+	Cluster_ListEvents_FullMethodName  = "/holdfast.v1.Cluster/ListEvents"
+	Cluster_ListSamples_FullMethodName = "/holdfast.v1.Cluster/ListSamples"
 )
 
 // ClusterClient is the client API for Cluster service.
@@ -36,6 +38,11 @@ type ClusterClient interface {
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
 	// The jobs of the namespaces that the caller administers, and the workers. It needs a majority.
 	ListJobs(ctx context.Context, in *ListJobsRequest, opts ...grpc.CallOption) (*ListJobsResponse, error)
+	// What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
+	// and reuses their answers for about a second. It needs no majority.
+	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
+	// Rates and load in the last hour, for charts. The nodes are asked as for ListEvents.
+	ListSamples(ctx context.Context, in *ListSamplesRequest, opts ...grpc.CallOption) (*ListSamplesResponse, error)
 }
 
 type clusterClient struct {
@@ -66,6 +73,26 @@ func (c *clusterClient) ListJobs(ctx context.Context, in *ListJobsRequest, opts 
 	return out, nil
 }
 
+func (c *clusterClient) ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListEventsResponse)
+	err := c.cc.Invoke(ctx, Cluster_ListEvents_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) ListSamples(ctx context.Context, in *ListSamplesRequest, opts ...grpc.CallOption) (*ListSamplesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListSamplesResponse)
+	err := c.cc.Invoke(ctx, Cluster_ListSamples_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ClusterServer is the server API for Cluster service.
 // All implementations must embed UnimplementedClusterServer
 // for forward compatibility.
@@ -77,6 +104,11 @@ type ClusterServer interface {
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
 	// The jobs of the namespaces that the caller administers, and the workers. It needs a majority.
 	ListJobs(context.Context, *ListJobsRequest) (*ListJobsResponse, error)
+	// What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
+	// and reuses their answers for about a second. It needs no majority.
+	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
+	// Rates and load in the last hour, for charts. The nodes are asked as for ListEvents.
+	ListSamples(context.Context, *ListSamplesRequest) (*ListSamplesResponse, error)
 	mustEmbedUnimplementedClusterServer()
 }
 
@@ -92,6 +124,12 @@ func (UnimplementedClusterServer) GetStatus(context.Context, *GetStatusRequest) 
 }
 func (UnimplementedClusterServer) ListJobs(context.Context, *ListJobsRequest) (*ListJobsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListJobs not implemented")
+}
+func (UnimplementedClusterServer) ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListEvents not implemented")
+}
+func (UnimplementedClusterServer) ListSamples(context.Context, *ListSamplesRequest) (*ListSamplesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListSamples not implemented")
 }
 func (UnimplementedClusterServer) mustEmbedUnimplementedClusterServer() {}
 func (UnimplementedClusterServer) testEmbeddedByValue()                 {}
@@ -150,6 +188,42 @@ func _Cluster_ListJobs_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_ListEvents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListEventsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).ListEvents(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_ListEvents_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).ListEvents(ctx, req.(*ListEventsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_ListSamples_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListSamplesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).ListSamples(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_ListSamples_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).ListSamples(ctx, req.(*ListSamplesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Cluster_ServiceDesc is the grpc.ServiceDesc for Cluster service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -164,6 +238,14 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListJobs",
 			Handler:    _Cluster_ListJobs_Handler,
+		},
+		{
+			MethodName: "ListEvents",
+			Handler:    _Cluster_ListEvents_Handler,
+		},
+		{
+			MethodName: "ListSamples",
+			Handler:    _Cluster_ListSamples_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -87,6 +87,7 @@ class Admin(ABC):
     list_plans = Query(placement.ListPlansRequest, placement.ListPlansResponse)
     get_plan = Query(placement.GetPlanRequest, placement.GetPlanResponse)
     cancel_plan = Change(placement.CancelPlanRequest, placement.CancelPlanResponse)
+    init_cluster = Change(placement.InitClusterRequest, placement.InitClusterResponse)
     add_node = Change(placement.AddNodeRequest, placement.AddNodeResponse)
     set_node = Change(placement.SetNodeRequest, placement.SetNodeResponse)
     remove_node = Change(placement.RemoveNodeRequest, placement.RemoveNodeResponse)
@@ -145,6 +146,8 @@ class Admin(ABC):
 
     get_status = Query(cluster.GetStatusRequest, cluster.GetStatusResponse)
     list_jobs = Query(cluster.ListJobsRequest, cluster.ListJobsResponse)
+    list_events = Query(cluster.ListEventsRequest, cluster.ListEventsResponse)
+    list_samples = Query(cluster.ListSamplesRequest, cluster.ListSamplesResponse)
 
     list_slow_operations = Query(tracing.ListSlowOperationsRequest, tracing.ListSlowOperationsResponse)
     history = Query(cache.HistoryRequest, cache.HistoryResponse)

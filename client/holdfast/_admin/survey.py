@@ -52,20 +52,21 @@ async def overview(admin: Connection, *, with_disks: bool = False) -> Overview:
 
 
 async def nodes(admin: Connection, *, with_disks: bool = False) -> tuple[list[pb.Node], tuple[str, ...]]:
-    """All nodes, ordered by id, and warnings about them. with_disks: also their field `disk`."""
+    """All nodes, ordered by id, and warnings about them. with_disks: also `disk` and `runs`."""
     listing = admin.list_nodes(pb.ListNodesRequest())
-    answer, disks = await asyncio.gather(listing, _disks(admin)) if with_disks else (await listing, {})
+    answer, own = await asyncio.gather(listing, _own_states(admin)) if with_disks else (await listing, {})
     for node in answer.nodes:
-        node.disk = disks.get(node.id, "")
+        node.MergeFrom(own.get(node.id, pb.Node()))
     return sorted(answer.nodes, key=lambda node: node.id), (*_open_nodes(answer.nodes), *answer.warnings)
 
 
-async def _disks(admin: Connection) -> dict[int, str]:
-    """Node.disk by id. The nodes are worth listing without it, so this does not fail."""
+async def _own_states(admin: Connection) -> dict[int, pb.Node]:
+    """What only each node knows of itself. The nodes are worth listing without it, so this does not fail."""
     try:
-        return {node.id: node.disk for node in (await admin.get_status(GetStatusRequest())).nodes}
+        found = (await admin.get_status(GetStatusRequest())).nodes
     except HoldfastError:
         return {}
+    return {n.id: pb.Node(disk=n.disk, runs=n.runs if n.HasField("runs") else None) for n in found}
 
 
 async def replicas(

@@ -468,6 +468,438 @@ class Latency(_message.Message):
 Global___Latency: _TypeAlias = Latency  # noqa: Y015
 
 @_typing.final
+class ListEventsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LIMIT_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KINDS_FIELD_NUMBER: _builtins.int
+    WITHIN_MS_FIELD_NUMBER: _builtins.int
+    LOCAL_FIELD_NUMBER: _builtins.int
+    limit: _builtins.int
+    """At most so many events, 1..1000. 0: 100."""
+    node: _builtins.int
+    """Only those about this node, or this namespace. It need not exist any more. 0, empty: all."""
+    namespace: _builtins.str
+    within_ms: _builtins.int
+    """Only those that have happened or lasted within so many ms before now. 0: all."""
+    local: _builtins.bool
+    """As nodes ask each other: the answering node's own list, with no filter but `limit`. Needs the right to monitor."""
+    @_builtins.property
+    def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only those of these kinds. Empty: all."""
+
+    def __init__(
+        self,
+        *,
+        limit: _builtins.int = ...,
+        node: _builtins.int = ...,
+        namespace: _builtins.str = ...,
+        kinds: _abc.Iterable[_builtins.str] | None = ...,
+        within_ms: _builtins.int = ...,
+        local: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds", "limit", b"limit", "local", b"local", "namespace", b"namespace", "node", b"node", "within_ms", b"within_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListEventsRequest: _TypeAlias = ListEventsRequest  # noqa: Y015
+
+@_typing.final
+class ListEventsResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: _builtins.int
+    MISSING_NODES_FIELD_NUMBER: _builtins.int
+    NOW_MS_FIELD_NUMBER: _builtins.int
+    HAS_MORE_FIELD_NUMBER: _builtins.int
+    now_ms: _builtins.int
+    """The present, by the clock of the events: the median of the nodes' clocks, ms since 1970."""
+    has_more: _builtins.bool
+    """There are earlier events than `limit` permits."""
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterEvent]:
+        """The latest `time_ms` first. Without the right to monitor, only findings about the caller's namespaces."""
+
+    @_builtins.property
+    def missing_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingNode]:
+        """What only these nodes have seen is missing."""
+
+    def __init__(
+        self,
+        *,
+        events: _abc.Iterable[Global___ClusterEvent] | None = ...,
+        missing_nodes: _abc.Iterable[Global___MissingNode] | None = ...,
+        now_ms: _builtins.int = ...,
+        has_more: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "has_more", b"has_more", "missing_nodes", b"missing_nodes", "now_ms", b"now_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListEventsResponse: _TypeAlias = ListEventsResponse  # noqa: Y015
+
+@_typing.final
+class MissingNode(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    node: _builtins.int
+    """0 for a caller without the right to monitor."""
+    problem: _builtins.str
+    """Why, for people, such as "is down"."""
+    def __init__(
+        self,
+        *,
+        node: _builtins.int = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MissingNode: _TypeAlias = MissingNode  # noqa: Y015
+
+@_typing.final
+class ClusterEvent(_message.Message):
+    """Something that has happened, once or several times in a row."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _State:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _StateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ClusterEvent._State.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        STATE_UNSPECIFIED: ClusterEvent._State.ValueType  # 0
+        """It has no duration. `last_ms` is when it last happened."""
+        STATE_ONGOING: ClusterEvent._State.ValueType  # 1
+        """It lasts. `last_ms` is the present."""
+        STATE_ENDED: ClusterEvent._State.ValueType  # 2
+        """It was over at `last_ms`. A node that had stopped or crashed started again then."""
+        STATE_END_UNKNOWN: ClusterEvent._State.ValueType  # 3
+        """It lasted at `last_ms`, and no node that answers has seen its end."""
+
+    class State(_State, metaclass=_StateEnumTypeWrapper): ...
+    STATE_UNSPECIFIED: ClusterEvent.State.ValueType  # 0
+    """It has no duration. `last_ms` is when it last happened."""
+    STATE_ONGOING: ClusterEvent.State.ValueType  # 1
+    """It lasts. `last_ms` is the present."""
+    STATE_ENDED: ClusterEvent.State.ValueType  # 2
+    """It was over at `last_ms`. A node that had stopped or crashed started again then."""
+    STATE_END_UNKNOWN: ClusterEvent.State.ValueType  # 3
+    """It lasted at `last_ms`, and no node that answers has seen its end."""
+
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    SEVERITY_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    JOB_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    SEEN_BY_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
+    """When it happened or began, ms since 1970."""
+    kind: _builtins.str
+    """For programs: node-started, node-stopped, node-crashed, node-cut-off, node-lost (down or cut off: the node has not
+    told which), node-joined, node-removed, election, plan, upgrade, finding or events-lost. More may be added.
+    """
+    topic: _builtins.str
+    """Of a finding: its Finding.kind. Of a plan: split, merge, move or cancelled. Of an upgrade: the version or level."""
+    severity: Global___Finding.Severity.ValueType
+    text: _builtins.str
+    """For people. It may quote names."""
+    node: _builtins.int
+    """What it is about, as far as that applies. 0, empty: it does not, or it is about several."""
+    group: _builtins.int
+    namespace: _builtins.str
+    job: _builtins.str
+    count: _builtins.int
+    """How often it has happened between `time_ms` and `last_ms`. At least 1."""
+    state: Global___ClusterEvent.State.ValueType
+    last_ms: _builtins.int
+    @_builtins.property
+    def seen_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The nodes that have recorded it. Empty without the right to monitor."""
+
+    def __init__(
+        self,
+        *,
+        time_ms: _builtins.int = ...,
+        kind: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        severity: Global___Finding.Severity.ValueType = ...,
+        text: _builtins.str = ...,
+        node: _builtins.int = ...,
+        group: _builtins.int = ...,
+        namespace: _builtins.str = ...,
+        job: _builtins.str = ...,
+        count: _builtins.int = ...,
+        state: Global___ClusterEvent.State.ValueType = ...,
+        last_ms: _builtins.int = ...,
+        seen_by: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "group", b"group", "job", b"job", "kind", b"kind", "last_ms", b"last_ms", "namespace", b"namespace", "node", b"node", "seen_by", b"seen_by", "severity", b"severity", "state", b"state", "text", b"text", "time_ms", b"time_ms", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterEvent: _TypeAlias = ClusterEvent  # noqa: Y015
+
+@_typing.final
+class ListSamplesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACES_FIELD_NUMBER: _builtins.int
+    LOCAL_FIELD_NUMBER: _builtins.int
+    local: _builtins.bool
+    """As nodes ask each other: the answering node's own samples, with `counts`. Needs the right to monitor."""
+    @_builtins.property
+    def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Sum the rates of these namespaces, at most 1000. Each needs the right to monitor, or to read all its keys. Empty: as
+        GetStatusResponse.rates.
+        """
+
+    def __init__(
+        self,
+        *,
+        namespaces: _abc.Iterable[_builtins.str] | None = ...,
+        local: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["local", b"local", "namespaces", b"namespaces"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSamplesRequest: _TypeAlias = ListSamplesRequest  # noqa: Y015
+
+@_typing.final
+class ListSamplesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SAMPLES_FIELD_NUMBER: _builtins.int
+    MISSING_NODES_FIELD_NUMBER: _builtins.int
+    STEP_MS_FIELD_NUMBER: _builtins.int
+    step_ms: _builtins.int
+    """The time between samples."""
+    @_builtins.property
+    def samples(self) -> _containers.RepeatedCompositeFieldContainer[Global___Sample]:
+        """The oldest first. A time at which none of the answering nodes ran has none."""
+
+    @_builtins.property
+    def missing_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingNode]:
+        """The operations and the load of these nodes are missing."""
+
+    def __init__(
+        self,
+        *,
+        samples: _abc.Iterable[Global___Sample] | None = ...,
+        missing_nodes: _abc.Iterable[Global___MissingNode] | None = ...,
+        step_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_nodes", b"missing_nodes", "samples", b"samples", "step_ms", b"step_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSamplesResponse: _TypeAlias = ListSamplesResponse  # noqa: Y015
+
+@_typing.final
+class Sample(_message.Message):
+    """The averages of one step."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class NodesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___NodeSample: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___NodeSample | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class CountsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> _placement_pb2.NamespaceCounts: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _placement_pb2.NamespaceCounts | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Size(_message.Message):
+        """Of the shards that the node leads, by namespace, for the 50 largest."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        BYTES_FIELD_NUMBER: _builtins.int
+        LED_SHARDS_FIELD_NUMBER: _builtins.int
+        SHARDS_FIELD_NUMBER: _builtins.int
+        bytes: _builtins.int
+        led_shards: _builtins.int
+        shards: _builtins.int
+        """Those of the whole namespace."""
+        def __init__(
+            self,
+            *,
+            bytes: _builtins.int = ...,
+            led_shards: _builtins.int = ...,
+            shards: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "led_shards", b"led_shards", "shards", b"shards"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class SizesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___Sample.Size: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___Sample.Size | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    RATES_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    COUNTS_FIELD_NUMBER: _builtins.int
+    SPAN_MS_FIELD_NUMBER: _builtins.int
+    IS_CUT_FIELD_NUMBER: _builtins.int
+    SIZES_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
+    """Its end, ms since 1970, by the clock of GetStatusResponse.gathered_ms. With `local`: by that of events."""
+    bytes: _builtins.int
+    """If the request names one namespace: its size at the end. Absent: not all its shards were counted."""
+    span_ms: _builtins.int
+    is_cut: _builtins.bool
+    """Some namespaces are only in that sum."""
+    @_builtins.property
+    def rates(self) -> Global___Rates:
+        """Absent: the caller may see none. A node keeps only the 50 namespaces with the most operations of a step apart, so
+        for another one they are partial.
+        """
+
+    @_builtins.property
+    def nodes(self) -> _containers.MessageMap[_builtins.int, Global___NodeSample]:
+        """By node. It needs the right to monitor."""
+
+    @_builtins.property
+    def counts(self) -> _containers.MessageMap[_builtins.str, _placement_pb2.NamespaceCounts]:
+        """The following only with `local`.
+
+        The operations of `span_ms`, by namespace. The name "" has the sum of all, as in GetStatusResponse.rates.
+        """
+
+    @_builtins.property
+    def sizes(self) -> _containers.MessageMap[_builtins.str, Global___Sample.Size]: ...
+    def __init__(
+        self,
+        *,
+        time_ms: _builtins.int = ...,
+        rates: Global___Rates | None = ...,
+        nodes: _abc.Mapping[_builtins.int, Global___NodeSample] | None = ...,
+        bytes: _builtins.int | None = ...,
+        counts: _abc.Mapping[_builtins.str, _placement_pb2.NamespaceCounts] | None = ...,
+        span_ms: _builtins.int = ...,
+        is_cut: _builtins.bool = ...,
+        sizes: _abc.Mapping[_builtins.str, Global___Sample.Size] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "bytes", b"bytes", "rates", b"rates"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "bytes", b"bytes", "counts", b"counts", "is_cut", b"is_cut", "nodes", b"nodes", "rates", b"rates", "sizes", b"sizes", "span_ms", b"span_ms", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bytes: _TypeAlias = _typing.Literal["bytes"]  # noqa: Y015
+    _WhichOneofArgType__bytes: _TypeAlias = _typing.Literal["_bytes", b"_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes) -> _WhichOneofReturnType__bytes | None: ...
+
+Global___Sample: _TypeAlias = Sample  # noqa: Y015
+
+@_typing.final
+class NodeSample(_message.Message):
+    """As in Node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BUSY_PERCENT_FIELD_NUMBER: _builtins.int
+    MEMORY_USED_BYTES_FIELD_NUMBER: _builtins.int
+    LEADERS_FIELD_NUMBER: _builtins.int
+    busy_percent: _builtins.int
+    memory_used_bytes: _builtins.int
+    leaders: _builtins.int
+    def __init__(
+        self,
+        *,
+        busy_percent: _builtins.int = ...,
+        memory_used_bytes: _builtins.int = ...,
+        leaders: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_percent", b"busy_percent", "leaders", b"leaders", "memory_used_bytes", b"memory_used_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeSample: _TypeAlias = NodeSample  # noqa: Y015
+
+@_typing.final
 class ListJobsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -50,6 +50,16 @@ class ClusterStub(object):
                 request_serializer=holdfast_dot_v1_dot_cluster__pb2.ListJobsRequest.SerializeToString,
                 response_deserializer=holdfast_dot_v1_dot_cluster__pb2.ListJobsResponse.FromString,
                 _registered_method=True)
+        self.ListEvents = channel.unary_unary(
+                '/holdfast.v1.Cluster/ListEvents',
+                request_serializer=holdfast_dot_v1_dot_cluster__pb2.ListEventsRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cluster__pb2.ListEventsResponse.FromString,
+                _registered_method=True)
+        self.ListSamples = channel.unary_unary(
+                '/holdfast.v1.Cluster/ListSamples',
+                request_serializer=holdfast_dot_v1_dot_cluster__pb2.ListSamplesRequest.SerializeToString,
+                response_deserializer=holdfast_dot_v1_dot_cluster__pb2.ListSamplesResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer(object):
@@ -71,6 +81,21 @@ class ClusterServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListEvents(self, request, context):
+        """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
+        and reuses their answers for about a second. It needs no majority.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSamples(self, request, context):
+        """Rates and load in the last hour, for charts. The nodes are asked as for ListEvents.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -83,6 +108,16 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.ListJobs,
                     request_deserializer=holdfast_dot_v1_dot_cluster__pb2.ListJobsRequest.FromString,
                     response_serializer=holdfast_dot_v1_dot_cluster__pb2.ListJobsResponse.SerializeToString,
+            ),
+            'ListEvents': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListEvents,
+                    request_deserializer=holdfast_dot_v1_dot_cluster__pb2.ListEventsRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cluster__pb2.ListEventsResponse.SerializeToString,
+            ),
+            'ListSamples': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSamples,
+                    request_deserializer=holdfast_dot_v1_dot_cluster__pb2.ListSamplesRequest.FromString,
+                    response_serializer=holdfast_dot_v1_dot_cluster__pb2.ListSamplesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -140,6 +175,60 @@ class Cluster(object):
             '/holdfast.v1.Cluster/ListJobs',
             holdfast_dot_v1_dot_cluster__pb2.ListJobsRequest.SerializeToString,
             holdfast_dot_v1_dot_cluster__pb2.ListJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListEvents(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Cluster/ListEvents',
+            holdfast_dot_v1_dot_cluster__pb2.ListEventsRequest.SerializeToString,
+            holdfast_dot_v1_dot_cluster__pb2.ListEventsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSamples(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/holdfast.v1.Cluster/ListSamples',
+            holdfast_dot_v1_dot_cluster__pb2.ListSamplesRequest.SerializeToString,
+            holdfast_dot_v1_dot_cluster__pb2.ListSamplesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -39,6 +39,12 @@ class ClusterStub:
     """
     ListJobs: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListJobsRequest, _cluster_pb2.ListJobsResponse]
     """The jobs of the namespaces that the caller administers, and the workers. It needs a majority."""
+    ListEvents: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]
+    """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
+    and reuses their answers for about a second. It needs no majority.
+    """
+    ListSamples: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListSamplesRequest, _cluster_pb2.ListSamplesResponse]
+    """Rates and load in the last hour, for charts. The nodes are asked as for ListEvents."""
 
 @_typing.type_check_only
 class ClusterAsyncStub(ClusterStub):
@@ -51,6 +57,12 @@ class ClusterAsyncStub(ClusterStub):
     """
     ListJobs: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListJobsRequest, _cluster_pb2.ListJobsResponse]  # type: ignore[assignment]
     """The jobs of the namespaces that the caller administers, and the workers. It needs a majority."""
+    ListEvents: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]  # type: ignore[assignment]
+    """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
+    and reuses their answers for about a second. It needs no majority.
+    """
+    ListSamples: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListSamplesRequest, _cluster_pb2.ListSamplesResponse]  # type: ignore[assignment]
+    """Rates and load in the last hour, for charts. The nodes are asked as for ListEvents."""
 
 class ClusterServicer(metaclass=_abc_1.ABCMeta):
     """Any user may call any node. Answers contain only what the caller may see."""
@@ -72,5 +84,23 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListJobsResponse, _abc.Awaitable[_cluster_pb2.ListJobsResponse]]:
         """The jobs of the namespaces that the caller administers, and the workers. It needs a majority."""
+
+    @_abc_1.abstractmethod
+    def ListEvents(
+        self,
+        request: _cluster_pb2.ListEventsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListEventsResponse, _abc.Awaitable[_cluster_pb2.ListEventsResponse]]:
+        """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
+        and reuses their answers for about a second. It needs no majority.
+        """
+
+    @_abc_1.abstractmethod
+    def ListSamples(
+        self,
+        request: _cluster_pb2.ListSamplesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListSamplesResponse, _abc.Awaitable[_cluster_pb2.ListSamplesResponse]]:
+        """Rates and load in the last hour, for charts. The nodes are asked as for ListEvents."""
 
 def add_ClusterServicer_to_server(servicer: ClusterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

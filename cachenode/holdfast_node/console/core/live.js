@@ -12,6 +12,7 @@ const POLL_MS = 2000;
 const RETRY_MS = 2000;
 const RETRY_MAX_MS = 10_000;
 const HISTORY_MS = 5 * 60_000;
+const SAMPLES_POLL_MS = 2 * 60_000;
 // After these errors the earlier answer is no longer true, or no longer the caller's to see.
 const DISCARDS_DATA = new Set(["not_found", "permission_denied"]);
 
@@ -90,6 +91,19 @@ export function useHistory(query, pick, inputs = []) {
     kept.points = [...recent, { at, ...pick(query.data) }];
   }
   return kept.points;
+}
+
+/**
+ * The points of useHistory, after those that the nodes have kept of the last hour, as `{at, stepMs, ...pick(sample)}`.
+ * `isPartial` of the result: a node has not given its own. Options: `enabled`, and `namespaces` as in ListSamples.
+ */
+export function useLastHour(points, pick, { namespaces, enabled = true } = {}) {
+  const { data } = useCall("Cluster/ListSamples", { namespaces }, { everyMs: SAMPLES_POLL_MS, enabled });
+  return useMemo(() => {
+    const samples = (data?.samples ?? []).filter((sample) => !(Number(sample.timeMs) >= points?.[0]?.at));
+    const earlier = samples.map((sample) => ({ at: Number(sample.timeMs), stepMs: data.stepMs, ...pick(sample) }));
+    return Object.assign([...earlier, ...(points ?? [])], { isPartial: samples.some((each) => each.rates?.isPartial) });
+  }, [data, points]);
 }
 
 /** For what a user starts: `{run, isBusy, error}`. `run` returns whether `act` has succeeded. */

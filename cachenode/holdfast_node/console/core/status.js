@@ -17,7 +17,8 @@ async function load(signal) {
   return { ...answer, askedFor };
 }
 
-const pointOf = ({ rates }) => ({
+/** A point of the cluster's charts, from a status or a sample. */
+export const ratesOf = ({ rates }) => ({
   reads: rates && (rates.readsPerS ?? 0),
   writes: rates && (rates.writesPerS ?? 0),
   refusals: rates && (rates.refusalsPerS ?? 0),
@@ -28,7 +29,7 @@ const pointOf = ({ rates }) => ({
 /** For the frame: polls as often as the node gathers. */
 export function usePolledStatus() {
   const query = usePoll(load, [], { everyMs: status.value.data?.refreshMs ?? 1000 });
-  const history = useHistory(query, pointOf);
+  const history = useHistory(query, ratesOf);
   useLayoutEffect(() => status.set({ ...query, history }), [query.data, query.error]);
   useLayoutEffect(() => details.subscribe(() => details.value && query.refresh()), []);
   // The next user must not see what this one could.

@@ -1,5 +1,6 @@
 // The pages, as the navigation lists them. `name` is the page's part of the address, and the name of its icon.
 import { DevicesPage } from "../pages/devices.js";
+import { EventsPage } from "../pages/events.js";
 import { JobsPage } from "../pages/jobs.js";
 import { KeysPage } from "../pages/keys.js";
 import { NamespacesPage } from "../pages/namespaces.js";
@@ -32,6 +33,7 @@ export const SECTIONS = [
     label: "Cluster",
     pages: [
       { name: "nodes", label: "Nodes", component: NodesPage },
+      { name: "events", label: "Events", component: EventsPage },
       { name: "shards", label: "Shards", component: ShardsPage },
       { name: "plans", label: "Plans", component: PlansPage },
       { name: "slow", label: "Slow operations", component: SlowPage },

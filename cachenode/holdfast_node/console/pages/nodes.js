@@ -15,6 +15,7 @@ import {
   Table,
   Text,
   useHistory,
+  useLastHour,
   useStatus,
 } from "../kit.js";
 import { atLeast, figure, Gauge, isOn, isUp, listed, nodeLink, UNKNOWN } from "./cluster/cells.js";
@@ -27,10 +28,12 @@ import {
   memoryOf,
   stateOf,
   troubleOf,
+  uptimeOf,
 } from "./cluster/node-state.js";
 import { mayMonitor, NeedsMonitor, Nothing, OwnFindings, PlacementProblem } from "./cluster/sections.js";
 import { ShardTable } from "./cluster/shard-table.js";
 import { useShards } from "./cluster/use-shards.js";
+import { RecentEvents } from "./events.js";
 
 // A chart has this many colours.
 const CHARTED_NODES_MAX = 8;
@@ -42,6 +45,12 @@ const dataOf = ({ uncountedShards, bytes }) =>
 /** A node that does not answer may lead the shards of which no other replica tells. */
 const leadersOf = (node) => (node.problem && node.uncountedShards ? null : (node.leaders ?? 0));
 const optional = (value, max) => (value ? html`<${Text} value=${value} max=${max} />` : UNKNOWN);
+
+function restartsOf({ id, runs }) {
+  if (!runs?.restarts) return runs ? "0" : UNKNOWN;
+  const crashes = runs.crashes ? ` (${format.count(runs.crashes)} crashed)` : "";
+  return html`<a class="nowrap" href=${href("events", { node: id })}>${format.count(runs.restarts)}${crashes}</a>`;
+}
 
 function columnsOf(status) {
   const gauge = (title, pick, maxOf, write, warnAt) => ({
@@ -67,6 +76,12 @@ function columnsOf(status) {
 
     status.nodes.some((node) => node.zone) && textColumn("Zone", "zone"),
     textColumn("Version", "version"),
+    {
+      title: "Uptime",
+      cell: (node) => html`<span class="nowrap">${uptimeOf(node)}</span>`,
+      sort: ({ runs }) => format.number(runs?.uptimeMs),
+    },
+    { title: "Restarts", cell: restartsOf, sort: ({ runs }) => format.number(runs?.restarts) },
     gauge("Leaders", leadersOf, () => leaders, format.count, Infinity),
     gauge(
       "Load",
@@ -118,6 +133,15 @@ const pointOf = (status) =>
     ]),
   );
 
+const loadIn = (own) => own && format.number(own.busyPercent) / 100;
+const sampledPointOf = ({ nodes = {} }) =>
+  Object.fromEntries(
+    Object.entries(nodes).flatMap(([id, own]) => [
+      [`leaders ${id}`, own.leaders ?? 0],
+      [`load ${id}`, loadIn(own)],
+    ]),
+  );
+
 // An axis may have ticks between whole numbers.
 const wholeOnly = (value) => (value % 1 ? "" : format.count(value));
 
@@ -131,7 +155,7 @@ function Charts({ nodes, points }) {
 
 function AllNodes() {
   const query = useStatus();
-  const points = useHistory(query, pointOf);
+  const points = useLastHour(useHistory(query, pointOf), sampledPointOf);
   const content = (status) => html`
     <${OwnFindings} status=${status} concerns=${(finding) => finding.node && !finding.group} />
     <${PlacementProblem} status=${status} what=${FROM_PLACEMENT} />
@@ -152,6 +176,8 @@ function factsOf(node, status) {
     ["Address", optional(node.address)],
     ["Metrics and probes", optional(node.http)],
     ["Version", optional(node.version)],
+    ["Uptime", uptimeOf(node)],
+    ["Restarts", restartsOf(node)],
     ["Zone", optional(node.zone)],
     ["Weight", format.count(status.placementProblem && status.placementAgeMs === undefined ? null : node.weight)],
     ["TLS", optional(node.tls)],
@@ -194,6 +220,7 @@ function NodeDetails({ status, node, points }) {
     <//>
     <${Card}><${Facts} items=${factsOf(node, status)} /><//>
     ${points.some((point) => point.memory) && html`<div class="columns">${chart("Load", "load", format.percent, 1)}${chart("Memory", "memory", format.bytes)}</div>`}
+    <${RecentEvents} node=${node.id} />
     <${Card} title="Shards on this node" flush>
       <${ShardTable} shards=${status.shards.filter((shard) => isOn(shard, node.id))} />
     <//>
@@ -204,9 +231,9 @@ function NodeDetails({ status, node, points }) {
 function OneNode({ id }) {
   const query = useShards();
   const node = query.data?.nodes?.find((each) => String(each.id) === id);
-  const points = useHistory(query, (status) => node && { load: loadOf(node, status), memory: memoryOf(node, status) }, [
-    id,
-  ]);
+  const now = (status) => node && { load: loadOf(node, status), memory: memoryOf(node, status) };
+  const sampled = ({ nodes }) => ({ load: loadIn(nodes?.[id]), memory: Number(nodes?.[id]?.memoryUsedBytes) });
+  const points = useLastHour(useHistory(query, now, [id]), sampled);
   return html`<${Page} title="Node ${plain(id, 20)}" badge=${node && !query.isOld && stateOf(node, query.data)}
     parent=${{ label: "Nodes", href: href("nodes") }}>
     <${Loaded} query=${query}>${(status) => html`<${NodeDetails} status=${status} node=${node} points=${points} />`}<//>

@@ -10,14 +10,17 @@ import {
   Loaded,
   Page,
   Progress,
+  ratesOf,
   Stat,
   Stats,
   Table,
+  useLastHour,
   useStatus,
 } from "../kit.js";
 import { isUp, namespaceLink } from "./cluster/cells.js";
-import { badgesOf, hasBadDisk, loadOf, membersOf, troubleOf } from "./cluster/node-state.js";
+import { badgesOf, hasBadDisk, loadOf, membersOf, troubleOf, uptimeOf } from "./cluster/node-state.js";
 import { rateText, sizeText, totalText } from "./cluster/usage.js";
+import { RecentEvents } from "./events.js";
 import { Findings, Health, namespaceBadge } from "./overview/findings.js";
 import { Fleets } from "./overview/fleet.js";
 
@@ -71,6 +74,7 @@ function Node({ node, status }) {
     <div>
       <a href=${href("nodes", { id: node.id })}>Node ${node.id}</a>
       <p class="muted small one-line">${isUp(node) ? `Leads ${format.plural(node.leaders, "shard")}` : node.address}</p>
+      ${node.runs && html`<p class="muted small one-line">Up ${uptimeOf(node)}</p>`}
     </div>
     ${badgesOf(node, status)[0]}
     ${load !== null && html`<${Progress} label="Load" value=${load}>${format.percent(load)}<//>`}
@@ -127,7 +131,7 @@ function Overview({ data, history }) {
   const hasRates = Boolean(rates); // they need the right to monitor, or to read a whole namespace
   const isEmpty = nodes && !findings && total(namespaces, "keys") + total(namespaces, "uncountedShards") === 0;
   const chart = (title, series, write) =>
-    html`<${Card} title=${title} description=${rates?.isPartial && "Not from all nodes"}>
+    html`<${Card} title=${title} description=${(rates?.isPartial || history.isPartial) && "Not from all nodes"}>
       <${Chart} label=${title} points=${history} series=${series} write=${write} height=${CHART_HEIGHT} />
     <//>`;
   return html`
@@ -144,13 +148,15 @@ function Overview({ data, history }) {
       ${hasRates && chart("Latency, 99th percentile", LATENCIES, format.duration)}
       ${nodes && html`<${Nodes} status=${data} />`}
     </div>
+    <${RecentEvents} />
     ${namespaces.length > 0 && html`<${Namespaces} namespaces=${namespaces} />`}
   `;
 }
 
 export function OverviewPage() {
   const status = useStatus();
+  const history = useLastHour(status.history, ratesOf, { enabled: Boolean(status.data?.rates) });
   return html`<${Page} title="Overview" badge=${html`<${Health} status=${status} />`}>
-    <${Loaded} query=${status}>${(data) => html`<${Overview} data=${data} history=${status.history} />`}<//>
+    <${Loaded} query=${status}>${(data) => html`<${Overview} data=${data} history=${history} />`}<//>
   <//>`;
 }

@@ -8,7 +8,7 @@ import uPlot from "../vendor/uplot.js";
 const SPAN_MIN_S = 30;
 // Between points that are further apart, the tab was hidden or the node was away: the line has a gap.
 const GAP_MS = 12_000;
-const TICKS_S = [5, 10, 15, 30, 60, 120, 300];
+const TICKS_S = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1200, 1800];
 const AXIS_WIDTH = 56;
 const TIME_WIDTH = 52;
 const FONT = "11px Inter, system-ui, sans-serif";
@@ -18,7 +18,8 @@ const toneOf = (line, index) => line.tone ?? String(index + 1);
 function columnsOf(points, series) {
   const rows = [];
   points.forEach((point, index) => {
-    if (index > 0 && point.at - points[index - 1].at > GAP_MS) rows.push({ at: point.at - GAP_MS / 2 });
+    const before = points[index - 1];
+    if (before && point.at - before.at > GAP_MS + (before.stepMs ?? 0)) rows.push({ at: point.at - GAP_MS / 2 });
     rows.push(point);
   });
   const values = (line) => rows.map((row) => (Number.isFinite(row[line.field]) ? row[line.field] : null));
@@ -46,9 +47,10 @@ function topOf(highest, isBytes) {
 }
 
 /** A label at the right edge would be cut off. */
-function timeLabels(plot, ticks) {
+function timeLabels(plot, ticks, _axis, _space, stepS) {
+  const label = (seconds) => format.clock(seconds * 1000).slice(0, stepS < 60 ? 8 : 5);
   const fits = (seconds) => plot.valToPos(seconds, "x") < plot.width - AXIS_WIDTH - TIME_WIDTH / 2;
-  return ticks.map((seconds) => (fits(seconds) ? format.clock(seconds * 1000) : ""));
+  return ticks.map((seconds) => (fits(seconds) ? label(seconds) : ""));
 }
 
 function optionsOf(element, { series, write, max, height, onCursor }) {

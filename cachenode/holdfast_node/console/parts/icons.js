@@ -9,6 +9,7 @@ const RING = circle(12, 12, 9);
 const PATHS = {
   overview: `${box(3, 3, 7, 10)}${box(14, 3, 7, 6)}${box(14, 13, 7, 8)}${box(3, 17, 7, 4)}`,
   nodes: `${box(3, 4, 18, 7)}${box(3, 14, 18, 7)}M7 7.5h.01M7 17.5h.01`,
+  events: "M3.5 12a8.5 8.5 0 1 0 2.7-6.2L3.5 8.5M3.5 4v4.5H8M12 8v4.5l3 1.5",
   shards: `${box(3, 5, 18, 14)}M9 5v14M15 5v14`,
   plans: `${circle(6, 6, 2.5)}${circle(18, 18, 2.5)}M12 6h4q2 0 2 2v7.5M6 8.5V16q0 2 2 2h4`,
   namespaces: "M12 3l9 5-9 5-9-5zM3 12.5l9 5 9-5M3 16.5l9 5 9-5",
@@ -34,6 +35,8 @@ const PATHS = {
   search: `${circle(11, 11, 7)}M16 16l5 5`,
   download: "M12 4v11M7.5 11l4.5 4.5 4.5-4.5M4 20h16",
   edit: "M4 20l1-4.5L16 4.5q1.5-1.5 3.5.5t.5 3.5L8.5 19z",
+  trash: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13M10 11v5M14 11v5",
+  undo: "M9 4L4 9l5 5M4 9h10.5a5.5 5.5 0 0 1 0 11H10",
   refresh: "M20 12a8 8 0 1 1-2.5-5.8L20 8.5M20 3.5v5h-5",
   pause: "M9 5v14M15 5v14",
   play: "M7 4.5l12 7.5-12 7.5z",

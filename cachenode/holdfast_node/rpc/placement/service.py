@@ -55,6 +55,7 @@ class Cluster(Protocol):
     def own_problems(self) -> Mapping[str, str]: ...
     def disk_free_bytes(self) -> int | None: ...
     def backup_ms(self) -> int: ...
+    def runs(self) -> pb.NodeRuns: ...
     def mirror_ages(self) -> Mapping[str, float]: ...
     def fenced_sources(self) -> set[str]: ...
 
@@ -88,6 +89,7 @@ class PlacementService:
             "ListReplicas": self.list_replicas,
             "ListHotKeys": self.list_hot_keys,
             "TransferLeader": self.transfer_leader,
+            "InitCluster": self.init_cluster,
         }
         others = self.admin.handlers() | self._upgrade.handlers() | self._usage.handlers()
         return methods_of(pb, "Placement", own | others)
@@ -103,6 +105,10 @@ class PlacementService:
             map=map_message(shards, request.namespace),
             placement=shard_message(self._core.placement_entry()),
         )
+
+    async def init_cluster(self, _: pb.InitClusterRequest, _call: Call) -> None:
+        """Only an empty node serves it: process/waiting.py."""
+        raise error(Reason.CONDITION_FAILED, f"cluster {self._context.cluster_id!r} exists already")
 
     async def list_hot_keys(self, _: pb.ListHotKeysRequest, call: Call) -> pb.ListHotKeysResponse:
         return pb.ListHotKeysResponse(keys=self._hot_keys(call)[:HOT_KEYS_MAX])
@@ -164,6 +170,7 @@ class PlacementService:
             own_problems=cluster.own_problems(),
             disk_free_bytes=cluster.disk_free_bytes(),
             backup_ms=cluster.backup_ms(),
+            runs=cluster.runs(),
         )
         if any(space.mirror.role for space in self._core.namespaces.values()):
             answer.mirror_ages_s.update(cluster.mirror_ages())

@@ -40,6 +40,10 @@ _WARNINGS: Final = {
         "Start it, or repair the network to it, and stop no other node meanwhile. If it is lost for good,"
         " `holdfast plan explain` shows how its replicas are replaced."
     ),
+    "node-crashing": (
+        "`holdfast cluster events --node {node}` shows when. Read its log before these times, and the"
+        " kernel's log for kills for lack of memory. This finding ends an hour after the crashes."
+    ),
     "node-silent": "It may be starting, overloaded or suspended. Check its machine and its log.",
     "node-cut-off": "Check the network to its peer port.",
     "replicas-pending": "The planner adds them: stop no node meanwhile. See `holdfast plan explain`.",

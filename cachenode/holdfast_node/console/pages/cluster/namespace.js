@@ -18,6 +18,7 @@ import {
   textOf,
   useCall,
   useHistory,
+  useLastHour,
   useStatus,
 } from "../../kit.js";
 import { namespaceBadge } from "../overview/findings.js";
@@ -46,6 +47,10 @@ const CHARTS = [
 ];
 const RATES = ["readsPerS", "writesPerS", "refusalsPerS", "evictionsPerS", "expiriesPerS"];
 
+// A sum without some shards would look like lost data.
+const wholeSizeOf = (row) => (row.namespace.uncountedShards ? null : sizeOf(row, "bytes"));
+
+/** From the status of a namespace, or from a sample. */
 function pointOf(row) {
   const { hitRatio, readLatency: read = {}, writeLatency: write = {} } = row.rates;
   return {
@@ -54,8 +59,7 @@ function pointOf(row) {
     ...{ write50: write.p50Ms, write90: write.p90Ms, write99: write.p99Ms },
     hitRatio,
     hotKeys: row.hotKeys,
-    // A sum without some shards would look like lost data.
-    bytes: row.namespace.uncountedShards ? null : sizeOf(row, "bytes"),
+    bytes: row.namespace ? wholeSizeOf(row) : Number(row.bytes),
   };
 }
 
@@ -219,7 +223,8 @@ function Figures({ row, points }) {
       They need the role <code>monitor</code>, or the right to read all keys of the namespace.
     <//>`;
   }
-  const chart = (each) => html`<${Card} title=${each.label}><${Chart} ...${each} points=${points} height=${150} /><//>`;
+  const chart = (each) =>
+    html`<${Card} title=${each.label} description=${points.isPartial && "Earlier figures are not from all nodes"}><${Chart} ...${each} points=${points} height=${150} /><//>`;
   return html`
     ${row.rates.isPartial && html`<${Notice} tone="warn">A node has given no figures. Rates, hit ratio and latency are those of the others.<//>`}
     <${RateStats} row=${row}>
@@ -251,7 +256,8 @@ function Details({ status, row, points }) {
 export function OneNamespace({ name }) {
   const query = useStatus();
   const row = query.data?.namespaces?.find((each) => each.namespace.name === name);
-  const points = useHistory(query, () => row?.rates && pointOf(row), [name]);
+  const live = useHistory(query, () => row?.rates && pointOf(row), [name]);
+  const points = useLastHour(live, pointOf, { namespaces: [name], enabled: Boolean(row?.rates) });
   const links = html`
     <${Button} icon="keys" href=${href("keys", { namespace: name })}>Keys<//>
     ${row?.rates && html`<${Button} icon="slow" href=${href("slow", { namespace: name })}>Slow operations<//>`}

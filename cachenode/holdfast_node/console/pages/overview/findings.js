@@ -2,7 +2,7 @@
 import { Badge, format, href, html, Icon, Message } from "../../kit.js";
 import { stateBadge } from "../cluster/cells.js";
 
-const TONES = { SEVERITY_CRITICAL: "bad", SEVERITY_WARNING: "warn" };
+export const TONES = { SEVERITY_CRITICAL: "bad", SEVERITY_WARNING: "warn" };
 // The page with the details of a kind, where that is not the page of its node, shard or namespace.
 const PAGES = {
   "worker-lost": "jobs",
@@ -33,7 +33,7 @@ export function namespaceBadge({ state, severity }) {
 }
 
 /** The view of what a finding is about, if there is one. */
-function subjectOf({ kind, job, group, node, namespace }) {
+export function subjectOf({ kind, job, group, node, namespace }) {
   if (kind in PAGES) return href(PAGES[kind]);
   if (job) return kind.startsWith("rollout") ? href("rollouts", { namespace, name: job }) : href("jobs");
   if (group) return href("shards", { id: group });

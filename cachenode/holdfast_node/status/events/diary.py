@@ -1,0 +1,232 @@
+"""What a node remembers across its restarts: its events, its samples, and how its earlier runs ended.
+
+A process cannot record its own crash. The next one finds the file `running`, and takes the time of the last
+write as the time of the crash. merging.py corrects that by what the other nodes have seen.
+
+Times are those of the median clock of the cluster, so that one wrong clock does not disorder the events.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
+from typing import Final
+
+from holdfast._redaction import redact
+from holdfast._shared.text import age_text
+from holdfast.v1 import cluster_pb2 as pb
+from holdfast.v1.placement_pb2 import NodeRuns
+from holdfast_raft.platform.clock import Clock
+
+from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.shard.group_clock import median
+from holdfast_node.status.events import event_list as kinds
+from holdfast_node.status.events import files
+from holdfast_node.status.events.event_list import Event, EventList
+from holdfast_node.status.events.samples import Ring
+
+log = logging.getLogger(__name__)
+
+CRASHES_MANY, CRASHES_MS = 3, 3_600_000
+"""So many crashes within this time are a finding, as for the alert HoldfastNodeKeepsCrashing."""
+CRASH_TIMES_MAX: Final = 1000
+CORRECTION_MS_MIN: Final = 1000
+_STARTING, _SERVING, _ENDED = "starting", "serving", "ended"
+NOTICE, WARNING = pb.Finding.SEVERITY_NOTICE, pb.Finding.SEVERITY_WARNING
+
+
+@dataclass
+class Memo:
+    """The head of the file `events`.
+
+    Attributes:
+        phase: how far the latest run has come.
+        version, level, members: as the node knew them last. A difference is an event.
+        plan, plan_ms: the last plan that was recorded, and its end.
+    """
+
+    saved_ms: int = 0
+    phase: str = ""
+    starts: int = 0
+    crashes: int = 0
+    crash_times_ms: list[int] = field(default_factory=list)
+    version: str = ""
+    level: int | None = None
+    members: list[int] | None = None
+    plan: int = 0
+    plan_ms: int = 0
+
+
+class Diary:
+    """See the module docstring. Creating it records that a process has started."""
+
+    def __init__(self, directory: DataDirectory, clock: Clock, version: str) -> None:
+        self.node = directory.identity.node
+        self.clock = clock
+        self._began = clock.elapsed()
+        self._offset_ms: float | None = None  # of the median clock from `Clock.elapsed`
+        self._writer = files.Writer(directory.store_record)
+        self._saved: object = None
+        self._uncorrected: list[tuple[Event, str]] = []  # with the field that has this node's own time
+        self.events, self.memo, self.ring = EventList(), Memo(), Ring()
+        ran_until_ms = self._load(directory)
+        for subject in list(self.events.ongoing):
+            if subject[0] not in (kinds.STOPPED, kinds.CRASHED):
+                self.events.end(subject, ran_until_ms, is_known=False)
+        self._note_last_end(os.path.lexists(directory.path / files.RUNNING), ran_until_ms)
+        self._note_start(version, is_first=directory.is_new)
+        self._writer.write(files.RUNNING, b"")
+        self.save()
+
+    # ---- time ------------------------------------------------------------------------------------------
+
+    def now_ms(self) -> int:
+        """By the node's own clock until it has heard those of the others."""
+        if self._offset_ms is None:
+            return self.clock.wall_ms()
+        return max(0, round(1000 * self.clock.elapsed() + self._offset_ms))
+
+    def set_clock(self, walls_ms: Mapping[int, float], members: int) -> None:
+        """walls_ms: as `Driver.wall_offsets_ms`. Of two clocks among more, nobody knows which is wrong."""
+        if len(walls_ms) < min(3, members):
+            return
+        self._offset_ms = median(list(walls_ms.values()))
+        error_ms = round(self._offset_ms - walls_ms[self.node])
+        for event, name in self._uncorrected if abs(error_ms) > CORRECTION_MS_MIN else ():
+            setattr(event, name, max(0, getattr(event, name) + error_ms))
+            self.events.changes += 1
+        for event, _ in self._uncorrected:
+            event.last_ms = max(event.time_ms, event.last_ms)
+        self._uncorrected.clear()
+
+    # ---- runs ------------------------------------------------------------------------------------------
+
+    def runs(self) -> NodeRuns:
+        uptime_ms = int(1000 * (self.clock.elapsed() - self._began))
+        return NodeRuns(uptime_ms=uptime_ms, restarts=self.memo.starts - 1, crashes=self.memo.crashes)
+
+    def recent_crashes(self) -> int:
+        """Within CRASHES_MS."""
+        now_ms = self.now_ms()
+        return sum(abs(now_ms - ms) < CRASHES_MS for ms in self.memo.crash_times_ms)
+
+    def problems(self) -> list[str]:
+        """The finding node-crashing."""
+        if (count := self.recent_crashes()) < CRASHES_MANY:
+            return []
+        return [f"node {self.node} has crashed {count} times in the last {age_text(CRASHES_MS / 1000)}"]
+
+    def figures(self) -> dict[str, float]:
+        """The metrics, by their names without "holdfast_"."""
+        runs, recent = self.runs(), self.recent_crashes()
+        return {"uptime_seconds": runs.uptime_ms / 1000, "restarts": runs.restarts, "recent_crashes": recent}
+
+    def serving(self) -> None:
+        """The node has opened its ports."""
+        self.memo.phase = _SERVING
+        self.save()
+
+    def close(self, problem: BaseException | str | None) -> None:
+        """Records the end of this process. problem: why it ends by itself."""
+        now_ms, name = self.now_ms(), f"node {self.node}"
+        for subject in list(self.events.ongoing):
+            self.events.end(subject, now_ms, is_known=False)
+        if not problem or isinstance(problem, asyncio.CancelledError | KeyboardInterrupt):
+            self._note_end(kinds.STOPPED, f"{name} was stopped", now_ms)
+        else:
+            what = "could not start" if self.memo.phase == _STARTING else "ended by itself"
+            why = redact(str(problem) or type(problem).__name__)
+            self._note_end(kinds.CRASHED, f"{name} {what}: {why}", now_ms)
+        self.memo.phase = _ENDED
+        self._writer.write(files.RUNNING, None)
+        self.save()
+        self._writer.close()
+
+    def _note_last_end(self, has_crashed: bool, at_ms: int) -> None:
+        name, phase, at_ms = f"node {self.node}", self.memo.phase, at_ms or self.now_ms()
+        if has_crashed:
+            what = "ended before it was ready" if phase == _STARTING else "crashed or was killed"
+            self._end_downtime(at_ms)  # an earlier one, if the last process could write nothing
+            self._note_end(kinds.CRASHED, f"{name} {what}", at_ms)
+        elif phase not in ("", _ENDED):
+            self._note_end(
+                kinds.STOPPED, f"{name} ended at or after this time, and could not record how", at_ms
+            )
+
+    def _note_end(self, kind: str, text: str, at_ms: int) -> None:
+        """It lasts until the next start."""
+        severity = WARNING if kind == kinds.CRASHED else NOTICE
+        self.events.begin(Event(time_ms=at_ms, kind=kind, severity=severity, text=text, node=self.node))
+        if kind == kinds.CRASHED:
+            self.memo.crashes += 1
+            recent = [ms for ms in self.memo.crash_times_ms if abs(at_ms - ms) < CRASHES_MS]
+            self.memo.crash_times_ms = [*recent, at_ms][-CRASH_TIMES_MAX:]
+
+    def _end_downtime(self, at_ms: int) -> list[Event]:
+        ended = list(self.events.ongoing.values())
+        for subject in list(self.events.ongoing):
+            self.events.end(subject, at_ms)
+        return ended
+
+    def _note_start(self, version: str, *, is_first: bool) -> None:
+        memo, now_ms, name = self.memo, self.now_ms(), f"node {self.node}"
+        self._uncorrected += [(event, "last_ms") for event in self._end_downtime(now_ms)]
+        text = f"{name} started" + (" for the first time" if is_first else "")
+        if not (memo.starts or is_first):
+            text += ", and has no record of what happened before"
+        new = [Event(kind=kinds.STARTED, text=text)]
+        if memo.version not in ("", version):
+            new.append(version_event(self.node, memo.version, version))
+        for event in new:
+            event.time_ms, event.node, event.severity = now_ms, self.node, NOTICE
+            kept = self.events.add(event)
+            self._uncorrected += [(kept, "last_ms"), *([(kept, "time_ms")] if kept is event else [])]
+        memo.starts, memo.phase, memo.version = memo.starts + 1, _STARTING, version
+
+    # ---- files -----------------------------------------------------------------------------------------
+
+    def _load(self, directory: DataDirectory) -> int:
+        """Returns the last time at which the node is known to have run. 0: there is none."""
+        stored, samples, ran_until_ms = pb.ListEventsResponse(), pb.ListSamplesResponse(), 0
+        try:
+            ran_until_ms = (files.read(directory.path / files.SAMPLES, samples) or {}).get("saved_ms", 0)
+        except files.DamagedError as problem:
+            log.warning("events.samples_lost: the charts start again: %s", problem)
+        self.ring = Ring(samples.samples)
+        try:
+            head = files.read(directory.path / files.EVENTS, stored) or {}
+        except files.DamagedError as problem:
+            head, text = (
+                {},
+                f"node {self.node} has lost its earlier events: their file is damaged ({problem})",
+            )
+            log.warning("events.lost: %s", text)
+            stored.events.add(
+                time_ms=self.now_ms(), last_ms=self.now_ms(), kind=kinds.EVENTS_LOST, severity=WARNING,
+                text=text, node=self.node, count=1,
+            )  # fmt: skip
+        self.events = EventList(stored.events)
+        self.memo = Memo(**{name: head[name] for name in asdict(self.memo) if name in head})
+        return max(int(ran_until_ms), self.memo.saved_ms)
+
+    def save(self) -> None:
+        """Has the events written, if anything has changed."""
+        if (self.events.changes, vars(self.memo)) != self._saved:
+            self.memo.saved_ms = self.now_ms()
+            head = asdict(self.memo)
+            self._saved = self.events.changes, head
+            self._writer.write(
+                files.EVENTS, files.packed(head, pb.ListEventsResponse(events=self.events.events))
+            )
+
+    def save_samples(self) -> None:
+        self._writer.write(files.SAMPLES, files.packed({"saved_ms": self.now_ms()}, self.ring.message()))
+
+
+def version_event(node: int, before: str, version: str) -> Event:
+    """Without its time."""
+    text = f"node {node} changed from version {before} to {version}"
+    return Event(kind=kinds.UPGRADE, topic=version[:80], severity=NOTICE, text=text, node=node)

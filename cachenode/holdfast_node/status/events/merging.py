@@ -1,0 +1,127 @@
+"""Joins the lists of several nodes into the events of the cluster. Pure.
+
+- What several nodes have seen of one subject at the same time is one event.
+- A lost connection is left out if the node itself tells why: it had stopped or crashed. The others know the
+  time of a crash better than it does.
+- If two nodes have lost each other, both ran. The one that has lost more nodes was cut off.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from holdfast_node.status.events import event_list as kinds
+from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, ONGOING, Event, Subject, subject_of
+
+SAME_MS: Final = 3000
+"""Nodes look once a second, and their clocks differ a little."""
+START_MS: Final = 15_000
+"""A node that has started may first have to load its data. Then it connects."""
+_SAME_MS_BY_KIND: Final = {kinds.UPGRADE: 60_000, kinds.JOINED: 1 << 62, kinds.REMOVED: 1 << 62}
+"""A node that was down learns late of a change. Ids of nodes are not reused."""
+
+Seen = tuple[int, Event]
+
+
+def merged(lists: Mapping[int, Sequence[Event]]) -> list[Event]:
+    """The latest first. lists: by the node that has recorded them. Their events are changed and reused."""
+    by_subject = defaultdict[Subject, list[Seen]](list)
+    for node, own in lists.items():
+        for event in own:
+            by_subject[subject_of(event)].append((node, event))
+    events = [_joined(same) for seen in by_subject.values() for same in _overlapping(seen)]
+    lost, down = _by_node(events, kinds.LOST), _by_node(events, kinds.STOPPED, kinds.CRASHED)
+    unexplained = [each for node in lost for each in lost[node] if not _is_explained(each, down[node])]
+    others = [event for event in events if event.kind != kinds.LOST]
+    return sorted([*others, *_named(unexplained)], key=_recency, reverse=True)
+
+
+def _recency(event: Event) -> tuple[int, bool]:
+    """What keeps happening stays on top. Of a stop and a start in one millisecond, the start is the later."""
+    return event.last_ms if event.count > 1 else event.time_ms, event.kind == kinds.STARTED
+
+
+def _overlapping(seen: list[Seen]) -> Iterable[list[Seen]]:
+    """Groups the events of one subject. Two in a row of the same node are different events."""
+    first = seen[0][1]
+    is_level = first.kind == kinds.UPGRADE and not first.node
+    gap_ms = _SAME_MS_BY_KIND.get(kinds.JOINED if is_level else first.kind, SAME_MS)
+    same: list[Seen] = []
+    until: dict[int, int] = {}  # by node
+    for node, event in sorted(seen, key=lambda each: each[1].time_ms):
+        # A node that has a second event continues the group only if another node's event spans both.
+        reach = max((ms for other, ms in until.items() if other != node), default=None)
+        if same and (reach is None or event.time_ms > reach + (0 if node in until else gap_ms)):
+            yield same
+            same, until = [], {}
+        same.append((node, event))
+        until[node] = max(event.last_ms, until.get(node, 0))
+    yield same
+
+
+def _joined(same: list[Seen]) -> Event:
+    counts, event = Counter[int](), same[0][1]
+    for node, each in same:
+        counts[node] += each.count
+    if len(same) > 1:
+        last = max((each for _, each in same), key=lambda each: (each.state == ONGOING, each.last_ms))
+        most = max((each for _, each in same), key=lambda each: each.count)
+        ends = [each.last_ms for _, each in same if each.state == ENDED]
+        is_over = last.state == END_UNKNOWN and ends and max(ends) + SAME_MS >= last.last_ms
+        if last.state or most.count > 1:
+            event.last_ms = last.last_ms
+        event.state, event.text, event.group = ENDED if is_over else last.state, most.text, most.group
+        event.count = max(counts.values())
+    event.seen_by[:] = sorted(counts)
+    return event
+
+
+def _by_node(events: Iterable[Event], *wanted: str) -> defaultdict[int, list[Event]]:
+    found = defaultdict[int, list[Event]](list)
+    for event in events:
+        if event.kind in wanted:
+            found[event.node].append(event)
+    return found
+
+
+def _is_explained(lost: Event, downs: list[Event]) -> bool:
+    """Whether the node was down when its connection was lost. Corrects the time of a crash."""
+    causes = [down for down in downs if _overlap(lost, down, START_MS) and down.time_ms <= lost.last_ms]
+    causes = [down for down in causes if lost.time_ms <= down.last_ms + SAME_MS]
+    if not causes or lost.count > sum(down.count for down in causes):
+        return False
+    first = min(causes, key=lambda down: abs(down.time_ms - lost.time_ms))
+    if lost.time_ms < min(down.time_ms for down in causes) - START_MS:
+        return False  # it was cut off long before it ended
+    if first.kind == kinds.CRASHED and first.seen_by == [first.node]:
+        first.time_ms = max(first.time_ms, min(lost.time_ms, first.last_ms - 1))
+    first.seen_by[:] = sorted({*first.seen_by, *lost.seen_by})
+    return True
+
+
+def _overlap(one: Event, other: Event, ms: int) -> bool:
+    return one.time_ms <= other.last_ms + ms and other.time_ms <= one.last_ms + ms
+
+
+def _named(lost: list[Event]) -> list[Event]:
+    """Gives lost connections their texts, and leaves out the second side of each."""
+    by_node, named = _by_node(lost, kinds.LOST), []
+    for event in lost:
+        others = list(event.seen_by)
+        reverse = [
+            each
+            for other in others
+            for each in by_node.get(other, ())
+            if _overlap(each, event, SAME_MS) and event.node in each.seen_by
+        ]
+        if len(others) == 1 and any((len(each.seen_by), each.node) > (1, event.node) for each in reverse):
+            continue
+        nodes = f"node{'s' * (len(others) > 1)} {', '.join(map(str, others))}"
+        if reverse:
+            event.kind, event.text = kinds.CUT_OFF, f"node {event.node} was cut off from {nodes}"
+        else:
+            event.text = f"node {event.node} went down or was cut off: {nodes} lost contact with it"
+        named.append(event)
+    return named

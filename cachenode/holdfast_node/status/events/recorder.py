@@ -1,0 +1,282 @@
+"""Looks at the node once a second, and writes into its diary what has changed.
+
+It only reads what the node keeps anyway, so neither a request nor a log entry does anything for it.
+
+Findings concern the whole cluster, and a look at them asks every node. So only the first WATCHERS of the
+connected nodes look, and more rarely in a large cluster. Each side of a broken network has its own watchers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import math
+import time
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from holdfast._shared.status.problems import FOUND_KINDS, Problem
+from holdfast.v1 import cluster_pb2 as pb
+
+from holdfast_node.monitoring.namespace_traffic import Namespaces
+from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.plan import Kind, Phase, Plan
+from holdfast_node.rpc.placement.node_view import NodeView
+from holdfast_node.status.answer import severity_number
+from holdfast_node.status.events import event_list as kinds
+from holdfast_node.status.events.diary import NOTICE, WARNING, Diary, version_event
+from holdfast_node.status.events.event_list import Event, EventList, Subject, subject_of
+from holdfast_node.status.events.samples import NAMESPACES_MAX, STEP_MS
+from holdfast_node.status.gathering import Gathered
+
+TICK_S: Final = 1.0
+SAVE_S: Final = 5.0
+"""The least time between two writes of the events, unless a node has come or gone."""
+MEET_S: Final = 10.0
+"""After a start or a join, another node may take so long to connect."""
+NEWS_S: Final = 3.0
+"""A leader that is seen so soon after a connection may have been elected long ago."""
+WATCHERS: Final = 3
+LOOK_S_MIN, LOOK_FACTOR = 15.0, 15
+"""The pause between two looks at the findings is at least so long, and so many times `refresh_ms`."""
+OF_A_KIND_MAX: Final = 20
+"""Of the findings of one look. The rest of a kind are one event."""
+_NOT_RECORDED: Final = frozenset(("node-down", "node-cut-off", "unchecked"))  # the first two are node-lost
+_OF_NODES: Final = FOUND_KINDS | {"no-redundancy", "replicas-pending", "few-replicas", "spread"}
+"""Findings that need no answer of the placement leader or about the jobs."""
+_DONE: Final = {Kind.SPLIT: "split", Kind.MERGE: "merged", Kind.MOVE: "moved"}
+
+
+class Recorder:
+    """See the module docstring."""
+
+    def __init__(
+        self, diary: Diary, core: NodeCore, nodes: Callable[[], Sequence[NodeView]], traffic: Namespaces
+    ) -> None:
+        self._diary, self._events, self._core = diary, diary.events, core
+        self._nodes, self._traffic, self._now = nodes, traffic, diary.clock.monotonic
+        self._listed_at: dict[int, float] = {}
+        self._connected_at = {core.node: -math.inf}
+        self._met: set[int] = set()
+        self._versions: dict[int, str] = {}
+        self._terms = {number: group.term for number, group in core.driver.groups.items()}
+        self._leader_changes: dict[int, int] = {}
+        self._step: tuple[int, float, float] | None = None  # its number, and the clock and CPU at its start
+        self._saved_at = -math.inf
+
+    async def run(self) -> None:
+        """Until it is cancelled."""
+        while True:
+            self.tick()
+            await asyncio.sleep(TICK_S)
+
+    def tick(self) -> None:
+        diary, nodes, now = self._diary, self._nodes(), self._now()
+        diary.set_clock(self._core.driver.wall_offsets_ms(), len(nodes))
+        now_ms, changes = diary.now_ms(), self._events.changes
+        self._note_nodes(nodes, now, now_ms)
+        is_urgent = changes != self._events.changes
+        if self._core.epoch:
+            self._note_cluster([node.id for node in nodes], now_ms)
+        self._note_elections(now, now_ms)
+        self._note_plans(now_ms)
+        self._sample(now, now_ms)
+        if is_urgent or now >= self._saved_at + SAVE_S:
+            diary.save()
+            self._saved_at = now
+
+    # ---- nodes -----------------------------------------------------------------------------------------
+
+    def _note_nodes(self, nodes: Sequence[NodeView], now: float, now_ms: int) -> None:
+        others = {node.id: node for node in nodes if node.id != self._core.node}
+        for number in self._listed_at.keys() - others.keys():
+            self._events.end(subject_of(_lost(number, now_ms)), now_ms, is_known=False)
+            self._connected_at.pop(number, None)
+        self._listed_at = {number: self._listed_at.get(number, now) for number in others}
+        for number, node in others.items():
+            if node.is_up and number not in self._connected_at:
+                self._connected_at[number] = now
+                self._met.add(number)
+                self._events.end(subject_of(_lost(number, now_ms)), now_ms)
+            elif not node.is_up:
+                self._connected_at.pop(number, None)
+                if number in self._met or now > self._listed_at[number] + MEET_S:
+                    self._events.begin(_lost(number, now_ms))
+            if node.version and (before := self._versions.get(number)) != node.version:
+                self._versions[number] = node.version
+                if before is not None:
+                    event = version_event(number, before, node.version)
+                    event.time_ms = now_ms
+                    self._events.add(event)
+
+    def _note_cluster(self, members: list[int], now_ms: int) -> None:
+        memo, level = self._diary.memo, self._core.level
+
+        def note(kind: str, text: str, node: int = 0, topic: str = "") -> None:
+            self._events.add(
+                Event(time_ms=now_ms, kind=kind, topic=topic, severity=NOTICE, text=text, node=node)
+            )
+
+        if memo.members is not None and members != memo.members:
+            for node in sorted({*members} - {*memo.members}):
+                note(kinds.JOINED, f"node {node} joined the cluster", node)
+            for node in sorted({*memo.members} - {*members}):
+                note(kinds.REMOVED, f"node {node} was removed from the cluster", node)
+        if memo.level is not None and level > memo.level:
+            note(
+                kinds.UPGRADE,
+                f"the upgrade was finalized: the feature level is {level}",
+                topic=f"level {level}",
+            )
+        memo.members, memo.level = members, max(level, memo.level or 0)
+
+    # ---- shards ----------------------------------------------------------------------------------------
+
+    def _note_elections(self, now: float, now_ms: int) -> None:
+        """The first leader of a group is no news."""
+        groups = self._core.driver.groups
+        changes = {number: group.leader_changes for number, group in groups.items()}
+        if changes == self._leader_changes:
+            return
+        won = defaultdict[int, list[int]](list)
+        for number, _ in changes.items() - self._leader_changes.items():
+            group = groups[number]
+            if (leader := group.leader) is None:
+                changes[number] = -1  # look again
+                continue
+            is_news = now - self._connected_at.get(leader, now) > NEWS_S
+            if is_news and group.term > max(1, self._terms.get(number, group.term)):
+                won[leader].append(number)
+            self._terms[number] = group.term
+        if len(self._terms) > len(groups):
+            self._terms = {number: term for number, term in self._terms.items() if number in groups}
+        self._leader_changes = changes
+        for leader, numbers in won.items():
+            several = f"node {leader} became the leader of a shard"
+            event = Event(time_ms=now_ms, kind=kinds.ELECTION, severity=NOTICE, text=several, node=leader)
+            event.count = len(numbers)
+            if len(numbers) == 1:
+                is_placement = numbers[0] == self._core.addresses.placement_group
+                name = "the placement group" if is_placement else f"shard {numbers[0]}"
+                event.text, event.group = f"node {leader} became the leader of {name}", numbers[0]
+            self._events.add(event, several)
+
+    def _note_plans(self, now_ms: int) -> None:
+        """Each replica of the placement group records the plans that have ended, with their own times."""
+        memo, placement = self._diary.memo, self._core.placement
+        ended = placement.state.ended if placement is not None else {}
+        if not ended or next(reversed(ended)) == memo.plan:
+            return
+        plans = list(ended.values())
+        if memo.plan in ended:
+            plans = plans[list(ended).index(memo.plan) + 1 :]
+        else:  # the replica is far ahead of the diary, or still behind it
+            plans = [plan for plan in plans if plan.ended_ms > memo.plan_ms]
+        for plan in plans:
+            self._events.add(*_plan_event(plan, now_ms))
+            memo.plan, memo.plan_ms = plan.id, plan.ended_ms
+
+    # ---- charts ----------------------------------------------------------------------------------------
+
+    def _sample(self, now: float, now_ms: int) -> None:
+        step = now_ms // STEP_MS
+        if self._step is not None and (step == self._step[0] or now < self._step[1] + TICK_S / 2):
+            return
+        before, self._step = self._step, (step, now, time.process_time())
+        if before is None:
+            return
+        core, span_s = self._core, now - before[1]
+        sample = pb.Sample(time_ms=step * STEP_MS, span_ms=min(round(1000 * span_s), 2**32 - 1))
+        sizes, led = Counter[str](), Counter[str]()
+        for shard in core.routing.local_shards():
+            if shard.is_leader and shard.state.sealed is None:
+                sizes[shard.entry.namespace] += shard.state.byte_count
+                led[shard.entry.namespace] += 1
+        shards = Counter(shard.namespace for shard in core.routing.map.shards)
+        for name in heapq.nlargest(NAMESPACES_MAX, sizes, key=sizes.__getitem__):
+            size = sample.sizes[name]
+            size.bytes, size.led_shards, size.shards = sizes[name], led[name], shards[name]
+        own = sample.nodes[core.node]
+        own.busy_percent = min(100, round(100 * (self._step[2] - before[2]) / span_s))
+        own.memory_used_bytes, own.leaders = core.agent.memory.used_bytes, led.total()
+        self._diary.ring.add(sample, self._traffic.by_name)
+        self._diary.save_samples()
+
+    # ---- findings --------------------------------------------------------------------------------------
+
+    async def watch_findings(self, look: Callable[[], Awaitable[Gathered]]) -> None:
+        """Until it is cancelled."""
+        pause_s, seen_ms = LOOK_S_MIN, self._diary.now_ms()
+        while True:
+            await asyncio.sleep(pause_s)
+            if self._core.node in sorted(self._connected_at)[:WATCHERS]:
+                pause_s, seen_ms = self._take(await look(), seen_ms), self._diary.now_ms()
+            else:
+                for subject in [each for each in self._events.ongoing if each[0] == kinds.FINDING]:
+                    self._events.end(subject, seen_ms, is_known=False)
+
+    def _take(self, found: Gathered, seen_ms: int) -> float:
+        """Returns the pause until the next look."""
+        unanswered = {*found.picture.overview.unanswered}
+        note_findings(self._events, found.problems, unanswered, seen_ms, self._diary.now_ms())
+        return max(LOOK_S_MIN, LOOK_FACTOR * found.refresh_ms / 1000)
+
+
+def note_findings(
+    events: EventList, problems: list[Problem], unanswered: set[int], seen_ms: int, now_ms: int
+) -> None:
+    """A finding that could not be checked has not ended. seen_ms: the time of the look before."""
+    grouped: dict[Subject, list[Problem]] = {}
+    counts = Counter[str]()
+    for each in (each for each in problems if each.kind not in _NOT_RECORDED):
+        subject = kinds.FINDING, each.kind, each.node, each.namespace, each.job
+        if subject not in grouped:
+            counts[each.kind] += 1
+            if counts[each.kind] > OF_A_KIND_MAX:
+                subject = kinds.FINDING, each.kind, 0, "", ""
+        grouped.setdefault(subject, []).append(each)
+    is_unchecked = any(each.kind == "unchecked" and not each.node for each in problems)
+    for subject in [each for each in events.ongoing if each[0] == kinds.FINDING and each not in grouped]:
+        _, topic, node, _, _ = subject
+        is_hidden = node in unanswered
+        is_hidden |= (is_unchecked and topic not in _OF_NODES) or counts[topic] > OF_A_KIND_MAX
+        events.end(subject, seen_ms if is_hidden else now_ms, is_known=not is_hidden)
+    for subject, (first, *more) in grouped.items():
+        text = first.text[: kinds.TEXT_CHARS_MAX - 40] + f" (and {len(more)} more like it)" * bool(more)
+        if subject[2:] != (first.node, first.namespace, first.job):  # its readers may not see these names
+            text = f"further findings of the kind {first.kind}: {1 + len(more)}"
+        event = Event(
+            time_ms=now_ms, severity=severity_number(first), text=text, group=0 if more else first.group
+        )
+        event.kind, event.topic, event.node, event.namespace, event.job = subject
+        events.begin(event)
+
+
+def _lost(node: int, now_ms: int) -> Event:
+    """merging.py writes its text."""
+    return Event(time_ms=now_ms, kind=kinds.LOST, severity=WARNING, node=node)
+
+
+def _plan_event(plan: Plan, now_ms: int) -> tuple[Event, str]:
+    """With its text as one of many."""
+    ids = " and ".join(str(source.group) for source in plan.sources)
+    place = f"of {plan.namespace}" if plan.namespace else "(the placement group)"
+    shards, topic = f"shard{'s' * (len(plan.sources) > 1)} {ids} {place}", plan.kind.name.lower()
+    if plan.phase is Phase.CANCELLED:
+        text = f"plan {plan.id} to {topic} {shards} was cancelled: {plan.why_cancelled}"
+        topic, summary = "cancelled", f"a plan for a shard {place} was cancelled"
+    else:
+        result = "into " + " and ".join(str(target.group) for target in plan.targets[:4])
+        if plan.kind is Kind.MOVE:
+            result = "to nodes " + ", ".join(map(str, plan.targets[0].replicas))
+        elif len(plan.targets) > 4:
+            result = f"into {len(plan.targets)} shards"
+        text = f"plan {plan.id} {_DONE[plan.kind]} {shards} {result}: {plan.reason}"
+        summary = f"a plan {_DONE[plan.kind]} shards {place}"
+    # The times are those of the placement leader, whose clock may be ahead.
+    began_ms, ended_ms = min(plan.created_ms or now_ms, now_ms), min(plan.ended_ms or now_ms, now_ms)
+    return Event(
+        time_ms=began_ms, last_ms=ended_ms, state=kinds.ENDED, kind=kinds.PLAN, topic=topic, severity=NOTICE,
+        text=text, namespace=plan.namespace,
+    ), summary  # fmt: skip

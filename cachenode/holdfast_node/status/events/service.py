@@ -1,0 +1,182 @@
+"""The handlers of Cluster.ListEvents and ListSamples. The node that is asked asks the others.
+
+It asks in its own name, and applies the rights of each caller to the result, as for GetStatus.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.protocol.arguments import checked_namespace
+from holdfast._shared.status.problems import Problem
+from holdfast.errors import HoldfastError
+from holdfast.v1 import cluster_pb2 as pb
+
+from holdfast_node.access.rights import Grants
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.node import NodeCore
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.methods import Handler
+from holdfast_node.status.answer import concerns
+from holdfast_node.status.events import samples
+from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.event_list import EVENTS_MAX, FINDING, KINDS, ONGOING, Event
+from holdfast_node.status.events.merging import merged
+from holdfast_node.status.gathering import ANSWER_S, why_silent
+
+LIMIT_DEFAULT: Final = 100
+NAMESPACES_MAX: Final = 1000
+SHARED_S_MIN, SHARED_FACTOR = 1.0, 200
+"""A merged list is reused for so long, or so many times the CPU time that it has taken."""
+
+
+class _Merged(NamedTuple):
+    events: list[Event]
+    missing: dict[int, str]
+
+
+class EventsService:
+    """See the module docstring."""
+
+    def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder, diary: Diary) -> None:
+        self._context, self._core, self._forwarder, self._diary = context, core, forwarder, diary
+        self._shared: asyncio.Task[_Merged] | None = None
+
+    def handlers(self) -> dict[str, Handler]:
+        return {"ListEvents": self._list_events, "ListSamples": self._list_samples}
+
+    async def close(self) -> None:
+        if self._shared is not None:
+            self._shared.cancel()
+            await asyncio.gather(self._shared, return_exceptions=True)
+
+    # ---- events ----------------------------------------------------------------------------------------
+
+    async def _list_events(self, request: pb.ListEventsRequest, call: Call) -> pb.ListEventsResponse:
+        grants, limit = _grants(call, "Cluster/ListEvents", request), request.limit or LIMIT_DEFAULT
+        if limit > EVENTS_MAX:
+            raise messages.invalid("limit", f"may be {EVENTS_MAX}, is {limit}")
+        if unknown := [kind for kind in request.kinds if kind not in KINDS]:
+            raise messages.invalid("kinds", f"has {unknown[0][:80]!r}, but the kinds are {', '.join(KINDS)}")
+        namespace = request.namespace and checked_namespace(request.namespace)
+        if request.local:
+            return self._own_events()
+        if self._shared is None:
+            self._shared = asyncio.create_task(self._merged())
+        found = await asyncio.shield(self._shared)  # others wait for it, too
+        now_ms, wanted = self._diary.now_ms(), set(request.kinds)
+        answer = pb.ListEventsResponse(now_ms=now_ms, missing_nodes=_missing(found.missing, grants))
+        for event in found.events:
+            last_ms = max(now_ms, event.time_ms) if event.state == ONGOING else event.last_ms
+            if (
+                request.node not in (0, event.node)
+                or namespace not in ("", event.namespace)
+                or (wanted and event.kind not in wanted)
+                or (request.within_ms and now_ms - last_ms > request.within_ms)
+                or not (grants.may_monitor or _may_see(grants, event))
+            ):
+                continue
+            if len(answer.events) == limit:
+                answer.has_more = True
+                break
+            answer.events.append(event)
+            answer.events[-1].last_ms = last_ms
+            if not grants.may_monitor:
+                answer.events[-1].ClearField("seen_by")
+        return answer
+
+    def _own_events(self) -> pb.ListEventsResponse:
+        own, now_ms = self._diary.events, self._diary.now_ms()
+        for event in own.ongoing.values():
+            event.last_ms = max(now_ms, event.time_ms)
+        return pb.ListEventsResponse(events=own.events, now_ms=now_ms)
+
+    async def _merged(self) -> _Merged:
+        shared_s = SHARED_S_MIN
+        try:
+            answers, missing = await self._ask_others(pb.ListEventsRequest(local=True))
+            began = time.thread_time()
+            answers[self._context.node] = self._own_events()
+            events = merged({node: answer.events for node, answer in sorted(answers.items())})
+            shared_s = max(shared_s, SHARED_FACTOR * (time.thread_time() - began))
+            return _Merged(events, missing)
+        finally:
+            asyncio.get_running_loop().call_later(shared_s, self._forget)
+
+    def _forget(self) -> None:
+        self._shared = None
+
+    # ---- samples ---------------------------------------------------------------------------------------
+
+    async def _list_samples(self, request: pb.ListSamplesRequest, call: Call) -> pb.ListSamplesResponse:
+        grants, diary = _grants(call, "Cluster/ListSamples", request), self._diary
+        if len(request.namespaces) > NAMESPACES_MAX:
+            raise messages.invalid("namespaces", f"may be {NAMESPACES_MAX}, are {len(request.namespaces)}")
+        names = [*map(checked_namespace, request.namespaces)]
+        if request.local:
+            return diary.ring.answer(names or [samples.ALL], diary.now_ms())
+        if denied := [name for name in names if not grants.may_count(name)]:
+            what = f"see the figures of namespace {denied[0]}, which needs the right to read all its keys"
+            raise call.caller.denied(what, {"act": "Cluster/ListSamples", "namespace": denied[0]})
+        if not (names or grants.may_monitor):
+            known = sorted(self._core.namespaces.keys() - {JOBS_NAMESPACE})
+            if not (names := [*filter(grants.may_count, known)][:NAMESPACES_MAX]):
+                return pb.ListSamplesResponse(step_ms=samples.STEP_MS)
+        answers, missing = await self._ask_others(pb.ListSamplesRequest(local=True, namespaces=names))
+        now_ms = diary.now_ms()
+        own, ahead_ms = diary.ring.answer(names or [samples.ALL], now_ms), self._context.wall_ms() - now_ms
+        found = samples.summed([own, *answers.values()], is_partial=bool(missing))
+        for sample in found:
+            sample.time_ms = max(0, sample.time_ms + (ahead_ms if abs(ahead_ms) > 1000 else 0))
+            if not grants.may_monitor:
+                sample.ClearField("nodes")
+        return pb.ListSamplesResponse(
+            samples=found, missing_nodes=_missing(missing, grants), step_ms=samples.STEP_MS
+        )
+
+    # ---- the other nodes -------------------------------------------------------------------------------
+
+    async def _ask_others(self, request: Any) -> tuple[dict[int, Any], dict[int, str]]:
+        """The answers, and why the other nodes have given none."""
+        nodes = list(self._core.addresses.peers_of(self._context.node))
+        found = dict(zip(nodes, await asyncio.gather(*(self._ask(n, request) for n in nodes)), strict=True))
+        missing = {node: why for node, why in found.items() if isinstance(why, str)}
+        return {node: answer for node, answer in found.items() if node not in missing}, missing
+
+    async def _ask(self, node: int, request: Any) -> Any:
+        if not self._context.is_connected(node):
+            return "is down"
+        try:
+            return await self._forwarder.ask(self._context.address_of(node), request, ANSWER_S)
+        except HoldfastError as problem:
+            return (
+                "runs an earlier release, which keeps none"
+                if problem.field == "method"
+                else why_silent(problem)
+            )
+
+
+def _grants(call: Call, method: str, request: Any) -> Grants:
+    grants = call.caller.grants(method)
+    if request.local and not grants.may_monitor:
+        raise call.caller.denied(f"call {method} with `local`, which needs the role monitor", {"act": method})
+    return grants
+
+
+def _may_see(grants: Grants, event: Event) -> bool:
+    """For a caller without the role monitor."""
+    problem = Problem(event.topic, "", namespace=event.namespace, job=event.job)
+    return event.kind == FINDING and concerns(problem, grants)
+
+
+def _missing(missing: dict[int, str], grants: Grants) -> Iterable[pb.MissingNode]:
+    """Only those who may monitor are told of nodes."""
+    if not grants.may_monitor:
+        return [pb.MissingNode(problem="has not answered")] if missing else []
+    return [pb.MissingNode(node=node, problem=why) for node, why in sorted(missing.items())]

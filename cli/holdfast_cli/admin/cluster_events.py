@@ -1,0 +1,91 @@
+"""`holdfast cluster events`: what has happened, and when."""
+
+from __future__ import annotations
+
+import click
+
+from holdfast_cli.calls import ask
+from holdfast_cli.commands import Options, cluster_options
+from holdfast_cli.lazy import cluster_pb2
+from holdfast_cli.output import (
+    Columns,
+    Fields,
+    age_text,
+    json_fields,
+    one_line,
+    print_rows,
+    remark,
+    time_text,
+)
+from holdfast_cli.parameters import MILLISECONDS
+
+EXAMPLES = """
+# What has happened lately
+$ holdfast cluster events
+
+# All crashes of the last day, with all fields
+$ holdfast cluster events --kind node-crashed --since 1d -o json
+"""
+_FIELDS = "time_ms kind topic? severity text node? group? namespace? job? count state? last_ms seen_by"
+_DOWN = ("node-stopped", "node-crashed")
+_ID_MAX, _MS_MAX = 2**32 - 1, 2**63
+
+
+def _when_ms(event: Fields) -> int:
+    return int(event["last_ms" if event["count"] > 1 else "time_ms"])
+
+
+def _lasted(event: Fields) -> str | None:
+    span = age_text((event["last_ms"] - event["time_ms"]) / 1000)
+    if event["count"] > 1:
+        times = f"{event['count']} times" + f" in {span}" * (span != "0 s")
+        return times + ", ongoing" * int(event["state"] == "ongoing")
+    down = "down " * (event["kind"] in _DOWN)
+    texts = {"ongoing": f"{span}, ongoing", "ended": f"{down}{span}", "end-unknown": f">= {span}"}
+    return texts.get(event["state"])
+
+
+@click.option("--since", type=MILLISECONDS, help="Only what has happened or lasted in this time, such as 2h.")
+@click.option("--node", type=click.IntRange(1, _ID_MAX), help="Only events about this node.")
+@click.option("-n", "--namespace", help="Only events about this namespace.")
+@click.option("--kind", "kinds", multiple=True, help="Only this kind, such as node-crashed. Repeatable.")
+@click.option(
+    "--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="Maximum number of rows."
+)
+@cluster_options
+def events(
+    options: Options,
+    since: int | None,
+    node: int | None,
+    namespace: str | None,
+    kinds: tuple[str, ...],
+    limit: int,
+) -> None:
+    """Lists what has happened, the latest first.
+
+    Events are nodes that started, stopped, crashed or were cut off, elections, plans, upgrades, and findings.
+    What keeps happening is one row with a count and its latest time.
+    `>=` means that no node has seen the end.
+
+    It works without a majority. It names the nodes that do not answer: what only they have seen is missing.
+    """
+    request = cluster_pb2.ListEventsRequest(
+        limit=limit, node=node, namespace=one_line(namespace or ""), kinds=map(one_line, kinds),
+        within_ms=0 if since is None else min(max(1, since), _MS_MAX),
+    )  # fmt: skip
+    answer = ask(options, lambda admin: admin.list_events(request))
+    rows = [json_fields(event, _FIELDS) for event in answer.events]
+    columns: Columns[Fields] = {
+        "TIME": lambda row: time_text(_when_ms(row)),
+        "AGE": lambda row: age_text((answer.now_ms - _when_ms(row)) / 1000),
+        "KIND": ("kind", one_line), "LASTED": _lasted, "WHAT": ("text", one_line),
+    }  # fmt: skip
+    missing = [json_fields(each, "node? problem") for each in answer.missing_nodes]
+    document = {"events": rows, "missing_nodes": missing, **json_fields(answer, "now_ms has_more")}
+    none = "no such event is known" + " to the nodes that have answered" * bool(missing)
+    print_rows(options, rows, columns, document=document, empty=none)
+    if answer.has_more:
+        remark(options, "there are earlier events: raise --limit, or choose some with --kind or --node")
+    for each in missing:
+        name = f"node {each['node']}" if each["node"] else "a node"
+        remark(options, f"what only {name} has seen is not known: it {one_line(each['problem'])}")

@@ -1,0 +1,267 @@
+"""holdfast_node.status.events: a node's list and files, the merged list, and the samples."""
+
+from __future__ import annotations
+
+import errno
+import threading
+from contextlib import contextmanager
+
+import pytest
+from holdfast._shared.status.problems import Problem
+from holdfast.v1 import cluster_pb2 as pb
+from holdfast_node.monitoring.namespace_traffic import Counts
+from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.status.events import event_list as kinds
+from holdfast_node.status.events import files, samples
+from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, EVENTS_MAX, ONGOING, Event, EventList
+from holdfast_node.status.events.merging import merged
+from holdfast_node.status.events.recorder import note_findings
+from holdfast_node.status.events.samples import STEP_MS, STEPS, Ring
+
+HOUR = 3600
+
+
+def event(kind, at_s, until_s=None, node=3, **fields):
+    state = fields.pop("state", 0 if until_s is None else ENDED)
+    times = {"time_ms": 1000 * at_s, "last_ms": 1000 * (until_s or at_s)}
+    return Event(kind=kind, node=node, state=state, **times, **{"count": 1, **fields})
+
+
+def rows(events):
+    return [(each.kind, each.node, each.time_ms // 1000, each.last_ms // 1000, each.count) for each in events]
+
+
+# ---- one list ------------------------------------------------------------------------------------------
+
+
+def test_floods_push_out_no_crash():
+    """An hour of elections and of a flapping finding is four rows each. Other subjects only fill the list."""
+    events = EventList([event(kinds.CRASHED, 1, 2)])
+    for second in range(10, HOUR, 15):
+        events.add(event(kinds.ELECTION, second, count=1000))
+        note_findings(events, [Problem("clock", "off", 2)] * (second % 2), set(), 0, 1000 * second)
+    assert len(events.events) == 7
+    assert sum(each.count for each in events.events if each.kind == kinds.ELECTION) == 240_000
+
+    for number in range(2 * EVENTS_MAX):
+        events.add(event(kinds.PLAN, HOUR + number, namespace=f"n{number}"))
+    assert (len(events.events), rows(events.events)[0]) == (EVENTS_MAX, (kinds.CRASHED, 3, 1, 2, 1))
+
+
+def test_a_finding_of_a_thousand_shards_is_one_event_for_each_namespace():
+    """Beyond 20 namespaces the rest are one event, which names none of them."""
+    events = EventList()
+    found = [Problem("no-leader", f"of n{n % 50}", group=n, namespace=f"n{n % 50}") for n in range(1000)]
+    note_findings(events, found, set(), 0, 5000)
+
+    assert [each.text for each in events.events[19:]] == [
+        "of n19 (and 19 more like it)",
+        "further findings of the kind no-leader: 600",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("problem", "later", "unanswered", "state"),
+    [
+        (Problem("disk-low", "", 2), [], set(), ENDED),
+        (Problem("disk-low", "", 2), [], {2}, END_UNKNOWN),
+        (Problem("job-lags", "", job="j"), [Problem("unchecked", "")], set(), END_UNKNOWN),
+    ],
+)
+def test_a_finding_ends_only_if_it_was_checked(problem, later, unanswered, state):
+    """Otherwise it is known to have lasted until the look before."""
+    events = EventList()
+    note_findings(events, [problem], set(), 0, 1000)
+    note_findings(events, later, unanswered, 2000, 3000)
+
+    assert [(each.state, each.last_ms) for each in events.events] == [
+        (state, 3000 if state == ENDED else 2000)
+    ]
+
+
+# ---- the merged list -----------------------------------------------------------------------------------
+
+
+def test_the_others_tell_the_time_of_a_crash():
+    """The node itself knows only its last write. Their lost connections are no further events."""
+    lists = {1: [event(kinds.LOST, 120, 131)], 2: [event(kinds.LOST, 121, 131)]}
+
+    assert rows(merged({**lists, 3: [event(kinds.CRASHED, 100, 130)]})) == [(kinds.CRASHED, 3, 120, 130, 1)]
+
+
+def test_what_the_others_saw_of_a_node_remains_without_it():
+    """It is not called a crash, and two losses stay two."""
+    seen = [(100, 101), (102, 140)]
+    found = merged({node: [event(kinds.LOST, *times) for times in seen] for node in (1, 2)})
+
+    assert rows(found) == [(kinds.LOST, 3, 102, 140, 1), (kinds.LOST, 3, 100, 101, 1)]
+    assert found[0].text == "node 3 went down or was cut off: nodes 1, 2 lost contact with it"
+
+
+def test_a_node_that_has_lost_all_others_was_cut_off():
+    """The others were not, although it has lost them too."""
+    own = [event(kinds.LOST, 100, 160, node=node) for node in (2, 3)]
+    found = merged({1: own, **{node: [event(kinds.LOST, 101, 160, node=1)] for node in (2, 3)}})
+
+    assert [(each.kind, each.text) for each in found] == [
+        (kinds.CUT_OFF, "node 1 was cut off from nodes 2, 3")
+    ]
+
+
+def test_a_crash_does_not_explain_an_earlier_loss():
+    """The node was cut off for minutes before it crashed."""
+    found = merged({1: [event(kinds.LOST, 100, 510)], 3: [event(kinds.CRASHED, 480, 500)]})
+
+    assert [each.kind for each in found] == [kinds.CRASHED, kinds.LOST]
+
+
+@pytest.mark.parametrize("state", [ENDED, ONGOING])
+def test_a_finding_outlasts_the_node_that_saw_it_begin(state):
+    """Another node has seen the rest."""
+    first = event(kinds.FINDING, 100, 200, state=END_UNKNOWN)
+    (found,) = merged({1: [first], 2: [event(kinds.FINDING, 110, 900, state=state)]})
+
+    assert (found.time_ms, found.last_ms, found.count, found.state) == (100_000, 900_000, 1, state)
+
+
+# ---- the diary -----------------------------------------------------------------------------------------
+
+
+class Clock:
+    """Stands still until a test moves it."""
+
+    seconds, error_s = 1_000_000, 0
+
+    def elapsed(self):
+        return self.seconds
+
+    monotonic = elapsed
+
+    def wall_ms(self):
+        return 1000 * (self.seconds + self.error_s)
+
+
+@contextmanager
+def run(path, clock, *, crashes=False, version="1.0", store=None):
+    """The diary of one process."""
+    with DataDirectory.open(path, cluster_id="test", node=3, shape=[], init=True) as directory:
+        directory.store_record = store or directory.store_record
+        diary = Diary(directory, clock, version)
+        diary.serving()
+        yield diary
+        if crashes:
+            diary._writer.close()
+        else:
+            diary.close(None)
+    clock.seconds += 60
+
+
+def test_a_node_knows_how_its_earlier_runs_ended(tmp_path):
+    """Three crashes are a finding for an hour. A stop is no crash, and another version is an event."""
+    clock = Clock()
+    for crashes in (True, False, True, True):
+        with run(tmp_path, clock, crashes=crashes) as diary:
+            assert diary.problems() == []
+    with run(tmp_path, clock, version="1.1") as diary:
+        assert (diary.runs().restarts, diary.runs().crashes) == (4, 3)
+        assert diary.problems() == ["node 3 has crashed 3 times in the last 60 min"]
+        ends = [(each.kind, each.last_ms - each.time_ms) for each in diary.events.events if each.state]
+        assert ends == [
+            (kind, 60_000) for kind in (kinds.CRASHED, kinds.STOPPED, kinds.CRASHED, kinds.CRASHED)
+        ]
+        assert diary.events.events[-1].text == "node 3 changed from version 1.0 to 1.1"
+        clock.seconds += HOUR
+        assert diary.problems() == []
+
+
+@pytest.mark.parametrize(
+    "damage", [lambda data: data[:-3], lambda data: b"", lambda data: data[:9] + bytes(50)]
+)
+def test_damaged_files_do_not_stop_a_start(tmp_path, damage):
+    """The loss is an event."""
+    with run(tmp_path, Clock()) as diary:
+        diary.save_samples()
+    for file in (tmp_path / files.EVENTS, tmp_path / files.SAMPLES):
+        file.write_bytes(damage(file.read_bytes()))
+
+    with run(tmp_path, Clock()) as diary:
+        assert [each.kind for each in diary.events.events] == [kinds.EVENTS_LOST, kinds.STARTED]
+
+
+def test_a_stop_on_a_full_disk_is_no_crash(tmp_path):
+    """Only the removal of a file has succeeded."""
+    with run(tmp_path, Clock(), crashes=True):
+        pass
+
+    def full(name, data):
+        if data is not None:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        (tmp_path / name).unlink()
+
+    with run(tmp_path, Clock(), store=full):
+        pass
+    with run(tmp_path, Clock()) as diary:
+        assert "could not record how" in diary.events.events[-2].text
+
+
+def test_a_disk_that_hangs_holds_up_neither_the_node_nor_its_stop(tmp_path, monkeypatch):
+    """No write happens on the calling thread."""
+    monkeypatch.setattr(files, "CLOSE_S", 0)
+    threads, has_begun, is_released = set(), threading.Event(), threading.Event()
+
+    def hang(*_):
+        threads.add(threading.current_thread())
+        has_begun.set()
+        is_released.wait(30)
+
+    with run(tmp_path, Clock(), store=hang) as diary:
+        has_begun.wait(30)
+        for _ in range(100):
+            diary.save_samples()
+    assert (threading.current_thread() in threads, len(diary._writer._waiting) <= 3) == (False, True)
+    is_released.set()
+
+
+def test_one_wrong_clock_does_not_move_events(tmp_path):
+    """The start is corrected once two other clocks are heard. The correction stays when they are gone."""
+    clock = Clock()
+    clock.error_s = 5 * HOUR
+    with run(tmp_path, clock) as diary:
+        diary.set_clock({3: 1000 * clock.error_s, 1: 0, 2: 0}, members=3)
+        diary.set_clock({3: 1000 * clock.error_s}, members=3)
+
+        assert (diary.events.events[0].time_ms, diary.now_ms()) == (1000 * clock.seconds,) * 2
+
+
+# ---- samples -------------------------------------------------------------------------------------------
+
+
+def ring_of(steps, names, reads):
+    """Each namespace has so many reads in each step."""
+    ring, traffic = Ring(), {name: Counts() for name in names}
+    for step in steps:
+        for counts in traffic.values():
+            counts.reads.add(0.002, reads)
+        ring.add(pb.Sample(time_ms=step * STEP_MS, span_ms=STEP_MS), traffic)
+    return ring
+
+
+def test_the_samples_of_the_last_hour_are_added_up():
+    """Only those of the namespaces that are asked for. The sum of all leaves out that of the jobs."""
+    rings = ring_of(range(1, 201), ["a", "b", "holdfast.jobs"], 300), ring_of([200], ["a"], 30)
+
+    def reads(*names):
+        found = samples.summed([ring.answer(names, 200 * STEP_MS) for ring in rings], is_partial=False)
+        return [each.rates.reads_per_s for each in found]
+
+    assert reads("a") == [10] * (STEPS - 1) + [11]
+    assert reads("a", "b") == reads(samples.ALL) == [20] * (STEPS - 1) + [21]
+
+
+def test_a_namespace_that_is_not_kept_apart_is_partial():
+    """It is not shown as idle, and the sum of all has it."""
+    ring = ring_of([1], [f"n{number:02}" for number in range(60)], 30)
+    (own,), (whole,) = (samples.summed([ring.answer([n], STEP_MS)], is_partial=False) for n in ("n59", ""))
+
+    assert (own.rates.is_partial, whole.rates.is_partial, whole.rates.reads_per_s) == (True, False, 60)
