@@ -16,6 +16,8 @@ import pytest
 from holdfast.v1 import cluster_pb2, cluster_pb2_grpc
 from holdfast_chaos.cluster.layout import free_base_port
 from holdfast_node.config import ConfigError, processes
+from holdfast_node.network.listener import PortInUseError, bind
+from holdfast_node.network.server import reserve_shared
 
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import eventually
@@ -72,7 +74,7 @@ def answering(port, connections):
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
 def test_auto_keeps_its_processes_and_they_share_a_port(tmp_path):
-    """The first start has two cores, the second has one. The port outlives a process."""
+    """The first start has two cores, the second has one. The port outlives a process, and a removal."""
     base = free_base_port(range(5))
     address, shared, file = f"127.0.0.1:{base}", base + 4, tmp_path / "node.toml"
     file.write_text(
@@ -111,6 +113,27 @@ def test_auto_keeps_its_processes_and_they_share_a_port(tmp_path):
         eventually(lambda: not is_open(base + 1), "the second node has ended")
         assert 1 in answering(shared, 40)
         eventually(lambda: answering(shared, 10) == {1, 2}, "it listens again")
+        for verb in ("namespace set default --replicas 1", "node drain 2 --wait", "node remove 2"):
+            assert Holdfast(address)(*verb.split()).status == 0
+        eventually(lambda: answering(shared, 20) == {1}, "the removed node gets no connections")
+
+
+@pytest.mark.parametrize(
+    ("first", "second"), [("127.0.0.1", "localhost"), ("0.0.0.0", "127.0.0.1"), ("127.0.0.1", "0.0.0.0")]
+)
+def test_a_shared_port_is_reserved_under_all_its_names(first, second):
+    """Also while no node listens there. Its own nodes can listen, and others at another address."""
+    port = free_base_port(range(1))
+    with reserve_shared(f"{first}:{port}"):
+        with pytest.raises(PortInUseError, match="shared_port"):
+            reserve_shared(f"{second}:{port}")
+        with pytest.raises(PortInUseError):
+            bind(second, port, "a single node")
+        assert not is_open(port)
+        for each in [*bind(first, port, "one", is_shared=True), *bind(first, port, "two", is_shared=True)]:
+            each.close()
+    with reserve_shared(f"127.0.0.1:{port}"), reserve_shared(f"127.0.0.2:{port}"):
+        pass
 
 
 def test_ports_that_would_overlap_are_refused(tmp_path):

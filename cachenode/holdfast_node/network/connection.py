@@ -312,6 +312,9 @@ class Connection(asyncio.BufferedProtocol):
         self.say_goodbye()
         self._timer = asyncio.get_running_loop().call_later(min(self._age_s, AGE_GRACE_S), self.abort)
 
+    def is_at(self, port: Port) -> bool:
+        return self._port is port
+
     def say_goodbye(self) -> None:
         """Asks the client to use another connection: now, or after its first bytes."""
         self._is_leaving = True

@@ -20,7 +20,7 @@ import ssl
 from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 from holdfast.errors import Reason, error
 
@@ -34,8 +34,9 @@ from holdfast_node.network.memory import Received, Untaken
 from holdfast_node.network.pacer import Pacer, in_steps
 from holdfast_node.network.pauses import Pauses
 from holdfast_node.network.port import Calls, Port
-from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.methods import Handler, Methods
+from holdfast_node.requests.stages import Stages
 from holdfast_node.web.site import Site
 
 log = logging.getLogger(__name__)
@@ -57,25 +58,57 @@ GRACE_S: Final = 0.5
 """After that: how long clients get to take their last responses."""
 UNANSWERED_MS: Final = 10_000
 """The kernel ends a connection whose client takes no bytes for this long."""
+SHARE_CHECK_S: Final = 1.0
 _SLOTS: Final = 14  # the connections are checked in this many groups
 _POLL_S: Final = 0.005
 SHARED: Final = "all processes (`shared_port`)"
 _bind: Final = partial(bind, adds_ipv6=True)
 
 
-def check_free(address: str, purpose: str = "gRPC") -> None:
+def check_free(address: str) -> None:
     """Raises PortInUseError if another process listens there.
 
     The port is opened last. This check reports a port in use before the data is loaded.
     """
-    for probe in _bind(*split_address("address", address), purpose):
+    for probe in _bind(*split_address("address", address), "gRPC"):
         probe.close()
+
+
+def reserve_shared(address: str) -> contextlib.ExitStack:
+    """Keeps `shared_port` for the nodes of one host, until the result is closed. Raises PortInUseError.
+
+    Nodes listen only once they are ready, and the kernel would then let another cluster listen beside them.
+    A socket that is bound but does not listen gets no connections. Without SO_REUSEADDR it admits only
+    sockets of this user with SO_REUSEPORT (socket(7)), so the probe of another cluster fails.
+    """
+    with contextlib.ExitStack() as held, contextlib.ExitStack() as probing:
+        probes = [probing.enter_context(each) for each in _bind(*split_address("address", address), SHARED)]
+        for probe in probes:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # admits the holder, without a gap
+            holder = held.enter_context(socket.socket(probe.family))
+            if probe.family == socket.AF_INET6:
+                holder.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # for connections of the last run
+            holder.bind(probe.getsockname())
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        return held.pop_all()
+
+
+class Context(Protocol):
+    """What the server needs of a node: requests/context.py, or process/waiting.py before there is one."""
+
+    @property
+    def now(self) -> Callable[[], float]: ...
+    @property
+    def stages(self) -> Stages: ...
+    def caller(self, credentials: Credentials) -> Caller: ...
 
 
 class Server:
     """See the module docstring."""
 
-    def __init__(self, config: Config, context: NodeContext, tls: NodeCertificates | None) -> None:
+    def __init__(self, config: Config, context: Context, tls: NodeCertificates | None) -> None:
         self._config = config
         self._context = context
         self._tls = tls
@@ -95,8 +128,11 @@ class Server:
         self._main: Port | None = None
         self.calls, self.received, self.untaken = Calls(context.stages), Received(context.now), Untaken()
         self._has_warned = self._is_draining = False
+        self._shared_port: Port | None = None
+        self._shared: Listener | None = None
+        self._share_timer: asyncio.TimerHandle | None = None
 
-    def open(self, methods: Methods, for_devices: Methods, direct: Handler, site: Site) -> None:
+    def open(self, methods: Methods, for_devices: Methods, direct: Handler | None, site: Site | None) -> None:
         """Starts to listen. Raises PortInUseError."""
         config, context = self._config, self._context
         host, number = split_address("address", config.address)
@@ -118,8 +154,7 @@ class Server:
         if config.direct and config.direct_port not in (0, number):
             self._listen(_bind(host, config.direct_port, "the direct path (`direct_port`)"), main)
         if config.shared_port:
-            sockets = _bind(host, config.shared_port, SHARED, is_shared=config.processes > 1)
-            self._listen(sockets, dataclasses.replace(main, direct=None))
+            self._open_shared(dataclasses.replace(main, direct=None))
         if config.device_port:
             devices = dataclasses.replace(
                 main,
@@ -205,6 +240,33 @@ class Server:
         """After a change of the members or the revoked keys: see `Connection.review`."""
         in_steps(self._connections(), lambda connection: connection.review(ended_proofs))
 
+    def share_while(self, is_useful: Callable[[], bool]) -> None:
+        """From now on takes part in `shared_port` only while this holds.
+
+        A removed node runs as long as its host does, but learns no more changes of the map and the rights.
+        """
+        if self._is_draining or self._shared_port is None or self._config.processes == 1:
+            return
+        self._share_timer = self._loop.call_later(SHARE_CHECK_S, self.share_while, is_useful)
+        if is_useful() == (self._shared is not None):
+            return
+        if self._shared is None:
+            self._open_shared(self._shared_port)
+            return
+        log.warning("node.shared_port_left: it has no replica, and reaches no other node")
+        self._listeners.remove(self._shared)
+        self._shared.close()
+        self._shared = None
+        for connection in self._connections():
+            if connection.is_at(self._shared_port):
+                connection.say_goodbye()
+
+    def _open_shared(self, port: Port) -> None:
+        config = self._config
+        host, _ = split_address("address", config.address)
+        self._listen(_bind(host, config.shared_port, SHARED, is_shared=config.processes > 1), port)
+        self._shared_port, self._shared = port, self._listeners[-1]
+
     # ---- shutdown ----
 
     def _connections(self) -> list[Connection]:
@@ -230,6 +292,8 @@ class Server:
 
     async def close(self) -> None:
         """Ends all calls and connections, after their last responses could leave."""
+        if self._share_timer is not None:
+            self._share_timer.cancel()
         while self._listeners:
             self._listeners.pop().close()
         await asyncio.gather(*self._opening)

@@ -11,11 +11,10 @@ import contextlib
 import logging
 import os
 import signal
-import socket
 import sys
 import threading
 from asyncio.subprocess import PIPE, Process
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -24,7 +23,7 @@ from holdfast._shared import children
 from holdfast_node.config import Config, ConfigError
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.listener import PortInUseError
-from holdfast_node.network.server import SHARED, check_free
+from holdfast_node.network.server import reserve_shared
 
 log = logging.getLogger(__name__)
 
@@ -85,25 +84,12 @@ def shares_certificate(config: Config) -> bool:
     return True
 
 
-@contextlib.contextmanager
-def _owning_shared_port(config: Config) -> Iterator[None]:
-    """The kernel would let the nodes of another cluster listen there too, and give them some of the calls.
-
-    Nodes listen only once they are ready, so a free port proves nothing. An abstract socket is the lock: like
-    a port, its name belongs to the network namespace, and is released when the process ends.
-    """
+def _owning_shared_port(config: Config) -> contextlib.ExitStack:
     address = f"{config.address.rpartition(':')[0]}:{config.shared_port}"
-    with socket.socket(socket.AF_UNIX) as lock:
-        try:
-            if config.shared_port:
-                check_free(address, SHARED)
-                lock.bind(f"\0holdfast {address[-80:]}")
-        except PortInUseError as problem:
-            raise ConfigError("", str(problem)) from None
-        except OSError:
-            message = f"another `holdfast serve` uses {address}: choose a free port"
-            raise ConfigError("shared_port", message) from None
-        yield
+    try:
+        return reserve_shared(address) if config.shared_port else contextlib.ExitStack()
+    except PortInUseError as problem:
+        raise ConfigError("", str(problem)) from None
 
 
 def _died(process: int, child: Process, pause_s: float) -> None:
