@@ -95,7 +95,7 @@ def content_of(cluster, namespace, timeout_s=30):
 def test_a_namespace_with_keys_is_not_overwritten(cluster):
     """It can be restored beside itself. The empty target keeps its limits, and its watch cannot continue."""
     assert "is not empty" in command(cluster, f"backup restore {cluster.backup}", 3)["error"]
-    command(cluster, "namespace create beside --max-keys 2 --max-rate 1M")
+    command(cluster, "namespace create beside --max-keys 2 --max-rate 1M --leases --replicas 1")
     restore = f"backup restore {cluster.backup} -n default --as beside"
     assert "max-keys 2" in command(cluster, restore, 3)["error"]
     command(cluster, "namespace set beside --max-keys none --max-bytes 1GiB")
@@ -103,7 +103,9 @@ def test_a_namespace_with_keys_is_not_overwritten(cluster):
         with client.watch(prefix="", or_snapshot=True) as first:
             assert [first.next().kind, first.next().kind][1] is MarkKind.CAUGHT_UP
         with client.watch(prefix="", from_=first.points) as watch:
-            assert "gets from the backup: eviction clock" in command(cluster, restore)["notes"][-1]
+            note = command(cluster, restore)["notes"][-1]
+            assert "gets from the backup: eviction clock" in note
+            assert "3 replicas, no leases" in note
             with pytest.raises(holdfast.RefusedError, match="COMPACTED"):
                 watch.next()
         assert content(client) == KEYS

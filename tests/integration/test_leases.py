@@ -16,7 +16,15 @@ from holdfast_chaos.cluster.cluster import Cluster
 
 from tests.integration.command_line import Holdfast
 from tests.integration.direct import ASK_HERE, TIMEOUT_S, Node, text_key
-from tests.integration.process_cluster import FIRST_GROUP, NodeProcess, ProcessCluster, eventually, running
+from tests.integration.process_cluster import (
+    FIRST_GROUP,
+    NodeProcess,
+    ProcessCluster,
+    eventually,
+    running,
+    verified,
+)
+from tests.integration.test_recover import INTERRUPTED, plan_at
 
 pytestmark = pytest.mark.slow
 
@@ -174,6 +182,24 @@ def test_a_new_namespace_and_the_shards_of_its_split_have_leases(cluster: Proces
         (shard,) = command.json("shard", "list", "-n", "split")
         command.json("shard", "split", str(shard["group"]), "--at", "m", "--wait")
         eventually(lambda: all(each.served.by_lease for each in client.get_many(["a", "z"])), "both leases")
+
+
+def test_leases_outlast_a_recovery_and_a_restore(tmp_path) -> None:
+    """The survivor dies if it does not wait for the leases of the old groups: see interrupted_node.py."""
+    with running(tmp_path, module=INTERRUPTED) as cluster:
+        one, two, three = cluster.nodes.values()
+        command = Holdfast(one.address)
+        command.json("namespace", "set", "default", "--leases")
+        eventually(lambda: is_by_lease(cluster.leader()), "a read by a lease")
+        verified(cluster)
+        backup = command.json("backup", "create", str(tmp_path / "backups"))["backup"]
+        two.kill()
+        three.kill()
+        command.json("recover", "apply", plan_at(cluster, one)["plan"], "--confirm-off", "2,3")
+        eventually(lambda: is_by_lease(one), "a lease in the new group")
+        command.json("backup", "restore", backup, "-n", "default", "--as", "restored")
+        with holdfast.connect_blocking(one.address, namespace="restored", timeout_s=30) as client:
+            eventually(lambda: client.get("k").served.by_lease, "a lease in the restored namespace")
 
 
 def test_leases_are_refused_until_the_upgrade_is_finalized(tmp_path) -> None:

@@ -13,7 +13,7 @@ from holdfast.v1.placement_pb2 import Namespace
 from holdfast_node.cache.keyspace.bucket import counted_bytes
 
 from holdfast_cli.namespace.settings import eviction_name, limit_texts, with_defaults
-from holdfast_cli.output import size_text
+from holdfast_cli.output import count_text, size_text
 
 
 def keep_own(saved: Namespace, target: Namespace, records: Iterable[pb.Records]) -> list[str]:
@@ -37,7 +37,14 @@ def keep_own(saved: Namespace, target: Namespace, records: Iterable[pb.Records])
 
 def _settings(namespace: Namespace) -> list[str]:
     eviction, budget = eviction_name(with_defaults(namespace)), size_text(namespace.budget_bytes)
-    return [f"eviction {eviction}", f"budget {budget}", *limit_texts(namespace)]
+    return [
+        f"eviction {eviction}",
+        f"budget {budget}",
+        count_text(namespace.replicas, "replica"),
+        "leases" if namespace.leases else "no leases",
+        "strict ttl" if namespace.strict_ttl else "no strict ttl",
+        *limit_texts(namespace),
+    ]
 
 
 def _check_fit(name: str, kept: Namespace, records: Iterable[pb.Records]) -> None:
