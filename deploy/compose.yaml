@@ -1,12 +1,12 @@
 # Three nodes with TLS, each with its own network namespace, name and key. From the repository's root:
 #   docker compose -f deploy/compose.yaml build
 #   docker compose -f deploy/compose.yaml run --rm certs                  once, and to renew the certificates
-#   HOLDFAST_INIT=true docker compose -f deploy/compose.yaml up --wait    first start only
-#   docker compose -f deploy/compose.yaml up --wait                       right after it, and every later start
-#   docker compose -f deploy/compose.yaml run --rm cli cluster status
+#   docker compose -f deploy/compose.yaml up --detach
+#   docker compose -f deploy/compose.yaml run --rm cli cluster init       once: founds it, with rights on
+#   docker compose -f deploy/compose.yaml run --rm cli user create worker --role admin
 #   docker compose -f deploy/compose.yaml up --wait worker                with deploy/worker/worker.toml, if you have jobs
 #
-# Without HOLDFAST_INIT a node refuses an empty volume: one that lost its disk must not return under its old id.
+# A node with an empty volume joins under a new id, or waits. docs/operations/install.md replaces a lost one.
 name: holdfast
 
 x-node: &node
@@ -19,7 +19,6 @@ x-node: &node
   # The three share this machine. At its first start each gets a process for each of these cores.
   cpus: ${NODE_CPUS:-2}
   environment: &environment
-    HOLDFAST_INIT: ${HOLDFAST_INIT:-false}
     HOLDFAST_TLS_CA_FILE: /tls/ca.crt
     HOLDFAST_TLS_CERT_FILE: /tls/tls.crt
     HOLDFAST_TLS_KEY_FILE: /tls/tls.key
@@ -43,7 +42,7 @@ services:
     # ports: ["127.0.0.1:7400:7400"]
     environment:
       <<: *environment
-      HOLDFAST_NODE: "1"
+      HOLDFAST_ADVERTISE: cache-1:7400
     volumes:
       - ./node.example.toml:/etc/holdfast/node.toml:ro
       - node-1:/var/lib/holdfast
@@ -52,7 +51,7 @@ services:
     <<: *node
     environment:
       <<: *environment
-      HOLDFAST_NODE: "2"
+      HOLDFAST_ADVERTISE: cache-2:7400
     volumes:
       - ./node.example.toml:/etc/holdfast/node.toml:ro
       - node-2:/var/lib/holdfast
@@ -61,7 +60,7 @@ services:
     <<: *node
     environment:
       <<: *environment
-      HOLDFAST_NODE: "3"
+      HOLDFAST_ADVERTISE: cache-3:7400
     volumes:
       - ./node.example.toml:/etc/holdfast/node.toml:ro
       - node-3:/var/lib/holdfast

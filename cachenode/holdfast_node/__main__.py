@@ -29,9 +29,10 @@ if TYPE_CHECKING:
 
 
 _FLAGS = {
+    "seeds": "gRPC addresses of the hosts of the cluster, separated by commas",
     "join": "gRPC address of any node of the cluster to join",
     "address": "listen address for gRPC, HOST:PORT",
-    "advertise": "address under which others reach a joining node, HOST:PORT; default: --address",
+    "advertise": "address under which others reach this node, HOST:PORT; default: --address",
     "http_address": "listen address for probes and metrics, HOST:PORT",
     "data_dir": "the data directory",
     "zone": "failure domain of this node",

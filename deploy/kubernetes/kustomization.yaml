@@ -1,7 +1,7 @@
 # Three nodes with TLS, for Kubernetes 1.31 or later. Follow docs/operations/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-namespace: holdfast  # also in the addresses of first-start.toml and in the certificate
+namespace: holdfast  # also in the certificate
 resources: [services.yaml, statefulset.yaml, disruption-budget.yaml]
 images:
   - name: holdfast

@@ -14,7 +14,7 @@ spec:
     - {name: https, port: 7500}
     - {name: shared, port: 7300, appProtocol: tcp}
 ---
-# Any ready node: the first contact of clients and of joining nodes. Also the console: docs/operations/web.md.
+# Any ready node: the first contact of clients. Also the console: docs/operations/web.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -5,7 +5,7 @@ metadata:
 spec:
   serviceName: holdfast-nodes
   replicas: 3
-  ordinals: {start: 1}  # as node ids do
+  ordinals: {start: 1}
   podManagementPolicy: Parallel  # no pod becomes ready alone
   # With Parallel, a rolling update stops a pod even while another is down. roll.sh replaces the pods instead.
   updateStrategy: {type: OnDelete}
@@ -42,27 +42,16 @@ spec:
       containers:
         - name: node
           image: holdfast
-          # The volume decides who a pod is. A founder keeps its configuration there. Any other pod joins: as the
-          # node of its data directory, or as a new node if it has none.
-          command:
-            - sh
-            - -ec
-            - |
-              first=/etc/holdfast/first-start/first-start.toml
-              kept=/var/lib/holdfast/founder.toml
-              if [ -e $first ] && [ ! -e "$HOLDFAST_DATA_DIR" ]; then
-                { echo "node = ${POD##*-}"; cat $first; } > $kept
-                sync $kept
-              fi
-              if [ -e $kept ]; then
-                if [ -e $first ]; then export HOLDFAST_INIT=true; fi
-                exec holdfast serve --config $kept
-              fi
-              exec holdfast serve --join "holdfast.$NAMESPACE.svc:7400" \
-                --advertise "$POD.holdfast-nodes.$NAMESPACE.svc:7400"
+          # The volume decides who a pod is. With an empty one it joins as a new node, or waits for `cluster init`.
+          args:
+            - serve
+            - --seeds=holdfast-1.$(DOMAIN):7400,holdfast-2.$(DOMAIN):7400,holdfast-3.$(DOMAIN):7400
+            - --advertise=$(POD).$(DOMAIN):7400
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: DOMAIN, value: "holdfast-nodes.$(NAMESPACE).svc"}
+            - {name: HOLDFAST_CLUSTER_ID, value: holdfast}
             - {name: HOLDFAST_ADDRESS, value: "0.0.0.0:7400"}
             - {name: HOLDFAST_HTTP_ADDRESS, value: "0.0.0.0:7500"}
             - {name: HOLDFAST_PROCESSES, value: auto}
@@ -72,7 +61,7 @@ spec:
             - {name: HOLDFAST_TLS_CERT_FILE, value: /etc/holdfast/tls/tls.crt}
             - {name: HOLDFAST_TLS_KEY_FILE, value: /etc/holdfast/tls/tls.key}
             # For `kubectl exec POD -- holdfast ...`.
-            - {name: HOLDFAST_ENDPOINTS, value: "$(POD).holdfast-nodes.$(NAMESPACE).svc:7400"}
+            - {name: HOLDFAST_ENDPOINTS, value: "$(POD).$(DOMAIN):7400"}
             - {name: HOLDFAST_TLS_CA, value: /etc/holdfast/tls/ca.crt}
             - {name: HOLDFAST_TLS_CERT, value: /etc/holdfast/tls/tls.crt}
             - {name: HOLDFAST_TLS_KEY, value: /etc/holdfast/tls/tls.key}
@@ -126,13 +115,10 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/holdfast}
             - {name: tls, mountPath: /etc/holdfast/tls, readOnly: true}  # no subPath: it would miss renewals
-            - {name: first-start, mountPath: /etc/holdfast/first-start, readOnly: true}
             - {name: scratch, mountPath: /tmp}
       volumes:
         - name: tls
           secret: {secretName: holdfast-tls, defaultMode: 0440}
-        - name: first-start
-          configMap: {name: holdfast-first-start, optional: true}
         - name: scratch
           emptyDir: {medium: Memory, sizeLimit: 16Mi}
   volumeClaimTemplates:

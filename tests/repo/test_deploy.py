@@ -21,7 +21,8 @@ from threading import Thread
 import pytest
 import yaml
 from holdfast_cli.app import root
-from holdfast_node.config import first_map, from_mapping, load
+from holdfast_cli.setup import host_file
+from holdfast_node.config import from_mapping, load
 from holdfast_node.monitoring.metrics import METRICS
 from holdfast_worker.config import Config
 from holdfast_worker.monitoring import JOB_FIGURES, MQTT_EXPIRY
@@ -40,26 +41,26 @@ def test_yaml_files_are_valid(path):
     assert isinstance(yaml.safe_load(path.read_text()), dict)
 
 
-@pytest.mark.parametrize("node", [1, 2, 3])
-def test_the_example_configuration_works_for_every_node(node):
-    """HOLDFAST_NODE selects node 1, 2 or 3, as in the compose file."""
-    config = load(DEPLOY / "node.example.toml", {"HOLDFAST_NODE": str(node)})
+def test_the_example_configuration_is_the_one_that_hosts_get():
+    """It has the values that `holdfast cluster prepare` writes."""
+    hosts = [host_file.Host(f"cache-{number}", 7400, "") for number in (1, 2, 3)]
+    made = from_mapping(tomllib.loads(host_file.configuration("example", hosts[0], hosts)))
 
-    assert (config.node, config.processes, config.shared_port) == (node, 0, 7300)
-    assert len(first_map(config).shards) == 4
+    assert load(DEPLOY / "node.example.toml") == made
+    assert (made.processes, made.shared_port, made.http_address) == (0, 7300, "0.0.0.0:7500")
 
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_the_compose_file_runs_the_example_cluster(node):
     """Each service advertises its own name, and reads TLS files from the volume that `certs` fills for it."""
-    text = (DEPLOY / "compose.yaml").read_text().replace("${HOLDFAST_INIT:-false}", '"false"')
-    services = yaml.safe_load(text)["services"]
+    services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
     service = services[f"cache-{node}"]
     mounts = {volume.split(":")[1]: volume.split(":")[0] for volume in service["volumes"]}
 
     config = load(DEPLOY / mounts["/etc/holdfast/node.toml"], service["environment"])
 
-    assert (config.node, config.advertise, config.tls_mode) == (node, f"cache-{node}:7400", "require")
+    assert (config.advertise, config.tls_mode) == (f"cache-{node}:7400", "require")
+    assert config.seeds == tuple(services["cli"]["environment"]["HOLDFAST_ENDPOINTS"].split(","))
     assert "network_mode" not in service
     assert mounts[str(config.data_dir.parent)] == f"node-{node}"
     assert f"{mounts[str(Path(config.tls.key_file).parent)]}:/tls/node-{node}" in services["certs"]["volumes"]
@@ -78,13 +79,6 @@ def test_workers_are_started_with_options_that_exist(tmp_path):
     assert list(Config(shutil.copy(DEPLOY / "worker.example.toml", tmp_path / "worker.toml")).bindings) == [
         "default"
     ]
-
-
-def test_the_guide_configures_a_joining_node():
-    """The file that install.md shows is accepted."""
-    (text,) = re.findall(r"(?s)```toml\n(.*?)```", (ROOT / "docs/operations/install.md").read_text())
-
-    assert from_mapping(tomllib.loads(text)).join
 
 
 @pytest.mark.parametrize(("status", "is_healthy"), [(200, True), (503, False)])

@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import subprocess
-import sys
-import tomllib
 from pathlib import Path
 
 import click
@@ -84,62 +80,43 @@ def test_the_scrape_jobs_of_the_guide_fit_the_manifests():
     (example,) = re.findall(r"(?s)```yaml\n(.*?)```", (ROOT / "docs/operations/kubernetes.md").read_text())
     nodes, workers = yaml.safe_load(example)["scrape_configs"]
     (listed,) = nodes["static_configs"]
-    founders = tomllib.loads((FOLDER / "first-start.toml").read_text())["nodes"]
     worker = yaml.safe_load((FOLDER / "worker.yaml").read_text())["spec"]["template"]
     (port,) = worker["spec"]["containers"][0]["ports"]
     keep, *_, cluster = workers["relabel_configs"]
 
     assert (nodes["job_name"], workers["job_name"]) == ("holdfast", "holdfast-worker")
-    assert listed["targets"] == [node["address"].replace(":7400", ":7500") for node in founders]
+    assert listed["targets"] == [seed.replace(":7400", ":7500") for seed in config_of("holdfast-1").seeds]
     assert keep["regex"] == f"{worker['metadata']['labels']['app.kubernetes.io/name']};{port['name']}"
     assert listed["labels"] == {cluster["target_label"]: cluster["replacement"]} == {"cluster": "production"}
 
 
-def config_of(pod, is_first_start, home):
-    """Runs the pod's command with a `holdfast` that prints what it is given, and loads that."""
-    program = home / "holdfast"
-    program.write_text(
-        f"#!{sys.executable}\nimport json, os, sys\nprint(json.dumps([sys.argv[2:], dict(os.environ)]))"
-    )
-    program.chmod(0o755)
-    fields = {"metadata.name": pod, "metadata.namespace": KUSTOMIZATION["namespace"]}
-    given = {"PATH": f"{home}:{os.defpath}"}
+def config_of(pod):
+    """Expands the pod's variables and arguments as the kubelet does, and loads them."""
+    fields, given = {"metadata.name": pod, "metadata.namespace": KUSTOMIZATION["namespace"]}, {}
+
+    def expanded(text):
+        return re.sub(r"\$\((\w+)\)", lambda name: given[name[1]], text)
+
     for entry in CONTAINER["env"]:
-        given[entry["name"]] = entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
-    volume = str(FOLDER if is_first_start else home)
-    command = [word.replace(MOUNTS["first-start"], volume) for word in CONTAINER["command"]]
-    command[-1] = command[-1].replace(MOUNTS["data"], str(home)).replace("$HOLDFAST_DATA_DIR", f"{home}/data")
-    arguments, environment = json.loads(subprocess.check_output(command, env=given, timeout=60))
-    serve = root.get_command(click.Context(root), "serve")
-    options = serve.make_context("serve", arguments).params
-    return load(options["file"], environment, {name: options[name] for name in ("join", "advertise")})
+        value = entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
+        given[entry["name"]] = expanded(value)
+    verb, *arguments = map(expanded, CONTAINER["args"])
+    options = root.get_command(click.Context(root), verb).make_context(verb, arguments).params
+    return load(None, given, {name: options[name] for name in ("seeds", "advertise")})
 
 
-@pytest.mark.parametrize("is_first_start", [True, False])
 @pytest.mark.parametrize("index", range(STATEFUL_SET["spec"]["replicas"]))
-def test_the_configuration_of_each_pod_loads(index, is_first_start, tmp_path):
-    """A pod always advertises its own name, but its ordinal is a node id only at the first start."""
-    ordinal = STATEFUL_SET["spec"]["ordinals"]["start"] + index
-    pod = f"{STATEFUL_SET['metadata']['name']}-{ordinal}"
-    service = f"{CLIENTS['metadata']['name']}.{DOMAIN}:7400"
+def test_the_configuration_of_each_pod_loads(index):
+    """A pod advertises its own name, which is one of the seeds, and never starts with an id."""
+    pod = f"{STATEFUL_SET['metadata']['name']}-{STATEFUL_SET['spec']['ordinals']['start'] + index}"
 
-    config = config_of(pod, is_first_start, tmp_path)
+    config = config_of(pod)
 
-    expected = (ordinal, True, "") if is_first_start else (0, False, service)
-    assert (config.node, config.init, config.join) == expected
-    assert config.advertise == f"{pod}.{HEADLESS['metadata']['name']}.{DOMAIN}:7400"
+    assert (config.node, config.init) == (0, False)
+    assert config.advertise == config.seeds[index] == f"{pod}.{HEADLESS['metadata']['name']}.{DOMAIN}:7400"
     assert config.data_dir.parent == Path(MOUNTS["data"])
     assert Path(config.tls.key_file).parent == Path(MOUNTS["tls"])
     listening = [config.address, peer_address(config.address, config.peer_port), config.http_address]
     listening.append(f"0.0.0.0:{config.shared_port}")
     assert config.processes == 0, "auto"
     assert listening == [f"0.0.0.0:{port['containerPort']}" for port in CONTAINER["ports"]]
-
-
-def test_a_founder_restarts_as_the_node_of_its_volume(tmp_path):
-    """Whatever the pod is called, and without the permission to start empty."""
-    config_of("holdfast-2", True, tmp_path)
-
-    config = config_of("holdfast-3", False, tmp_path)
-
-    assert (config.node, config.init, config.join) == (2, False, "")

@@ -63,7 +63,7 @@ JUDGED = {
 FLAGS = {
     "-h", "--help", "--config", "--init", "--restore", "--join", "--address", "--advertise", "--http-address",
     "--data-dir", "--zone", "--weight", "--peer-port", "--insecure", "--tls-ca", "--tls-cert", "--tls-key",
-    "--processes", "--process", "--shared-port",
+    "--processes", "--process", "--shared-port", "--seeds",
 }  # fmt: skip
 
 

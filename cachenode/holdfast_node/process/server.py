@@ -139,12 +139,15 @@ async def _started(
         config, joined = await joining.settle(
             config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None), _check_usable
         )
+    shape = [] if config.join else shape_of(first_map(config))
+    if config.seeds:  # they describe no shards, so they also serve a directory that a list [[nodes]] has made
+        shape = DataDirectory.peek_shape(config.data_dir) or shape
     directory = stack.enter_context(
         DataDirectory.open(
             config.data_dir,
             cluster_id=config.cluster_id,
             node=config.node,
-            shape=[] if config.join else shape_of(first_map(config)),
+            shape=shape,
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
             level=joined.news.level if joined is not None else config.initial_level,

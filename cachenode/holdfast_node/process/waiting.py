@@ -68,13 +68,15 @@ async def settle(
             f"data directory {config.data_dir} belongs to cluster {known.cluster_id!r}, the configuration"
             f" names {config.cluster_id!r}: correct `cluster_id` or `data_dir`"
         )
-    else:
-        has_news = joining.has_news(config.data_dir) or DataDirectory.restore_metadata(config.data_dir)
-        shape = DataDirectory.peek_shape(config.data_dir)
-        if shape == shape_of(first_map(_as_founder(config))):
-            return _as_founder(config), None
-        if has_news or shape:  # the directory refuses the shape of a list [[nodes]], and says why
-            return replace(config, node=known.node, join=config.seeds[0]), None
+    elif joining.has_news(config.data_dir) or DataDirectory.restore_metadata(config.data_dir):
+        return replace(config, node=known.node, join=config.seeds[0]), None
+    elif shape := DataDirectory.peek_shape(config.data_dir):  # its cluster may not have its first map yet
+        if shape != shape_of(first_map(_as_founder(config))):
+            raise DirectoryRefusedError(
+                f"data directory {config.data_dir} was made with a list [[nodes]], and has not heard from its"
+                " cluster yet: start it once more with that configuration"
+            )
+        return _as_founder(config), None
     if check(config) and known is None:
         message = "was issued with --id, but the cluster chooses the id: issue one without"
         raise ConfigError("tls.cert_file", message)

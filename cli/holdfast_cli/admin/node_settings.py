@@ -22,7 +22,7 @@ _ADD = """
 $ holdfast node add 10.0.2.7:7400 --zone b
 
 # Then start it on its machine
-$ holdfast serve --config node.toml --join 10.0.1.5:7400
+$ holdfast node install 10.0.2.7.tar
 
 # A larger machine takes twice the share of data
 $ holdfast node add 10.0.2.8:7400 --zone b --weight 200 --label disk=ssd
@@ -100,7 +100,7 @@ def add(
     """Registers a node before it joins.
 
     If the node needs a zone, labels or a weight that its own configuration does not set, register it first.
-    Then start it with `holdfast serve --join`. HOST:PORT is the address from which it will join.
+    Then install or start it. HOST:PORT is the address from which it will join.
     """
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal():

@@ -51,7 +51,7 @@ _RESTORE = """
 # See what it would bring
 $ holdfast backup restore /var/backups/holdfast --dry-run
 
-# Everything, from the newest backup, into nodes that were started with --restore
+# Everything, from the newest backup, after `holdfast cluster init --restore`
 $ holdfast backup restore /var/backups/holdfast
 
 # One namespace into a running cluster, beside the present one
@@ -218,7 +218,7 @@ def restore_backup(
     """Restores namespaces that are empty or do not exist.
 
     BACKUP is the folder of a backup, or a place: then its newest one is taken, unless that would be a guess.
-    All nodes must be up. If they were started with --restore, users, roles, tokens and the planner's settings
+    All nodes must be up. After `cluster init --restore`, users, roles, tokens and the planner's settings
     are restored too.
     """
     if abort == (backup is not None) or (abort and (dry_run or only)):

@@ -115,7 +115,7 @@ def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
         _print_ranges(done)
         note(
             "recovered: every range serves again. The new groups have one replica each, until the planner has"
-            " nodes for more.\nNext: `holdfast backup create`, then add nodes with `holdfast serve --join`."
+            " nodes for more.\nNext: `holdfast backup create`, then start empty nodes, which join."
             " The remaining steps are in docs/operations/recovery.md"
         )
 

@@ -15,7 +15,7 @@ EXAMPLES = """
 # Every start, also the first: the unit of `holdfast node install` runs this
 $ holdfast serve --config /etc/holdfast/node.toml
 
-# Add a node to a running cluster; the same command restarts it
+# Without a file: one more node for the cluster of `holdfast dev`
 $ holdfast serve --join 127.0.0.1:7400 --address 127.0.0.1:7410 --data ./node-4
 """
 
@@ -30,6 +30,7 @@ def register(root: click.Group) -> None:
     help="Configuration file (TOML), described in docs/reference/config.md. HOLDFAST_* environment variables"
     " override it.",
 )  # fmt: skip
+@click.option("--seeds", metavar="ADDRESS[,...]", help="The hosts of the cluster that `cluster_id` names.")
 @click.option("--init", is_flag=True, help="Create the node's data directory. First start only.")
 @click.option("--restore", is_flag=True, help="As --init, but serve only after `holdfast backup restore`.")
 @click.option("--join", metavar="ADDRESS", help="Join the cluster of the node at HOST:PORT.")
@@ -37,7 +38,7 @@ def register(root: click.Group) -> None:
 @click.option(
     "--advertise",
     metavar="ADDRESS",
-    help="Address at which others reach the node, if it differs. With --join.",
+    help="Address at which others reach the node, if it differs.",
 )
 @click.option(
     "--http", metavar="ADDRESS", help="Address of /metrics, /healthz and /readyz. Default: gRPC + 100."
@@ -60,6 +61,7 @@ def register(root: click.Group) -> None:
 def serve(
     _options: Options,
     file: Path | None,
+    seeds: str | None,
     init: bool,
     join: str | None,
     address: str | None,
@@ -85,7 +87,7 @@ def serve(
     The gRPC port also serves the console and JSON over HTTP, by default only while rights are on: see
     docs/operations/web.md. OTEL_* variables turn tracing on: see docs/operations/tracing.md.
     """
-    if file is None and join is None:
+    if file is None and join is None and seeds is None:
         raise click.UsageError("give --config FILE, or --join ADDRESS with --address and --data")
     requirements.check()
     from holdfast_node.__main__ import main
@@ -94,7 +96,7 @@ def serve(
         "--config": file, "--join": join, "--address": address, "--advertise": advertise,
         "--http-address": http, "--data-dir": data, "--zone": zone, "--weight": weight,
         "--peer-port": peer_port, "--tls-ca": tls_ca, "--tls-cert": tls_cert, "--tls-key": tls_key,
-        "--processes": processes, "--shared-port": shared_port,
+        "--processes": processes, "--shared-port": shared_port, "--seeds": seeds,
     }  # fmt: skip
     arguments = [text for name, value in settings.items() if value is not None for text in (name, str(value))]
     flags = {"--init": init, "--restore": restore, "--insecure": insecure}

@@ -88,7 +88,6 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
         new = from_mapping(tomllib.loads(text.decode()))
         old = load(path) if path.exists() and not replace else None
         owner = DataDirectory.peek(new.data_dir) if old is None else None
-        shape = owner and DataDirectory.peek_shape(new.data_dir)
     except (ConfigError, DirectoryRefusedError, ValueError) as problem:
         raise CommandError(f"{file} is not installed: {problem}") from None
     if old is not None and (old.advertise != new.advertise or old.cluster_id not in ("", new.cluster_id)):
@@ -100,11 +99,6 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
         raise CommandError(
             f"{file} is for cluster {new.cluster_id!r}, but {new.data_dir} has data of {owner.cluster_id!r}:"
             " take the file of that cluster, or move the directory away"
-        )
-    if shape and shape != [["default", "", "", 2, [1]]]:
-        raise CommandError(
-            f"the node in {new.data_dir} was founded with a list [[nodes]], and needs that node.toml for as"
-            " long as it has its data: keep the file, and leave --replace out"
         )
     return old is not None
 
