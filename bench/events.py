@@ -33,7 +33,7 @@ from tests.one_node import one_node
 
 NODES = (1, 2, 3)
 # On a busy machine 1 000 shards keep electing leaders.
-PATIENT = {"election_min_ms": 5000, "election_max_ms": 10_000, "heartbeat_ms": 1000, "compare_interval_ms": 0}
+PATIENT = {"election_min_ms": 5000, "election_max_ms": 10_000, "heartbeat_ms": 1000}
 
 
 def fill(diary: Diary) -> None:
@@ -115,9 +115,10 @@ async def run(home: Path, shards: int) -> None:
         {"id": n, "address": f"127.0.0.1:{ports[n - 1]}", "http": f"127.0.0.1:{ports[-n]}"} for n in NODES
     ]
     spaces = [{"name": "default", "splits": [f"{number:04}" for number in range(1, shards)]}]
-    common = {"cluster_id": "bench", "init": True, "nodes": nodes, "namespaces": spaces, **PATIENT}
+    common = {"cluster_id": "bench", "init": True, "nodes": nodes, "namespaces": spaces, "raft": PATIENT}
+    common["compare_interval_ms"] = 0
 
-    async def hand_over(own: recorder.Recorder, look: Any) -> None:
+    async def hand_over(own: recorder.Recorder, look: Any, _: object) -> None:
         looks[own._core.node] = own, look
 
     async with AsyncExitStack() as stack:

@@ -23,7 +23,7 @@ VIEWS = """
     overview devices devices?namespace=fleet&device=sim-10
     rollouts rollouts?namespace=fleet&name=mtu-1400 rollouts?namespace=fleet&name=firmware-2.6.0
     namespaces namespaces?name=sessions keys keys?namespace=default&key=cart/17 jobs
-    nodes nodes?id=3 events shards shards?id=2 plans slow users
+    keys?namespace=sessions&pattern=*17? nodes nodes?id=3 events shards shards?id=2 plans slow users
 """
 GAP = 24
 LOADED = "() => !document.querySelector('.loading')"
@@ -114,7 +114,7 @@ def photograph_cluster(browser: Browser, home: Path, options: argparse.Namespace
 
 
 def photograph_secured(browser: Browser, home: Path, folder: Path) -> list[str]:
-    """The login, the users, a dialog, and what a user with few rights sees. Returns the complaints."""
+    """The login, the users, dialogs, and what a user with few rights sees. Returns the complaints."""
     page, problems = new_page(browser)
 
     def take(name: str, view: str = "") -> None:
@@ -127,6 +127,7 @@ def photograph_secured(browser: Browser, home: Path, folder: Path) -> list[str]:
     with page.context, started(RightsCluster(home)) as cluster:
         cluster.run("namespace create fleet --noevict --replicas 1")
         cluster.run("device set lamp brightness=80 -n fleet")
+        cluster.run("put note 'Replace the lamp in hall 2' --ttl 1d -n fleet")
         support = cluster.user("support", "read write -n fleet")
         page.goto(cluster.url("users"))
         page.get_by_label("API token").wait_for()
@@ -142,6 +143,11 @@ def photograph_secured(browser: Browser, home: Path, folder: Path) -> list[str]:
         unlock(page)
         page.get_by_role("button", name="Change brightness").click()
         take("setting")
+        page.goto(cluster.url("keys?namespace=fleet&key=note"))
+        for button in ("Change time to live", "Delete"):
+            page.get_by_role("button", name=button).click()
+            take(f"key-{button.split()[-1].lower()}")
+            page.keyboard.press("Escape")
     return problems
 
 

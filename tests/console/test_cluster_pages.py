@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import time
 
 import pytest
 from playwright.sync_api import expect
@@ -85,6 +86,34 @@ def test_plans_have_their_reasons(page, cluster):
     expect(cells(page, "Plans", "Reason")).to_have_text(["Requested by an administrator"])
     expect(cells(page, "Policies", "State")).to_have_text(["Idle"] * 3 + ["Paused"] + ["Idle"] * 2)
     expect(page.get_by_role("row", name="Split by size")).to_contain_text("No shard is larger than")
+
+
+def test_the_overview_opens_with_the_past(page, cluster):
+    """Later events do not hide a crash. Texts stay text, and a node without events is named."""
+    crash = {"kind": "node-crashed", "text": f"crash {ODD}", "timeMs": 1000, "lastMs": 13_000, "node": 3}
+    later = [{"kind": "election", "text": "e", "timeMs": 20_000 + n, "count": 1} for n in range(9)]
+    missing = [{"node": 2, "problem": "runs an earlier release"}]
+
+    def events(route):
+        asked = route.request.post_data_json
+        found = [*later, {**crash, "state": "STATE_ENDED"}]
+        found = [each for each in found if each["kind"] in (asked.get("kinds") or [each["kind"]])]
+        route.fulfill(json={"events": found[: asked["limit"]], "missingNodes": missing, "nowMs": 3_601_000})
+
+    page.route("**/ListEvents", events)
+    old = {"timeMs": round(1000 * (time.time() - 1800)), "rates": {"readsPerS": 777}}
+    page.route("**/ListSamples", lambda route: route.fulfill(json={"samples": [old], "stepMs": 30_000}))
+    page.goto(cluster.url("overview"))
+    row = page.get_by_role("row", name="Crashed")
+    expect(row).to_contain_text(
+        re.compile(f"1 h ago.*crash {re.escape(ODD_SHOWN)}.*Down for 12 s", re.DOTALL)
+    )
+    page.locator(".u-over").first.hover(position={"x": 1, "y": 20})
+    expect(page.locator(".legend").first).to_contain_text("777/s")
+    page.get_by_role("link", name="All events").click()
+    expect(page.get_by_text("Node 2 runs an earlier release.")).to_be_visible()
+    expect(row).to_contain_text(ODD_SHOWN)
+    check_accessibility(page)
 
 
 def test_a_plan_shows_only_what_is_known_of_it(page, cluster):

@@ -18,6 +18,7 @@ from holdfast.v1.rollouts_pb2_grpc import RolloutsStub
 from holdfast_cli.app import root
 from holdfast_node.jobs import listing as jobs
 from holdfast_node.status import gathering
+from holdfast_node.status.events import recorder
 from holdfast_node.status.gathering import Gatherer
 
 from tests.certificates import variables
@@ -78,6 +79,7 @@ def health(cluster, node=1):
 
 def test_only_a_caller_starts_a_gathering(tmp_path, monkeypatch):
     """Ten callers share it, and none follows when they are gone. A lone node has no finding."""
+    monkeypatch.setattr(recorder, "LOOK_S_MIN", 3600)  # it is a caller too
     gatherings, gather = [], Gatherer._gather
     monkeypatch.setattr(Gatherer, "_gather", lambda self: gatherings.append(1) or gather(self))
 

@@ -246,5 +246,8 @@ def test_status_and_health_with_a_node_of_the_release(mixed: Any, route: Route) 
     eventually(shows_the_leader, "the status names the leader")
     assert ([node.problem for node in answers[-1].nodes], answers[-1].rates.is_partial) == (["", ""], True)
     assert OLD in [finding.node for finding in answers[-1].findings if finding.kind == "unchecked"]
+    assert [node.id for node in answers[-1].nodes if node.HasField("runs")] == [NEW]
+    (missing,) = call("Cluster.ListEvents", cluster_pb2.ListEventsRequest(), ADMIN).missing_nodes
+    assert (missing.node, "earlier release" in missing.problem) == (OLD, True)
     for node in cluster.nodes.values():
         assert command(cluster, f"cluster health --endpoints {node.address}")["healthy"]

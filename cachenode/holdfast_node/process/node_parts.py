@@ -523,7 +523,7 @@ class NodeParts:
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         self._recorder = Recorder(self._diary, self._core, self._node.nodes, self._traffic.namespaces)
-        self._keep_running(*background, self._recorder.run())
+        self._keep_running(*background, self._recorder.run(self._stopping))
         self._transport.start()
         self._core.start()
         self._driver.wake_soon()
@@ -583,10 +583,8 @@ class NodeParts:
         placement = PlacementService(context, self._node, self._core, self._forwarder)
         recovery = RecoveryService(self._core, self._survivor, self._directory, self._forwarder)
         sources = context, self._core, placement, self._forwarder, devices.store, self._survivor
-        gatherer, events = (
-            Gatherer(*sources),
-            EventsService(context, self._core, self._forwarder, self._diary),
-        )
+        gatherer = Gatherer(*sources)
+        events = EventsService(context, self._core, self._forwarder, self._diary)
         admin = placement.admin.handlers()
         jobs = JobGuards(context, self._core, devices.store, admin["ListNamespaces"])
         context.range_guards[JOBS_NAMESPACE] = check_range
@@ -627,7 +625,7 @@ class NodeParts:
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True
         self._diary.serving()
-        self._keep_running(self._recorder.watch_findings(Gatherer(*sources).once))
+        self._keep_running(self._recorder.watch_findings(Gatherer(*sources).once, self._stopping))
         if interval_s := config.compare_interval_ms / 1000:
             comparison = Comparison(
                 self._core,

@@ -130,10 +130,8 @@ class Diary:
         self.save()
 
     def close(self, problem: BaseException | str | None) -> None:
-        """Records the end of this process. problem: why it ends by itself."""
+        """Records the end of this process. problem: why it ends by itself. The next one ends what lasts."""
         now_ms, name = self.now_ms(), f"node {self.node}"
-        for subject in list(self.events.ongoing):
-            self.events.end(subject, now_ms, is_known=False)
         if not problem or isinstance(problem, asyncio.CancelledError | KeyboardInterrupt):
             self._note_end(kinds.STOPPED, f"{name} was stopped", now_ms)
         else:

@@ -45,12 +45,14 @@ class EventList:
     Attributes:
         events: in the order in which they were added.
         ongoing: those that last, by subject. Their `last_ms` is not kept up to date.
+        unobserved: the subjects whose end was not seen, and that have not been checked since.
         changes: grows with each change.
     """
 
     def __init__(self, stored: Iterable[Event] = ()) -> None:
         self.events: list[Event] = []
         self.ongoing: dict[Subject, Event] = {}
+        self.unobserved: set[Subject] = set()
         self.changes = 0
         self._by_subject: defaultdict[Subject, list[Event]] = defaultdict(list)
         self._by_kind: defaultdict[tuple[str, str], list[Event]] = defaultdict(list)
@@ -81,7 +83,8 @@ class EventList:
         subject = subject_of(event)
         if subject in self.ongoing:
             return
-        latest = self._latest(subject)
+        latest = self._latest(subject) if subject in self.unobserved else None
+        self.unobserved.discard(subject)
         if latest is not None and latest.state == END_UNKNOWN and _is_near(latest, event, REPEAT_MS):
             latest.state, self.ongoing[subject] = ONGOING, latest
             self.changes += 1
@@ -91,6 +94,10 @@ class EventList:
 
     def end(self, subject: Subject, now_ms: int, *, is_known: bool = True) -> None:
         """Ends what lasts. is_known false: it can no longer be observed, and lasted at `now_ms`."""
+        if is_known:
+            self.unobserved.discard(subject)
+        elif subject in self.ongoing:
+            self.unobserved.add(subject)
         if (event := self.ongoing.pop(subject, None)) is not None:
             event.state, event.last_ms = ENDED if is_known else END_UNKNOWN, max(event.time_ms, now_ms)
             self.changes += 1
@@ -127,6 +134,7 @@ class EventList:
             del events[next(at for at, each in enumerate(events) if each is event)]
         if not self._by_subject[subject]:
             del self._by_subject[subject]
+            self.unobserved.discard(subject)
         if self.ongoing.get(subject) is event:
             del self.ongoing[subject]
 

@@ -19,8 +19,13 @@ SAME_MS: Final = 3000
 """Nodes look once a second, and their clocks differ a little."""
 START_MS: Final = 15_000
 """A node that has started may first have to load its data. Then it connects."""
-_SAME_MS_BY_KIND: Final = {kinds.UPGRADE: 60_000, kinds.JOINED: 1 << 62, kinds.REMOVED: 1 << 62}
-"""A node that was down learns late of a change. Ids of nodes are not reused."""
+_SAME_MS_BY_KIND: Final = {
+    kinds.FINDING: 15_000,
+    kinds.UPGRADE: 60_000,
+    kinds.JOINED: 1 << 62,
+    kinds.REMOVED: 1 << 62,
+}
+"""Nodes look for findings at different times. One that was down learns late of a change of the cluster."""
 
 Seen = tuple[int, Event]
 

@@ -65,9 +65,9 @@ class Recorder:
         self._step: tuple[int, float, float] | None = None  # its number, and the clock and CPU at its start
         self._saved_at = -math.inf
 
-    async def run(self) -> None:
-        """Until it is cancelled."""
-        while True:
+    async def run(self, stopping: asyncio.Event) -> None:
+        """A node that shuts down loses its connections itself, so it records nothing more."""
+        while not stopping.is_set():
             self.tick()
             await asyncio.sleep(TICK_S)
 
@@ -205,13 +205,18 @@ class Recorder:
 
     # ---- findings --------------------------------------------------------------------------------------
 
-    async def watch_findings(self, look: Callable[[], Awaitable[Gathered]]) -> None:
-        """Until it is cancelled."""
+    async def watch_findings(self, look: Callable[[], Awaitable[Gathered]], stopping: asyncio.Event) -> None:
+        """As `run`."""
         pause_s, seen_ms = LOOK_S_MIN, self._diary.now_ms()
         while True:
             await asyncio.sleep(pause_s)
-            if self._core.node in sorted(self._connected_at)[:WATCHERS]:
-                pause_s, seen_ms = self._take(await look(), seen_ms), self._diary.now_ms()
+            is_watcher = self._core.node in sorted(self._connected_at)[:WATCHERS]
+            found = await look() if is_watcher and not stopping.is_set() else None
+            if stopping.is_set():
+                return
+            if found is not None:
+                pause_s, seen_ms = self._take(found, seen_ms), self._diary.now_ms()
+                del found  # it is large
             else:
                 for subject in [each for each in self._events.ongoing if each[0] == kinds.FINDING]:
                     self._events.end(subject, seen_ms, is_known=False)
@@ -236,8 +241,9 @@ def note_findings(
             if counts[each.kind] > OF_A_KIND_MAX:
                 subject = kinds.FINDING, each.kind, 0, "", ""
         grouped.setdefault(subject, []).append(each)
+    watched = (*events.ongoing, *events.unobserved)
     is_unchecked = any(each.kind == "unchecked" and not each.node for each in problems)
-    for subject in [each for each in events.ongoing if each[0] == kinds.FINDING and each not in grouped]:
+    for subject in [each for each in watched if each[0] == kinds.FINDING and each not in grouped]:
         _, topic, node, _, _ = subject
         is_hidden = node in unanswered
         is_hidden |= (is_unchecked and topic not in _OF_NODES) or counts[topic] > OF_A_KIND_MAX

@@ -34,6 +34,8 @@ LIMIT_DEFAULT: Final = 100
 NAMESPACES_MAX: Final = 1000
 SHARED_S_MIN, SHARED_FACTOR = 1.0, 200
 """A merged list is reused for so long, or so many times the CPU time that it has taken."""
+TURN_FACTOR: Final = 10
+"""Calls for samples take turns, with a pause of so many times their CPU time. Any user may make them."""
 
 
 class _Merged(NamedTuple):
@@ -47,6 +49,7 @@ class EventsService:
     def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder, diary: Diary) -> None:
         self._context, self._core, self._forwarder, self._diary = context, core, forwarder, diary
         self._shared: asyncio.Task[_Merged] | None = None
+        self._turn, self._next_turn_at = asyncio.Lock(), 0.0
 
     def handlers(self) -> dict[str, Handler]:
         return {"ListEvents": self._list_events, "ListSamples": self._list_samples}
@@ -128,8 +131,18 @@ class EventsService:
             known = sorted(self._core.namespaces.keys() - {JOBS_NAMESPACE})
             if not (names := [*filter(grants.may_count, known)][:NAMESPACES_MAX]):
                 return pb.ListSamplesResponse(step_ms=samples.STEP_MS)
-        answers, missing = await self._ask_others(pb.ListSamplesRequest(local=True, namespaces=names))
-        now_ms = diary.now_ms()
+        async with self._turn:
+            await asyncio.sleep(max(0.0, self._next_turn_at - self._context.now()))
+            answers, missing = await self._ask_others(pb.ListSamplesRequest(local=True, namespaces=names))
+            began = time.thread_time()
+            answer = self._summed(names, answers, missing, grants)
+            self._next_turn_at = self._context.now() + TURN_FACTOR * (time.thread_time() - began)
+        return answer
+
+    def _summed(
+        self, names: list[str], answers: dict[int, Any], missing: dict[int, str], grants: Grants
+    ) -> pb.ListSamplesResponse:
+        diary, now_ms = self._diary, self._diary.now_ms()
         own, ahead_ms = diary.ring.answer(names or [samples.ALL], now_ms), self._context.wall_ms() - now_ms
         found = samples.summed([own, *answers.values()], is_partial=bool(missing))
         for sample in found:

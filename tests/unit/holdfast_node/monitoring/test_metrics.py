@@ -20,6 +20,7 @@ class Facts:
         zeros = ["wal_disk_full", "disk_fault", "feature_level", "insecure"]
         zeros += ["backup_timestamp_seconds", "backup_partial_timestamp_seconds"]
         zeros += ["replicas_stopped", "shards_short_of_replicas", "memory_limit_bytes", "memory_used_bytes"]
+        zeros += ["uptime_seconds", "restarts", "recent_crashes"]
         zeros += ["tls_expiry_timestamp_seconds", "tls_reload_failed"]
         zeros += ["auth_enabled", "auth_stale", "audit_failing", "audit_dropped_records"]
         zeros += ["other_cluster_nodes", "disk_limit_bytes", "disk_needed_bytes"]

@@ -80,6 +80,18 @@ def test_a_finding_ends_only_if_it_was_checked(problem, later, unanswered, state
     ]
 
 
+@pytest.mark.parametrize(("was_absent", "count"), [(False, 1), (True, 2)])
+def test_a_finding_continues_after_a_gap_unless_it_was_seen_to_be_gone(was_absent, count):
+    """In the gap its node did not answer."""
+    events, found = EventList(), [Problem("disk-low", "", 2)]
+    note_findings(events, found, set(), 0, 1000)
+    note_findings(events, [], {2}, 1000, 2000)
+    note_findings(events, [], set() if was_absent else {2}, 2000, 3000)
+    note_findings(events, found, set(), 3000, 4000)
+
+    assert (len(events.events), events.events[-1].state) == (count, ONGOING)
+
+
 # ---- the merged list -----------------------------------------------------------------------------------
 
 

@@ -1,0 +1,143 @@
+"""Cluster.ListEvents, ListSamples and `holdfast cluster events` on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import grpc
+import pytest
+from holdfast.v1 import cache_pb2, placement_pb2
+from holdfast.v1 import cluster_pb2 as pb
+from holdfast.v1.cache_pb2_grpc import CacheStub
+from holdfast.v1.cluster_pb2_grpc import ClusterStub
+from holdfast.v1.placement_pb2_grpc import PlacementStub
+from holdfast_node.status.events import recorder, service
+
+from tests.integration.process_cluster import eventually
+from tests.integration.secured_cluster import secured
+from tests.one_node import config_of, led, one_node
+
+
+async def until(ask):
+    async with asyncio.timeout(30):
+        while True:
+            if found := await ask():
+                return found
+            await asyncio.sleep(0.02)
+
+
+def test_a_finding_and_the_rates_are_kept_although_nobody_looks(tmp_path, monkeypatch):
+    """Nobody asks for the status. The finding begins and ends, and all is still there after a restart."""
+    for name, value in {"TICK_S": 0.02, "LOOK_S_MIN": 0.05, "LOOK_FACTOR": 0, "STEP_MS": 200}.items():
+        monkeypatch.setattr(recorder, name, value)
+    monkeypatch.setattr(service, "SHARED_S_MIN", 0)
+    config, key = config_of(tmp_path), {"namespace": "tiny", "key": b"k"}
+
+    async def findings(channel, state):
+        events = (await ClusterStub(channel).ListEvents(pb.ListEventsRequest(namespace="tiny"))).events
+        return [each for each in events if (each.topic, each.state) == ("near-limit", state)]
+
+    async def sizes(channel):
+        answer = await ClusterStub(channel).ListSamples(pb.ListSamplesRequest(namespaces=["tiny"]))
+        return [each.bytes for each in answer.samples if each.bytes]
+
+    async def main():
+        async with one_node(config) as channel:
+            await led(channel)
+            space = {"name": "tiny", "replicas": 1, "eviction": "EVICTION_NOEVICT", "limits": {"keys": 1}}
+            await PlacementStub(channel).CreateNamespace(
+                placement_pb2.CreateNamespaceRequest(namespace=space)
+            )
+            await CacheStub(channel).Put(cache_pb2.PutRequest(key=key, value_text="v"))
+            await until(lambda: findings(channel, pb.ClusterEvent.STATE_ONGOING))
+            await until(lambda: sizes(channel))
+            await CacheStub(channel).Delete(cache_pb2.DeleteRequest(key=key))
+            ended = await until(lambda: findings(channel, pb.ClusterEvent.STATE_ENDED))
+        async with one_node(config) as channel:
+            assert await findings(channel, pb.ClusterEvent.STATE_ENDED) == ended
+            assert set(await sizes(channel)) == {66}
+            for bad in (pb.ListEventsRequest(limit=1001), pb.ListEventsRequest(kinds=["crash"])):
+                with pytest.raises(grpc.aio.AioRpcError, match="INVALID_ARGUMENT"):
+                    await ClusterStub(channel).ListEvents(bad)
+
+    asyncio.run(main())
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with secured(tmp_path_factory.mktemp("events")) as cluster:
+        yield cluster
+
+
+def events_when(cluster, is_wanted, words=""):
+    """The first output of the command that is wanted."""
+    found = []
+
+    def has_come():
+        found.append(cluster.run(f"cluster events --limit 1000 {words}"))
+        return is_wanted(found[-1]["events"])
+
+    eventually(has_come, "the wanted events")
+    return found[-1]
+
+
+def ask(cluster, method, request, token):
+    with cluster.nodes[1].channel() as channel:
+        return getattr(ClusterStub(channel), method)(request, metadata=[("authorization", f"Bearer {token}")])
+
+
+@pytest.mark.slow
+def test_a_crash_is_told_after_a_restart_of_all_nodes(cluster):
+    """With its time, the election that followed, a plan, and the restarts of each node."""
+    cluster.run(f"shard split {cluster.run('shard list')[0]['group']} --at m")
+    events_when(cluster, bool, "--kind plan")
+    group = cluster.run("shard list")[0]["group"]
+    eventually(lambda: all(node["uptime_ms"] > 5000 for node in cluster.run("node list")), "all have met")
+    victim, killed_ms = cluster.leader(group), 1000 * time.time()
+    victim.kill()
+    lost = events_when(cluster, lambda events: events and len(events[0]["seen_by"]) == 2, "--kind node-lost")
+    assert [each["node"] for each in lost["missing_nodes"]] == [victim.number]
+    events_when(
+        cluster, lambda events: any(each["time_ms"] > killed_ms for each in events), "--kind election"
+    )
+    cluster.start()
+    for node in cluster.nodes.values():
+        assert node.stop() == 0
+    cluster.start()
+
+    events = events_when(cluster, lambda events: "node-lost" not in str(events))["events"]
+    (crash,) = (each for each in events if each["kind"] == "node-crashed")
+    assert (crash["node"], crash["time_ms"]) == (victim.number, lost["events"][0]["time_ms"])
+    assert sorted(each["node"] for each in events if each["kind"] == "node-stopped") == [1, 2, 3]
+    assert [each["topic"] for each in events if each["kind"] == "plan"] == ["split"]
+    runs = [(2, 1) if node is victim else (1, 0) for node in cluster.nodes.values()]
+    eventually(lambda: [(n["restarts"], n["crashes"]) for n in cluster.run("node list")] == runs, "the runs")
+    page = victim.ask("/metrics", cluster.token)[1]
+    assert ("holdfast_recent_crashes 1.0" in page, "holdfast_restarts_total 2.0" in page) == (True, True)
+
+
+@pytest.mark.slow
+def test_without_a_majority_each_user_sees_the_events_of_its_namespaces(cluster):
+    """Others learn neither its name nor its figures."""
+    cluster.run("namespace create secret")
+    owner, stranger = cluster.user("owner", "admin -n secret"), cluster.user("stranger", "read -n default")
+    cluster.nodes[2].kill()
+    cluster.nodes[3].kill()
+    request = pb.ListEventsRequest(limit=1000)
+    eventually(lambda: "no-majority" in str(ask(cluster, "ListEvents", request, owner)), "the finding")
+
+    own, other = (ask(cluster, "ListEvents", request, token) for token in (owner, stranger))
+    assert {(each.kind, each.namespace, len(each.seen_by)) for each in own.events} == {
+        ("finding", "secret", 0)
+    }
+    assert ({each.namespace for each in other.events}, "secret" in str(other)) == ({"default"}, False)
+    assert [each.node for each in other.missing_nodes] == [0]
+    assert not any(each.nodes for each in ask(cluster, "ListSamples", pb.ListSamplesRequest(), owner).samples)
+    for method, denied in (
+        ("ListEvents", pb.ListEventsRequest(local=True)),
+        ("ListSamples", pb.ListSamplesRequest(local=True)),
+        ("ListSamples", pb.ListSamplesRequest(namespaces=["secret"])),
+    ):
+        with pytest.raises(grpc.RpcError, match="PERMISSION_DENIED"):
+            ask(cluster, method, denied, stranger)
