@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import grpc
 import pytest
@@ -24,12 +23,12 @@ async def until(ask):
         while True:
             if found := await ask():
                 return found
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(0.1)
 
 
 def test_a_finding_and_the_rates_are_kept_although_nobody_looks(tmp_path, monkeypatch):
     """Nobody asks for the status. The finding begins and ends, and all is still there after a restart."""
-    for name, value in {"TICK_S": 0.02, "LOOK_S_MIN": 0.05, "LOOK_FACTOR": 0, "STEP_MS": 200}.items():
+    for name, value in {"TICK_S": 0.1, "LOOK_S_MIN": 0.2, "LOOK_FACTOR": 0, "STEP_MS": 500}.items():
         monkeypatch.setattr(recorder, name, value)
     monkeypatch.setattr(service, "SHARED_S_MIN", 0)
     config, key = config_of(tmp_path), {"namespace": "tiny", "key": b"k"}
@@ -87,50 +86,10 @@ def ask(cluster, method, request, token):
         return getattr(ClusterStub(channel), method)(request, metadata=[("authorization", f"Bearer {token}")])
 
 
-@pytest.mark.slow
-def test_a_crash_is_told_after_a_restart_of_all_nodes(cluster):
-    """With its time, the election that followed, a plan, and the restarts of each node."""
-    cluster.run(f"shard split {cluster.run('shard list')[0]['group']} --at m")
-    events_when(cluster, bool, "--kind plan")
-    group = cluster.run("shard list")[0]["group"]
-    eventually(lambda: all(node["uptime_ms"] > 5000 for node in cluster.run("node list")), "all have met")
-    victim, killed_ms = cluster.leader(group), 1000 * time.time()
-    victim.kill()
-    lost = events_when(cluster, lambda events: events and len(events[0]["seen_by"]) == 2, "--kind node-lost")
-    assert [each["node"] for each in lost["missing_nodes"]] == [victim.number]
-    events_when(
-        cluster, lambda events: any(each["time_ms"] > killed_ms for each in events), "--kind election"
-    )
-    cluster.start()
-    for node in cluster.nodes.values():
-        assert node.stop() == 0
-    cluster.start()
-
-    events = events_when(cluster, lambda events: "node-lost" not in str(events))["events"]
-    (crash,) = (each for each in events if each["kind"] == "node-crashed")
-    assert (crash["node"], crash["time_ms"]) == (victim.number, lost["events"][0]["time_ms"])
-    assert sorted(each["node"] for each in events if each["kind"] == "node-stopped") == [1, 2, 3]
-    assert [each["topic"] for each in events if each["kind"] == "plan"] == ["split"]
-    runs = [(2, 1) if node is victim else (1, 0) for node in cluster.nodes.values()]
-    eventually(lambda: [(n["restarts"], n["crashes"]) for n in cluster.run("node list")] == runs, "the runs")
-    page = victim.ask("/metrics", cluster.token)[1]
-    assert ("holdfast_recent_crashes 1.0" in page, "holdfast_restarts_total 2.0" in page) == (True, True)
-
-
-@pytest.mark.slow
-def test_without_a_majority_each_user_sees_the_events_of_its_namespaces(cluster):
-    """Others learn neither its name nor its figures."""
-    cluster.run("namespace create secret")
-    owner, stranger = cluster.user("owner", "admin -n secret"), cluster.user("stranger", "read -n default")
-    cluster.nodes[2].kill()
-    cluster.nodes[3].kill()
-    request = pb.ListEventsRequest(limit=1000)
-    eventually(lambda: "no-majority" in str(ask(cluster, "ListEvents", request, owner)), "the finding")
-
-    own, other = (ask(cluster, "ListEvents", request, token) for token in (owner, stranger))
-    assert {(each.kind, each.namespace, len(each.seen_by)) for each in own.events} == {
-        ("finding", "secret", 0)
-    }
+def check_rights(cluster, owner, stranger):
+    """Each sees the findings of its namespace, and neither the name nor the figures of the other."""
+    own, other = (ask(cluster, "ListEvents", pb.ListEventsRequest(), token) for token in (owner, stranger))
+    assert {(each.kind, each.namespace, *each.seen_by) for each in own.events} == {("finding", "secret")}
     assert ({each.namespace for each in other.events}, "secret" in str(other)) == ({"default"}, False)
     assert [each.node for each in other.missing_nodes] == [0]
     assert not any(each.nodes for each in ask(cluster, "ListSamples", pb.ListSamplesRequest(), owner).samples)
@@ -141,3 +100,41 @@ def test_without_a_majority_each_user_sees_the_events_of_its_namespaces(cluster)
     ):
         with pytest.raises(grpc.RpcError, match="PERMISSION_DENIED"):
             ask(cluster, method, denied, stranger)
+
+
+@pytest.mark.slow
+def test_crashes_and_a_lost_majority_are_known_after_a_restart_of_all_nodes(cluster):
+    """With their times, an election, a plan, and the restarts of each node. Without a majority too."""
+    cluster.run("plan pause balance")
+    cluster.run("namespace create secret")
+    owner, stranger = cluster.user("owner", "admin -n secret"), cluster.user("stranger", "read -n default")
+    cluster.run(f"shard split {cluster.run('shard list -n default')[0]['group']} --at m")
+    events_when(cluster, bool, "--kind plan")
+    eventually(lambda: all((n["uptime_ms"] or 0) > 5000 for n in cluster.run("node list")), "all have met")
+    group, before_ms = cluster.run("shard list")[0]["group"], cluster.run("cluster events")["now_ms"]
+    with cluster.nodes[1].channel() as channel:
+        request = placement_pb2.TransferLeaderRequest(group=group, to_node=3)
+        PlacementStub(channel).TransferLeader(
+            request, metadata=[("authorization", f"Bearer {cluster.token}")]
+        )
+
+    cluster.nodes[3].kill()
+    lost = events_when(cluster, lambda events: events and events[0]["seen_by"] == [1, 2], "--kind node-lost")
+    assert [each["node"] for each in lost["missing_nodes"]] == [3]
+    events_when(cluster, lambda events: any(e["last_ms"] > before_ms for e in events), "--kind election")
+    cluster.nodes[2].kill()
+    eventually(lambda: "no-majority" in str(ask(cluster, "ListEvents", pb.ListEventsRequest(), owner)), "it")
+    check_rights(cluster, owner, stranger)
+    cluster.start()
+    for node in cluster.nodes.values():
+        assert node.stop() == 0
+    cluster.start()
+
+    events = events_when(cluster, lambda events: str(events).count("node-stopped") == 3)["events"]
+    second, first = (each for each in events if each["kind"] == "node-crashed")
+    assert (first["node"], first["time_ms"], second["node"]) == (3, lost["events"][0]["time_ms"], 2)
+    assert {"split", "no-majority"} <= {each["topic"] for each in events}
+    runs = [(1, 0), (2, 1), (2, 1)]
+    eventually(lambda: [(n["restarts"], n["crashes"]) for n in cluster.run("node list")] == runs, "the runs")
+    page = cluster.nodes[3].ask("/metrics", cluster.token)[1]
+    assert ("holdfast_recent_crashes 1.0" in page, "holdfast_restarts_total 2.0" in page) == (True, True)

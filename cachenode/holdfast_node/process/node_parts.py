@@ -113,6 +113,8 @@ def forwarder_of(tls: NodeCertificates | None) -> Forwarder:
 class NodeParts:
     """The parts of one node. `stack` closes them in reverse order."""
 
+    _copied_nodes: object = None  # those of the metadata that was last stored durably
+
     def __init__(
         self,
         config: Config,
@@ -144,7 +146,6 @@ class NodeParts:
         self._forwarder = forwarder_of(tls)
         stack.push_async_callback(self._forwarder.close)
         self._is_open = False  # whether the gRPC port is open
-        self._copied_nodes: object = None  # those of the metadata that was last stored durably
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(stored)
         self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)

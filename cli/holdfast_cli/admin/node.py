@@ -14,7 +14,7 @@ from holdfast._shared.status.overview import (
     scheduling_state,
 )
 
-from holdfast_cli.admin import node_drain, node_reset, node_settings
+from holdfast_cli.admin import node_drain, node_replace, node_reset, node_settings
 from holdfast_cli.admin.overview import (
     keys_text,
     memory_text,
@@ -31,7 +31,7 @@ from holdfast_cli.calls import ask
 from holdfast_cli.commands import CommandError, Options, cluster_options, noun, verb
 from holdfast_cli.lazy import shard_messages, survey
 from holdfast_cli.output import Columns, Fields, age_text, namespace_text, print_rows, remark, size_text, warn
-from holdfast_cli.setup import install, replacement
+from holdfast_cli.setup import install
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
@@ -78,7 +78,7 @@ def register(root: click.Group) -> None:
     node_settings.register(group)
     verb(group, "drain", node_drain.EXAMPLES)(node_drain.drain)
     verb(group, "install", install.EXAMPLES)(install.install)
-    verb(group, "replace", replacement.EXAMPLES)(replacement.replace)
+    verb(group, "replace", node_replace.EXAMPLES)(node_replace.replace)
     verb(group, "reset", node_reset.EXAMPLES)(node_reset.reset)
 
 

@@ -90,7 +90,7 @@ class Diary:
         return max(0, round(1000 * self.clock.elapsed() + self._offset_ms))
 
     def set_clock(self, walls_ms: Mapping[int, float], members: int) -> None:
-        """walls_ms: as `Driver.wall_offsets_ms`. Of two clocks among more, nobody knows which is wrong."""
+        """walls_ms: as `Driver.wall_offsets_ms`. Of two clocks among more, either may be the wrong one."""
         if len(walls_ms) < min(3, members):
             return
         self._offset_ms = median(list(walls_ms.values()))

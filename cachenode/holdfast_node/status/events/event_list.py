@@ -60,7 +60,7 @@ class EventList:
             self._append(event)
 
     def add(self, event: Event, summary: str = "") -> Event:
-        """Returns the event that stands for it. summary: its text if it is summed up with earlier ones."""
+        """Returns the event in the list that counts it. summary: its text if it is summed up with earlier ones."""
         event.text, event.count = event.text[:TEXT_CHARS_MAX], event.count or 1
         event.last_ms = max(event.last_ms, event.time_ms)
         self.changes += 1

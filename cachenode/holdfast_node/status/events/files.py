@@ -1,7 +1,7 @@
 """The files of events and samples, and the thread that writes them.
 
     events    a checksum, a line of JSON about the node's runs, and a ListEventsResponse
-    samples   the same with a ListSamplesResponse; it also tells until when the node ran
+    samples   the same with a ListSamplesResponse; it also records until when the node ran
     running   empty; it exists from the start of a process to its orderly end
 
 Nothing depends on them, and earlier releases ignore them. A write that fails is repeated with the next one,
@@ -68,7 +68,7 @@ class Writer:
         self._thread.start()
 
     def write(self, name: str, data: bytes | None) -> None:
-        """Returns at once. Files are written in the order of these calls."""
+        """Does not block. Files are written in the order of these calls."""
         with self._changed:
             self._waiting[name] = data
             self._changed.notify()

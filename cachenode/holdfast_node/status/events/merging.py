@@ -1,7 +1,7 @@
 """Joins the lists of several nodes into the events of the cluster. Pure.
 
 - What several nodes have seen of one subject at the same time is one event.
-- A lost connection is left out if the node itself tells why: it had stopped or crashed. The others know the
+- A lost connection is left out if the node itself reports why: it had stopped or crashed. The others know the
   time of a crash better than it does.
 - If two nodes have lost each other, both ran. The one that has lost more nodes was cut off.
 """

@@ -33,7 +33,7 @@ from holdfast_node.status.gathering import ANSWER_S, why_silent
 LIMIT_DEFAULT: Final = 100
 NAMESPACES_MAX: Final = 1000
 SHARED_S_MIN, SHARED_FACTOR = 1.0, 200
-"""A merged list is reused for so long, or so many times the CPU time that it has taken."""
+"""A merged list is reused for this time, or this many times the CPU time that it has taken."""
 TURN_FACTOR: Final = 10
 """Calls for samples take turns, with a pause of so many times their CPU time. Any user may make them."""
 
@@ -189,7 +189,7 @@ def _may_see(grants: Grants, event: Event) -> bool:
 
 
 def _missing(missing: dict[int, str], grants: Grants) -> Iterable[pb.MissingNode]:
-    """Only those who may monitor are told of nodes."""
+    """The ids of nodes need the right to monitor."""
     if not grants.may_monitor:
         return [pb.MissingNode(problem="has not answered")] if missing else []
     return [pb.MissingNode(node=node, problem=why) for node, why in sorted(missing.items())]
