@@ -170,6 +170,7 @@ STOPS_AT = {
         "holdfast._shared.status.*",  # only as types
         "holdfast_cli.access.*",
         "holdfast_cli.lazy",
+        "holdfast_node.process.waiting",
         "holdfast_cli.tools.dev.*",
         "holdfast_cli.backup.*",
         "holdfast_cli.recovery.*",

@@ -53,6 +53,9 @@ PAUSE_S: Final = 0.5
 ANSWER_S: Final = 2.0
 FOUNDER: Final = "admin"
 """The user whose certificate may found a cluster. That of a node may not."""
+_ADVICE: Final = (
+    ". If this node had data, mount its disk and restart it. For a new cluster, run `holdfast cluster init`"
+)
 _SILENT: Final = (Reason.STOPPED, Reason.DEADLINE)
 
 
@@ -114,7 +117,7 @@ class _Waiting:
         self._server: Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._founded: asyncio.Future[Config] = asyncio.get_running_loop().create_future()
-        self._why = "the node has no data, and asks its seeds"
+        self._why = "the node asks its seeds for its cluster"
 
     async def run(self) -> tuple[Config, joining.Joined | None]:
         async with contextlib.AsyncExitStack() as stack:
@@ -128,7 +131,8 @@ class _Waiting:
             while not self._founded.done():
                 if (joined := await self._try_seeds()) is not None:
                     return joined
-                gc.collect()  # automatic collections are off until the node is ready
+                if not gc.isenabled():  # __main__.py turns them off until the node is ready
+                    gc.collect()
                 await asyncio.wait([self._founded], timeout=PAUSE_S)
             return self._founded.result(), None
 
@@ -139,11 +143,8 @@ class _Waiting:
         members = [seed for seed, why in silences.items() if not why]
         if not members:
             self._open_port()
-            self._report(
-                "the node has no data, and no seed serves a cluster. If it had data, mount its disk and"
-                " restart it. `holdfast cluster init` founds a new cluster"
-                + "".join(f". {seed}: {why}" for seed, why in silences.items())
-            )
+            found = "; ".join(f"{seed}: {why}" for seed, why in silences.items()) or "it is the only one"
+            self._report(f"no seed serves the cluster ({found})" + (_ADVICE if self._may_found else ""))
             return None
         await self._close_port()  # clients would otherwise prefer it to the members
         refusals = []

@@ -1,4 +1,4 @@
-"""Sets a cluster up: `cluster prepare`, `node install`, `cluster init` and `node replace`, in this order."""
+"""Sets a cluster up: `cluster prepare`, `node install` and `cluster init`, in this order."""
 
 from __future__ import annotations
 

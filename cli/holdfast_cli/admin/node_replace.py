@@ -64,7 +64,7 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
                     raise
                 waiting.append(f"former node {node.id} still has replicas")
         elif node.state != pb.Node.STATE_UP:
-            waiting.append(f"node {node.id} at {node.address} is down, and no new node has joined there")
+            waiting.append(f"node {node.id} at {node.address} is not up")
     return Step(len(removed), len(removed) + len(waiting), "; ".join(waiting) or "done", not waiting)
 
 

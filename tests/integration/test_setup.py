@@ -1,0 +1,251 @@
+"""Nodes with `seeds`: who may found a cluster, and what empty nodes do. docs/design/setup.md has the cases.
+
+The nodes run in this process, on real ports and directories.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import holdfast
+import pytest
+from click.testing import CliRunner
+from holdfast._admin.connection import Connection
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import placement_pb2 as pb
+from holdfast_chaos.cluster.layout import free_ports
+from holdfast_cli.app import root
+from holdfast_node.config import ConfigError, from_mapping
+from holdfast_node.node import joining
+from holdfast_node.process import server
+
+from tests.certificates import Certificates
+from tests.integration.process_cluster import ROOT
+
+
+class Hosts:
+    """Three seeds with TLS, and a context for them."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.certificates = folder, Certificates(folder / "certs")
+        ports = free_ports(6)
+        self.seeds, self._http = sorted(f"127.0.0.1:{port}" for port in ports[:3]), ports[3:]
+        self.files, self.admin = self.certificates.node(), self.certificates.client("admin")
+        self._running: dict[int, tuple[asyncio.Task[None], asyncio.Event]] = {}
+        self._ready: set[int] = set()
+        flags = ("--tls-ca", self.admin.ca, "--tls-cert", self.admin.cert, "--tls-key", self.admin.key)
+        assert (
+            self._invoke("context", "add", "test", "--endpoints", ",".join(self.seeds), *flags).exit_code == 0
+        )
+
+    def start(self, host: int, **changes) -> None:
+        own = {"address": self.seeds[host], "http_address": f"127.0.0.1:{self._http[host]}"}
+        raw = {"cluster_id": "test", "seeds": ",".join(self.seeds), "tls": self.files, **own}
+        config, stop = from_mapping({**raw, "data_dir": str(self.data(host)), **changes}), asyncio.Event()
+        serving = server.run(config, stop=stop, ready=lambda: self._ready.add(host))
+        self._running[host] = asyncio.create_task(serving), stop
+
+    async def stop(self, *hosts: int) -> None:
+        """A node that is not ready does not look at `stop`: a signal would end its process."""
+        for host in hosts:
+            task, stop = self._running.pop(host)
+            stop.set() if host in self._ready else task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await task
+            self._ready.discard(host)
+
+    def data(self, host: int) -> Path:
+        return self.folder / f"host-{host}"
+
+    def with_nodes(self) -> list[int]:
+        return [host for host in range(3) if (self.data(host) / "node.json").exists()]
+
+    def _invoke(self, *words):
+        environment = {"HOLDFAST_CONFIG": str(self.folder / "contexts.toml")}
+        return CliRunner().invoke(root, [*map(str, words)], env=environment)
+
+    async def command(self, *words):
+        return await asyncio.to_thread(self._invoke, *words)
+
+    async def ask(self, host: int, tls: holdfast.Tls | None = None, **fields):
+        """The answer to InitCluster, or the refusal."""
+        async with Connection.to(self.seeds[host], 30, tls or self.admin) as admin:
+            try:
+                return await admin.init_cluster(pb.InitClusterRequest(**fields), timeout_s=30)
+            except HoldfastError as refusal:
+                return refusal
+
+    async def waiting(self, *hosts: int) -> None:
+        for host in hosts:
+            while isinstance(await self.ask(host, dry_run=True), HoldfastError):  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
+
+    def play(self, scenario) -> None:
+        async def run() -> None:
+            try:
+                await scenario()
+            finally:
+                await self.stop(*self._running)
+
+        asyncio.run(run())
+
+
+async def logged(caplog, text: str) -> None:
+    while text not in caplog.text:  # noqa: ASYNC110
+        await asyncio.sleep(0.02)
+
+
+def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
+    """A silent host, other seeds, a node's key, a user and another node are refused. One of two wins."""
+    hosts = Hosts(tmp_path)
+    of_node = holdfast.Tls(*(hosts.files[f"{name}_file"] for name in ("ca", "cert", "key")))
+
+    async def scenario() -> None:
+        hosts.start(0)
+        hosts.start(1)
+        await hosts.waiting(0, 1)
+        assert f"cannot reach {hosts.seeds[2]}" in str(await hosts.ask(0))
+        hosts.start(2, seeds=hosts.seeds[2])
+        await hosts.waiting(2)
+        while (refusal := await hosts.ask(0)).reason is Reason.STOPPED:
+            pass
+        assert "install each host's own file" in str(refusal)
+        await hosts.stop(2)
+        hosts.start(2)
+        await hosts.waiting(2)
+        for tls in (of_node, hosts.certificates.client("billing")):
+            assert (await hosts.ask(0, tls)).reason is Reason.PERMISSION_DENIED
+        assert "only the first seed" in str(await hosts.ask(1))
+        assert hosts.with_nodes() == []
+
+        answers = []
+        while all(isinstance(answer, HoldfastError) for answer in answers):  # until it has connected again
+            answers = await asyncio.gather(hosts.ask(0), hosts.ask(0))
+        assert sum(isinstance(answer, pb.InitClusterResponse) for answer in answers) == 1
+
+    hosts.play(scenario)
+
+
+@pytest.mark.slow
+def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeypatch):
+    """Init goes through admin.sock. Then a majority of disks is missing, then all, and then they return."""
+    monkeypatch.setattr(joining, "PATIENCE_S", 0.5)
+    hosts = Hosts(tmp_path)
+
+    async def init(*words):
+        ended = await hosts.command("cluster", "init", "-o", "json", *words)
+        return json.loads(ended.stdout) if ended.exit_code == 0 else ended.output
+
+    async def scenario() -> None:
+        for host in range(3):
+            hosts.start(host)
+        founded = await init("--endpoints", f"unix:{hosts.data(0)}/admin.sock", "--tls-ca", hosts.admin.ca)
+        assert founded == {"cluster_id": "test", "founded": True, "rights": True}
+        assert await init() == {**founded, "founded": False}
+        assert (await hosts.command("put", "key", "kept")).exit_code == 0
+
+        await hosts.stop(0, 1, 2)
+        for host in range(3):
+            hosts.start(host, data_dir=str(hosts.data(host) if host == 2 else tmp_path / f"empty-{host}"))
+        caplog.clear()
+        await logged(caplog, "cannot join through")
+        assert isinstance(await hosts.ask(0), HoldfastError)
+        await hosts.stop(2)
+        hosts.start(2, data_dir=str(tmp_path / "empty-2"))
+        assert "has existed: mount their disks" in await init()
+        assert list(tmp_path.glob("empty-*/node.json")) == []
+
+        await hosts.stop(0, 1, 2)
+        for host in range(3):
+            (hosts.data(host) / "cluster.news").write_bytes(b"")  # as a power failure may leave it
+            hosts.start(host)
+        while (read := await hosts.command("get", "key")).exit_code:
+            pass
+        assert read.stdout.strip() == "kept"
+
+    hosts.play(scenario)
+
+
+@pytest.mark.slow
+def test_a_join_takes_no_majority_away(tmp_path, caplog):
+    """The nodes were founded with [[nodes]], and move to seeds. One has the only replica of a shard."""
+    hosts = Hosts(tmp_path)
+    listed = [{"id": host + 1, "address": address} for host, address in enumerate(hosts.seeds)]
+
+    async def scenario() -> None:
+        for host in range(3):
+            hosts.start(host, seeds="", node=host + 1, nodes=listed, init=True)
+        while (await hosts.command("namespace", "create", "lone", "--replicas", 1, "--shards", 1)).exit_code:
+            pass
+        assert (await hosts.command("put", "key", "kept", "-n", "lone")).exit_code == 0
+        assert json.loads((await hosts.command("cluster", "init", "-o", "json")).stdout)["rights"] is False
+        async with Connection.to(hosts.seeds, 30, hosts.admin) as admin:
+            (shard,) = (await admin.get_map(pb.GetMapRequest(namespace="lone"))).map.shards
+        owner = shard.replicas[0].node - 1
+
+        await hosts.stop(owner)
+        hosts.start(owner, data_dir=str(tmp_path / "empty"))
+        await logged(caplog, f"it would replace node {owner + 1}")
+        await hosts.stop(owner)
+        hosts.start(owner)
+        while (read := await hosts.command("get", "key", "-n", "lone")).exit_code:
+            pass
+        assert read.stdout.strip() == "kept"
+
+    hosts.play(scenario)
+
+
+@pytest.mark.parametrize("more", [{"init": True}, {"node": 1}, {"join": "127.0.0.1:1"}, {"restore": True}])
+def test_seeds_exclude_the_other_ways_to_start(more):
+    """With them, a start could found a cluster or take an old id."""
+    raw = {"cluster_id": "test", "seeds": "127.0.0.1:7400", "address": "127.0.0.1:7400", "data_dir": "data"}
+
+    with pytest.raises(ConfigError, match="does not go with `seeds`"):
+        from_mapping(raw | more)
+
+
+@pytest.mark.parametrize(
+    ("words", "says"),
+    [
+        ("prod cache-4", "name all its hosts"),
+        ("prod cache-1 --dir other", "give the folder of its CA"),
+        ("prod cache-1 cache-1", "would be made twice"),
+        ("prod cache-1 ca", "would be made twice"),
+        ("prod cache-1 --also proxy", "is not valid for proxy"),
+        ("prod cache-1 ../x", "is not HOST[:PORT][=ZONE]"),
+        ("prod cache-1 cache-2:60000", "is not HOST[:PORT][=ZONE]"),
+    ],
+)
+def test_prepare_refuses_what_would_make_another_cluster(words, says, tmp_path, monkeypatch):
+    """The files of the first run stay as they are."""
+    monkeypatch.chdir(tmp_path)
+    runner = CliRunner(env={"HOLDFAST_CONFIG": str(tmp_path / "contexts.toml")})
+    assert runner.invoke(root, "cluster prepare prod cache-1 [fd00::2]:7410=b").exit_code == 0
+    before = {file: file.read_bytes() for file in tmp_path.rglob("*.*")}
+
+    ended = runner.invoke(root, f"cluster prepare {words}")
+
+    assert (ended.exit_code != 0, says in ended.output) == (True, True), ended.output
+    assert {file: file.read_bytes() for file in tmp_path.rglob("*.*")} == before
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(os.geteuid() or not shutil.which("ip"), reason="namespaces need root and iproute2")
+def test_the_guides_install_a_cluster_and_replace_a_disk():
+    """On three network namespaces. A failed call of the application ends the run."""
+    command = [sys.executable, "-m", "tests.integration.install_guide"]
+    seen = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout)
+
+    assert seen["install_actions"] <= 20
+    assert seen["replace_actions"] <= 4
+    assert (seen["rights"], seen["second_run_changes"]) == (True, [False] * 3)
+    assert (seen["same_addresses"], seen["hosts_with_new_ids"]) == (True, ["cache-3"])
+    assert seen["calls"]
