@@ -1,10 +1,13 @@
 """The pages of devices, rollouts, keys, jobs and users, on a real node."""
 
 import base64
+import random
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.parse import quote
 
 import holdfast_node
@@ -14,12 +17,14 @@ from holdfast._shared.documents.connections import RUN
 from holdfast._shared.documents.store import BRIDGE_KEY
 from holdfast._shared.job_keys import JOBS_NAMESPACE, STATUSES
 from holdfast._shared.jobs.records import Progress, Status
+from holdfast.django import _globs
 from playwright.sync_api import expect
 
 from tests.console.browser import check_accessibility, new_page, unlock
 from tests.console.cluster import started
-from tests.console.fleet_node import FleetNode
+from tests.console.fleet_node import FleetNode, b64
 from tests.device_names import NAMES
+from tests.integration.command_line import Holdfast
 
 BIG = 2**63 - 1
 MARKUP = "<img src=x onerror=alert(1)>'\"&"
@@ -95,9 +100,12 @@ def test_devices_are_found_by_name_part_and_condition(page, node):
     """The exact name comes first, although the pages of a hashed namespace have it anywhere."""
     for number in range(30):
         node.update(f"pump-1{number or ''}", reported={"firmware": f"1.{number}"})
+    node.call("Devices/SetSchema", namespace="fleet", schema='{"type": "object"}')  # a key, but no device
     page.goto(node.url("devices"))
     links = page.get_by_role("table", name="Devices").get_by_role("link")
     expect(links).to_have_count(25)
+    total = node.call("Devices/Count", namespace="fleet")["total"]
+    expect(page.locator(".table-footer")).to_contain_text(f"25 devices of about {total}")
     search(page, "pump-1")
     expect(links.first).to_have_text("pump-1")
     press(page, "Find more")
@@ -347,28 +355,34 @@ def test_a_standing_rollout_counts_the_devices_that_have_joined(page, node):
     assert page.get_by_text("of 2 devices").is_visible()
     page.goto(node.url("rollouts"))
     expect(row(page, "Rollouts", "group").locator("[data-label=Devices]")).to_have_text("2")
+    with ThreadPoolExecutor(1) as thread:
+        listed = thread.submit(Holdfast(node.endpoints), "rollout", "status", "-n", "fleet").result()
+    assert re.search(r"^group +paused +\d+ +2 ", listed.out, re.MULTILINE)
 
 
 def test_a_namespace_that_takes_no_writes_offers_no_change(page, node):
     """It names the cluster that does."""
     node.run("namespace create moved --noevict --replicas 1")
     node.call("Devices/Update", namespace="moved", device="lamp", desired='{"level":1}')
+    node.put(b"plain", b"value", "moved")
     node.call("Mirrors/SetSuccessor", namespace="moved", peer=MARKUP)
     page.goto(node.url("devices?namespace=moved&device=lamp"))
     expect(page.get_by_text("The other cluster is")).to_contain_text(MARKUP)
     expect(row(page, "Fields", "level")).to_be_visible()
     expect(page.get_by_role("button", name=re.compile("Change|Add"))).to_have_count(0)
+    page.goto(node.url("keys?namespace=moved&key=plain"))
+    expect(page.locator("pre")).to_have_text("value")
+    expect(page.get_by_role("button", name=re.compile("Change|Delete"))).to_have_count(0)
 
 
-def test_only_two_methods_change_something_and_both_need_the_unlock():
-    """`change` checks the lock. Undo and all deletions stay with the command line."""
+def test_only_three_methods_change_something_and_all_need_the_unlock():
+    """`change` checks the lock."""
     files = (Path(holdfast_node.__file__).parent / "console").rglob("*.js")
     source = "".join(file.read_text() for file in files if file.parent.name != "vendor")
     named = re.findall(r"""(\w*)\(?["`]([A-Z][a-z]+/[A-Z]\w+)""", source)
     reads = re.compile("/(Get|List|Find|Count|Scan|History|Survey|Explain|WhoAmI)")
     changes = {(function, method) for function, method in named if not reads.search(method)}
-    assert changes == {("change", "Devices/Update"), ("change", "Rollouts/Change")}
-    assert 'name: "Undo"' not in source
+    assert changes == {("change", "Devices/Update"), ("change", "Rollouts/Change"), ("change", "Cache/Txn")}
 
 
 def test_polls_are_neither_hits_nor_misses(page, node):
@@ -410,6 +424,95 @@ def test_odd_keys_and_values_stay_bytes(page, node):
     check_accessibility(page)
 
 
+def test_a_key_is_changed_and_deleted_only_as_it_was_seen(page, node):
+    """Its name is bytes. A lost answer never becomes "nothing was changed". A device is left to its page."""
+    key = b"doomed\xff" + MARKUP.encode()
+    dialog = page.get_by_role("dialog")
+
+    def stored():
+        return node.call("Cache/Get", key={"namespace": "cache", "key": b64(key)}).get("item")
+
+    node.put(key, b"old")
+    page.goto(node.url(f"keys?namespace=cache&key={quote(key)}"))
+    press(page, "Change time to live")
+    press(page, "Unlock for 5 minutes")
+    for slip in ("10", "0s", "0.1ms", "9999d"):  # 0 would mean no limit
+        page.get_by_label("From now").fill(slip)
+        expect(dialog.get_by_role("button", name="Save")).to_be_disabled()
+    page.get_by_label("From now").fill("1.5h")
+    node.put(key, b"new")
+    press(page, "Save")
+    expect(dialog).to_contain_text("Nothing was changed")
+    assert "ttlMs" not in stored()
+    press(page, "Show the new value")
+    check_accessibility(page)
+    press(page, "Save")
+    expect(dialog).to_be_hidden()
+    assert 3_600_000 < int(stored()["ttlMs"]) <= 5_400_000
+    for button in ("Change time to live", "No limit", "Save"):
+        press(page, button)
+    expect(dialog).to_be_hidden()
+    assert "ttlMs" not in stored()
+
+    press(page, "Delete")
+    page.route("**/*.Cache/Txn", lambda route: route.fetch() and route.abort(), times=1)
+    dialog.get_by_role("button", name="Delete").click()
+    expect(dialog).to_contain_text("The key does not exist any more")
+    assert stored() is None
+    node.put(key, b"again")
+    expect(dialog).to_contain_text("written meanwhile")
+    dialog.get_by_role("button", name="Delete").click()
+    expect(dialog).to_contain_text(re.compile("may or may not.*no longer has the revision", re.DOTALL))
+    assert stored()["value"] == b64(b"again")
+
+    node.update("document", desired={"level": 1})
+    page.goto(node.url("keys?namespace=fleet&key=document"))
+    expect(page.get_by_text("This is the document of the device")).to_be_visible()
+    assert page.get_by_role("button", name="Delete").count() == 0
+
+
+def test_patterns_match_as_those_of_redis(page, node):
+    """The reference is the matcher of the Django backend. Many stars take no longer."""
+    choose = random.Random(1).choices
+    tokens = ["a", "b", ".", "*", "*", "?", "[ab]", "[^a]", "[b-a]", r"[\]]", r"\*", r"\[", "$", "\n"]
+    patterns = ["".join(choose(tokens, k=1 + number % 5)) for number in range(300)] + ["*a" * 30 + "b"]
+    names = ["".join(choose("aaabb.*[]$\n", k=1 + number % 4)) for number in range(150)] + ["a" * 1024]
+    page.goto(node.url("keys"))
+    script = """async ([patterns, names]) => {
+        const { parsePattern } = await import("./console/pages/fleet/pattern.js");
+        return patterns.map(parsePattern).map(({ start, matches }) => [start, names.filter(matches)]);
+    }"""
+    for pattern, found in zip(patterns, page.evaluate(script, [patterns, names]), strict=True):
+        matches = re.compile(_globs.expression_of(pattern.encode()), re.DOTALL).fullmatch
+        start = _globs.start_of(pattern.encode()).decode()
+        assert found == [start, [name for name in names if matches(name.encode())]], pattern
+
+
+def test_a_search_by_pattern_pauses_and_says_how_far_it_got(page, node):
+    """Each match is listed once. A search without matches does not claim that there are none."""
+    rows = [{"keyText": f"many/{number}", "valueText": ""} for number in range(1000)]
+    node.call("Cache/PutMany", namespace="cache", rows=rows)
+    node.put(b"many/\xff7", b"")
+    page.goto(node.url("keys?namespace=cache"))
+    press(page, "Pattern")
+    page.get_by_label("Pattern, with").fill("many/[^1-5][67]*")
+    page.keyboard.press("Enter")
+    links, status = page.get_by_role("table", name="Keys").get_by_role("link"), page.locator(".table-footer")
+    expect(status).to_contain_text(re.compile(r"^\d+ matches so far, in [\d,]+ names searched"))
+    while (shown := links.count()) < 89:
+        press(page, "Find more")
+        expect(links).not_to_have_count(shown)
+        expect(status).not_to_contain_text("Searching")
+    expect(status).to_contain_text("89 matches in 1,001 names. The search is complete")
+    wanted = [f"many/{a}{b}{c}" for a in "6789" for b in "67" for c in ("", *range(10))]
+    assert sorted(links.all_inner_texts()) == sorted([*wanted, r"many/\xff7"])
+
+    endless = {"page": {"items": [{"key": b64(b"other")}] * 1000, "next": b64(b"more")}}
+    page.route("**/*.Cache/Scan", lambda route: route.fulfill(json=endless))
+    page.goto(node.url("keys?namespace=cache&pattern=none*"))
+    expect(status).to_contain_text("0 matches so far, in 50,000 names searched")
+
+
 def test_connections_are_shown_selected_and_forgotten_with_their_bridge(page, node):
     """A rejection stays text. The page notices the end of the bridge, which changes no document."""
     node.put(BRIDGE_KEY, RUN.pack(7), "fleet")
@@ -438,8 +541,17 @@ def test_devices_that_keep_an_undone_value_are_named(page, node):
     expect(page.get_by_role("img", name="pending 1")).to_be_visible()
     node.call("Devices/Sync", namespace="fleet", device="hung")
     expect(page.locator(".page-title .badge")).to_have_text("aborted")
-    node.call("Rollouts/Change", namespace="fleet", name="hangs", action="ACTION_UNDO")
+    with pytest.raises(HTTPError) as refused:
+        node.call("Rollouts/Change", namespace="fleet", name="hangs", action="ACTION_UNDO", ifCreatedMs=1)
+    with refused.value as answer:
+        assert b"another rollout has the name hangs" in answer.read()
+    press(page, "Undo")
+    press(page, "Unlock for 5 minutes")
+    with page.expect_request("**/*.Rollouts/Change") as sent:
+        page.get_by_role("dialog").get_by_role("button", name="Undo").click()
+    assert int(sent.value.post_data_json["ifCreatedMs"]) > 1
     expect(page.locator(".page-title .badge")).to_have_text(["undone", "1 kept"])
+    assert node.desired("hung") == {"gain": 1}
     expect(page.get_by_text("1 device may still run a value that was taken back")).to_be_visible()
     expect(row(page, "Devices", "hung")).to_contain_text("since the undo")
     expect(page.locator(".legend .tone-bad")).to_have_text("Kept 1")

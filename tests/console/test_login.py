@@ -79,7 +79,15 @@ def test_narrow_rights_give_clear_pages(page, rights_cluster):
     page.get_by_role("link", name="oslo-1").click()
     expect(page.get_by_role("table", name="History")).to_contain_text("level")
     expect(page.get_by_role("button", name=re.compile("Change|Add"))).to_have_count(0)
+    cluster.run("put oslo-note hello -n towns")
+    page.goto(cluster.url("keys?namespace=towns&pattern=*[e7]"))
+    links = page.get_by_role("table", name="Keys").get_by_role("link")
+    expect(links).to_have_text(["oslo-note", "turku-17"])
+    links.first.click()
+    expect(page.locator("pre")).to_have_text("hello")
+    expect(page.get_by_role("button", name=re.compile("Change|Delete"))).to_have_count(0)
     for view, text in (
+        ("keys?namespace=towns&pattern=rome*", "You do not have the right to see this"),
         ("devices?namespace=towns&device=rome-1", "You do not have the right to see this"),
         ("rollouts", "You do not have the right to see rollouts"),
         ("jobs", "No jobs"),

@@ -48,7 +48,7 @@ NARROWED = {
     r"DevicesSyncRequest": {"reported": PATCHES},
     r"DevicesSetSchemaRequest": {"schema": ["", '{"type": "object"}']},
     r"RolloutsStartRequest": {"plan": [{"desired": patch, "selection": {}} for patch in PATCHES]},
-    r"RolloutsChangeRequest": {"action": {}},
+    r"RolloutsChangeRequest": {"action": {}, "ifCreatedMs": None},
     r"ChangesTakeRequest": {"consumer": ["copy"], "receipt": None, "refusals": None},
     r"SetNamespaceRequest": {"name": ["default", "fleet"], "dropConsumer": None},
     r"CreateNamespaceRequest": {"namespace": [{"name": "more"}], "dryRun": [True]},

@@ -113,6 +113,9 @@ class Methods:
     async def change(self, request: pb.RolloutsChangeRequest) -> pb.RolloutsChangeResponse:
         while True:
             record = await self._own(request.name)
+            if request.HasField("if_created_ms") and request.if_created_ms != record.job.created_ms:
+                why = f"another rollout has the name {request.name} now: look at it first"
+                raise error(Reason.CONDITION_FAILED, why, field="if_created_ms")
             goal, is_paused = _wanted(record, request.action)
             is_stuck = record.state != "paused" and bool(await self._records.problem(record))
             is_new = (goal, is_paused) != (record.goal, record.job.paused)

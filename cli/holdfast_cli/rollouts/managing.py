@@ -36,7 +36,7 @@ _COLUMNS: Columns[Rollout] = {
     "NAME": "name",
     "STATE": "state",
     "STAGE": "stage",
-    "DEVICES": "total",
+    "DEVICES": lambda found: str(sum(found.counts.values())),
     "OUTCOMES": showing.counts_text,
 }
 

@@ -800,10 +800,13 @@ func (x *RolloutsListResponse) GetRollouts() []*Rollout {
 }
 
 type RolloutsChangeRequest struct {
-	state         protoimpl.MessageState       `protogen:"open.v1"`
-	Namespace     string                       `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Name          string                       `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Action        RolloutsChangeRequest_Action `protobuf:"varint,3,opt,name=action,proto3,enum=holdfast.v1.RolloutsChangeRequest_Action" json:"action,omitempty"`
+	state     protoimpl.MessageState       `protogen:"open.v1"`
+	Namespace string                       `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Name      string                       `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Action    RolloutsChangeRequest_Action `protobuf:"varint,3,opt,name=action,proto3,enum=holdfast.v1.RolloutsChangeRequest_Action" json:"action,omitempty"`
+	// Only if the rollout has this `created_ms`, and so is not a later one of its name. Otherwise CONDITION_FAILED.
+	// Nodes of 0.3.0 do not check it.
+	IfCreatedMs   *uint64 `protobuf:"varint,4,opt,name=if_created_ms,json=ifCreatedMs,proto3,oneof" json:"if_created_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -857,6 +860,13 @@ func (x *RolloutsChangeRequest) GetAction() RolloutsChangeRequest_Action {
 		return x.Action
 	}
 	return RolloutsChangeRequest_ACTION_UNSPECIFIED
+}
+
+func (x *RolloutsChangeRequest) GetIfCreatedMs() uint64 {
+	if x != nil && x.IfCreatedMs != nil {
+		return *x.IfCreatedMs
+	}
+	return 0
 }
 
 type RolloutsChangeResponse struct {
@@ -1266,17 +1276,19 @@ const file_holdfast_v1_rollouts_proto_rawDesc = "" +
 	"\x0eall_namespaces\x18\x02 \x01(\bR\rallNamespaces\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\rR\x05limit\"H\n" +
 	"\x14RolloutsListResponse\x120\n" +
-	"\brollouts\x18\x01 \x03(\v2\x14.holdfast.v1.RolloutR\brollouts\"\xf6\x01\n" +
+	"\brollouts\x18\x01 \x03(\v2\x14.holdfast.v1.RolloutR\brollouts\"\xb1\x02\n" +
 	"\x15RolloutsChangeRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12A\n" +
-	"\x06action\x18\x03 \x01(\x0e2).holdfast.v1.RolloutsChangeRequest.ActionR\x06action\"h\n" +
+	"\x06action\x18\x03 \x01(\x0e2).holdfast.v1.RolloutsChangeRequest.ActionR\x06action\x12'\n" +
+	"\rif_created_ms\x18\x04 \x01(\x04H\x00R\vifCreatedMs\x88\x01\x01\"h\n" +
 	"\x06Action\x12\x16\n" +
 	"\x12ACTION_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fACTION_PAUSE\x10\x01\x12\x11\n" +
 	"\rACTION_RESUME\x10\x02\x12\x10\n" +
 	"\fACTION_ABORT\x10\x03\x12\x0f\n" +
-	"\vACTION_UNDO\x10\x04\"H\n" +
+	"\vACTION_UNDO\x10\x04B\x10\n" +
+	"\x0e_if_created_ms\"H\n" +
 	"\x16RolloutsChangeResponse\x12.\n" +
 	"\arollout\x18\x01 \x01(\v2\x14.holdfast.v1.RolloutR\arollout\"\xbc\x01\n" +
 	"\x15RolloutsSurveyRequest\x12\x1c\n" +
@@ -1394,6 +1406,7 @@ func file_holdfast_v1_rollouts_proto_init() {
 		(*RolloutPlan_CanaryPercent)(nil),
 		(*RolloutPlan_CanaryDevices)(nil),
 	}
+	file_holdfast_v1_rollouts_proto_msgTypes[9].OneofWrappers = []any{}
 	file_holdfast_v1_rollouts_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

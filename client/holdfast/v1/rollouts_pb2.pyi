@@ -421,21 +421,29 @@ class RolloutsChangeRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     ACTION_FIELD_NUMBER: _builtins.int
+    IF_CREATED_MS_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     name: _builtins.str
     action: Global___RolloutsChangeRequest.Action.ValueType
+    if_created_ms: _builtins.int
+    """Only if the rollout has this `created_ms`, and so is not a later one of its name. Otherwise CONDITION_FAILED.
+    Nodes of 0.3.0 do not check it.
+    """
     def __init__(
         self,
         *,
         namespace: _builtins.str = ...,
         name: _builtins.str = ...,
         action: Global___RolloutsChangeRequest.Action.ValueType = ...,
+        if_created_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_created_ms", b"_if_created_ms", "if_created_ms", b"if_created_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "name", b"name", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_created_ms", b"_if_created_ms", "action", b"action", "if_created_ms", b"if_created_ms", "name", b"name", "namespace", b"namespace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__if_created_ms: _TypeAlias = _typing.Literal["if_created_ms"]  # noqa: Y015
+    _WhichOneofArgType__if_created_ms: _TypeAlias = _typing.Literal["_if_created_ms", b"_if_created_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_created_ms) -> _WhichOneofReturnType__if_created_ms | None: ...
 
 Global___RolloutsChangeRequest: _TypeAlias = RolloutsChangeRequest  # noqa: Y015
 

@@ -2,7 +2,6 @@
 import {
   Badge,
   Button,
-  base64Of,
   Card,
   Checkbox,
   Command,
@@ -23,15 +22,14 @@ import {
   useState,
 } from "../kit.js";
 import { Agreement, Connection, DeviceLink, Heard, Labels } from "./fleet/cells.js";
-import { Count, Doubts } from "./fleet/counts.js";
+import { Count, Doubts, useDeviceCount } from "./fleet/counts.js";
 import { Device } from "./fleet/device.js";
 import { fieldsOf } from "./fleet/json.js";
 import { mayRead, readablePrefixes } from "./fleet/rights.js";
-import { PAGE_ITEMS, Scanned, useScan } from "./fleet/scan.js";
-import { ScopedPage, useKeyCount } from "./fleet/scope.js";
+import { PAGE_ITEMS, Scanned, useNameSearch, useScan } from "./fleet/scan.js";
+import { ScopedPage } from "./fleet/scope.js";
 import { peek } from "./fleet/stored.js";
 
-const NAMES_A_PAGE = 1000;
 const SILENCES = [
   { value: "", label: "any time" },
   { value: "300000", label: "over 5 min ago" },
@@ -97,22 +95,17 @@ function Delta({ found }) {
 
 /** People read out the end of a serial number, or type a MAC address in the other case. No index knows these. */
 function Similar({ namespace, text }) {
-  const prefixes = readablePrefixes(useSession().identity, namespace);
   const sought = text.trim().toLowerCase();
-  // It goes through one readable prefix after the other.
-  const load = async ({ index, from } = { index: 0 }, signal) => {
-    const scan = { range: { prefix: base64Of(prefixes[index]) }, from, limit: NAMES_A_PAGE, keysOnly: true };
-    const { page = {} } = await call("Cache/Scan", { namespace, scan }, { signal });
-    const names = (page.items ?? []).map((item) => textOf(item.key));
-    const next = page.next ? { index, from: page.next } : index + 1 < prefixes.length && { index: index + 1 };
-    // The key of the namespace's schema is not UTF-8, and no device.
-    return { items: names.filter((name) => name.isWellFormed() && name.toLowerCase().includes(sought)), next };
-  };
-  const scan = useScan(load, [namespace, prefixes, sought]);
-  const columns = [
-    { title: "Similar names", cell: (name) => html`<${DeviceLink} namespace=${namespace} device=${name} />` },
-  ];
-  return html`<${Scanned} scan=${scan} summary=${format.plural(scan.items.length, "name")}
+  // The key of the namespace's schema is not UTF-8, and no device.
+  const scan = useNameSearch(
+    namespace,
+    "",
+    (name) => name.isWellFormed() && name.toLowerCase().includes(sought),
+    sought,
+  );
+  const link = ({ key }) => html`<${DeviceLink} namespace=${namespace} device=${textOf(key)} />`;
+  const columns = [{ title: "Similar names", cell: link }];
+  return html`<${Scanned} scan=${scan} summary=${format.plural(scan.items.length, "match", "matches")}
     empty=${html`<${Empty} icon="search" title="No name contains this" />`}>
     <${Table} label="Similar names" columns=${columns} rows=${scan.items} pageRows=${Infinity} />
   <//>`;
@@ -144,7 +137,7 @@ function Found({ namespace, filter, selection }) {
     return (await call("Devices/Get", { namespace, device: filter.prefix }, { signal })).document;
   };
   const isAll = isOnlyByName(filter) && !filter.prefix;
-  const total = useKeyCount(namespace);
+  const total = useDeviceCount(namespace, isAll);
   const scan = useScan(load, [namespace, selection], {
     isLive: isAll,
     first: isOnlyByName(filter) && filter.prefix && exactly,

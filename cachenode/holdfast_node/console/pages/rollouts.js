@@ -40,7 +40,7 @@ const COLUMNS = [
   { title: "Namespace", cell: (row) => html`<${Text} value=${row.namespace} />`, sort: (row) => row.namespace },
   { title: "State", cell: (row) => html`<${State} rollout=${row} />`, sort: (row) => row.state },
   { title: "Stage", numeric: true, cell: (row) => format.count(row.stage) },
-  { title: "Devices", numeric: true, cell: (row) => format.count(figuresOf(row).devices) },
+  { title: "Devices", numeric: true, cell: (row) => format.count(figuresOf(row).all) },
   { title: "Started", cell: (row) => html`<${Time} ms=${row.createdMs} />`, sort: (row) => Number(row.createdMs) },
   { title: "Outcomes", wide: true, cell: progress },
 ];

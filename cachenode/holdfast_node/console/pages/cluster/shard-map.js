@@ -54,7 +54,7 @@ function marksOf(shard, { lanes, largest, rowHeight, markHeight, barHeight }) {
   }
   Object.keys(BARS).forEach((field, index) => {
     const height = 1 + Math.round((barHeight * format.number(shard[field])) / (largest[field] || 1));
-    if (shard.bytes !== undefined) marks.push({ key: field, kind: field, ...inRow(lanes.length + index, height) });
+    if (shard[field] !== undefined) marks.push({ key: field, kind: field, ...inRow(lanes.length + index, height) });
   });
   return marks;
 }

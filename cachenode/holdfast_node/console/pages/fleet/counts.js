@@ -1,7 +1,28 @@
 // Counts of devices: by the value of a field, and of those for which a condition has no clear answer.
-import { Button, Card, call, Field, Form, format, html, Notice, Progress, Table, Text, useState } from "../../kit.js";
+import {
+  Button,
+  Card,
+  call,
+  Field,
+  Form,
+  format,
+  html,
+  Notice,
+  Progress,
+  Table,
+  Text,
+  useCall,
+  useState,
+} from "../../kit.js";
 import { DeviceLink, Value } from "./cells.js";
 import { Scanned, useScan } from "./scan.js";
+import { useKeyCount } from "./scope.js";
+
+// Larger namespaces are counted only on request.
+export const KEYS_MAX = 20_000;
+// The overview's three counts take the cluster about 60 µs for each key. With these pauses that is 0.5% of a core.
+export const PAUSE_PER_KEY_MS = 12;
+export const PAUSE_MIN_MS = 5000;
 
 const DOUBTS = {
   KIND_MISSING: "without this field",
@@ -18,6 +39,13 @@ function addedUp(rows, identify) {
     sums.set(identify(row), { ...row, count: format.number(earlier?.count) + format.number(row.count) });
   }
   return [...sums.values()].sort((one, other) => other.count - one.count);
+}
+
+/** Undefined: not counted. The number of keys would include the schema and the marks of deleted devices. */
+export function useDeviceCount(namespace, isWanted) {
+  const keys = useKeyCount(namespace);
+  const everyMs = Math.max(PAUSE_MIN_MS, PAUSE_PER_KEY_MS * format.number(keys));
+  return useCall("Devices/Count", { namespace }, { everyMs, enabled: isWanted && keys <= KEYS_MAX }).data?.total;
 }
 
 export function Doubts({ namespace, doubts }) {

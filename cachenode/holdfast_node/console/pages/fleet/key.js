@@ -1,4 +1,4 @@
-// One key: its value, and its history.
+// One key: its value, its history, and the way to change it.
 import {
   Button,
   base64Of,
@@ -12,36 +12,23 @@ import {
   href,
   html,
   Loaded,
+  Notice,
   Page,
   Text,
   useMemo,
   useState,
 } from "../../kit.js";
-import { commandFor } from "./cells.js";
+import { commandFor, DeviceLink } from "./cells.js";
 import { CommandsBelow, HistoryCard } from "./history.js";
 import { indented, isJson } from "./json.js";
+import { BINARY, lifeOf, Preview } from "./key-cells.js";
+import { isDocument, KeyChanges } from "./key-changes.js";
 import { MirrorNotice } from "./mirror.js";
 import { peek, useChanges, useStored } from "./stored.js";
 
 const HEX_BYTES = 4096;
 const PHONE = matchMedia("(max-width: 700px)");
-const PREVIEW_CHARACTERS = 80;
-const PREVIEW_BASE64 = 512;
 const FILE_NAME_MAX = 100;
-const BINARY = /[^\P{Cc}\t\n\r]|\p{Cs}/u;
-
-/** The time to live of a KeyValue. */
-export const lifeOf = (item) => (item.ttlMs ? format.duration(item.ttlMs) : "no limit");
-
-/** The size of the bytes that `base64` stands for. */
-export const sizeOf = (base64 = "") => (base64.length / 4) * 3 - (base64.slice(-2).split("=").length - 1);
-
-/** The beginning of a value, for a table. */
-export function Preview({ base64 = "" }) {
-  const text = decode(bytesOf(base64.slice(0, PREVIEW_BASE64)));
-  if (BINARY.test(text.slice(0, PREVIEW_CHARACTERS))) return html`<span class="absent">binary</span>`;
-  return html`<${Text} mono max=${PREVIEW_CHARACTERS} value=${text} />`;
-}
 
 function hexDump(bytes) {
   const hex = (number, digits) => number.toString(16).padStart(digits, "0");
@@ -128,12 +115,18 @@ export function Key({ namespace, name }) {
     <p>It may have expired, or have been deleted or evicted.</p>
   <//><//>`;
   const show = ({ item, content }) => html`
+    ${
+      content &&
+      isDocument(content) &&
+      html`<${Notice}>This is the document of the device <${DeviceLink} namespace=${namespace} device=${name} />.<//>`
+    }
     ${content ? html`<${Content} name=${name} item=${content} ttlMs=${item.ttlMs} />` : missing}
     <${History} namespace=${namespace} name=${name} revision=${content?.revision} />
   `;
   return html`<${Page} title=${html`<${Text} value=${name} max=${1024} />`}
     description=${html`Key in <${Text} value=${namespace} />`}
-    parent=${{ label: "Keys", href: href("keys", { namespace }) }}>
+    parent=${{ label: "Keys", href: href("keys", { namespace }) }}
+    actions=${html`<${KeyChanges} namespace=${namespace} name=${name} query=${query} />`}>
     <${MirrorNotice} namespace=${namespace} ageMs=${query.data?.ageMs} />
     <${Loaded} query=${query}>${show}<//>
   <//>`;

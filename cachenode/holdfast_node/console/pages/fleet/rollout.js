@@ -5,7 +5,6 @@ import {
   Card,
   ChangeButton,
   Chart,
-  Command,
   Confirm,
   call,
   change,
@@ -31,7 +30,7 @@ import {
   useRef,
   useState,
 } from "../../kit.js";
-import { commandFor, DeviceLink, Path, Value } from "./cells.js";
+import { DeviceLink, Path, Value } from "./cells.js";
 import { fieldsOf } from "./json.js";
 import { Scanned, useScan } from "./scan.js";
 
@@ -87,7 +86,22 @@ const ACTIONS = [
     states: ["running", "standing", "paused"],
     effect: "It ends for good. Devices that have fetched the change keep it. The others never get it.",
   },
+  {
+    name: "Undo",
+    icon: "undo",
+    kind: "danger",
+    states: ["running", "standing", "paused", "aborting", "aborted", "done"],
+    effect:
+      "It ends for good, and each device that it has changed gets its own earlier values, without stages. " +
+      "A setting that was changed again since then stays.",
+  },
 ];
+
+const NOT_RESTORED = {
+  overridden: "were changed again, and stay so",
+  refused: "the schema refuses the earlier values",
+  deleted: "have no document to restore",
+};
 
 const keptOf = (rollout) => format.number(rollout.counts?.kept);
 
@@ -102,14 +116,16 @@ export function Outcomes({ rollout, legend }) {
   const parts = Object.entries(OUTCOME_TONES)
     .map(([label, tone]) => ({ label: format.capitalized(label), tone, value: format.number(rollout.counts?.[label]) }))
     .filter((part) => part.value > 0);
-  return html`<${Bar} label="Devices by outcome" parts=${parts} total=${rollout.total} legend=${legend} />`;
+  return html`<${Bar} label="Devices by outcome" parts=${parts} total=${figuresOf(rollout).all} legend=${legend} />`;
 }
 
 function Steering({ rollout, onChanged }) {
   const [asked, setAsked] = useState(null);
   const { namespace, name, state } = rollout;
-  const confirm = () =>
-    change("Rollouts/Change", { namespace, name, action: `ACTION_${asked.name.toUpperCase()}` }).finally(onChanged);
+  const confirm = () => {
+    const action = `ACTION_${asked.name.toUpperCase()}`;
+    return change("Rollouts/Change", { namespace, name, action, ifCreatedMs: asked.createdMs }).finally(onChanged);
+  };
   // Another tab, the worker, or an attempt whose answer was lost may have changed it while the dialog is open.
   const isReplaced = asked?.createdMs !== rollout.createdMs;
   const isOutdated = isReplaced || !asked.states.includes(state);
@@ -132,11 +148,13 @@ function Steering({ rollout, onChanged }) {
 
 export function figuresOf({ counts = {}, limit, total, plan, state }) {
   const count = (...outcomes) => format.sum(outcomes, (outcome) => counts[outcome]);
-  // `total` is that of the start. The group of a standing rollout grows and shrinks.
-  const members = count(...Object.keys(counts)) - count("left", "undone", "reverting", "kept", "deleted");
-  const devices = plan.standing && ["standing", "paused"].includes(state) ? members : format.number(total);
+  // `total` is that of the start. Devices come and go, so the outcomes are added up, as the command line does.
+  const all = count(...Object.keys(counts));
+  const members = all - count("left", "undone", "reverting", "kept", "deleted");
+  const devices = plan.standing && ["standing", "paused"].includes(state) ? members : all;
   const isLastStage = format.number(limit) >= format.number(total);
   return {
+    all,
     devices,
     allowed: isLastStage ? devices : format.number(limit),
     underWay: count("pending", "trying"),
@@ -152,6 +170,12 @@ function UndoStats({ rollout }) {
     <${Stat} label="Undone" value=${count("undone")} hint="have their earlier values" />
     <${Stat} label="Reverting" value=${count("reverting")} hint="have not reported them yet" />
     <${Stat} label="Kept" value=${count("kept")} tone=${keptOf(rollout) > 0 && "bad"} hint="may still run the change" />
+    ${Object.entries(NOT_RESTORED)
+      .filter(([outcome]) => rollout.counts?.[outcome] > 0)
+      .map(
+        ([outcome, hint]) =>
+          html`<${Stat} label=${format.capitalized(outcome)} value=${count(outcome)} tone="warn" hint=${hint} />`,
+      )}
   <//>`;
 }
 
@@ -184,8 +208,8 @@ function Spread({ query }) {
       <${Stat} label="Succeeded" value=${format.count(succeeded)} hint="of ${format.plural(devices, "device")}" />
       <${Stat} label=${isActive ? "Under way" : "Undecided"} value=${format.count(underWay)}
         hint=${isActive ? "pending or trying" : "when it ended"} />
-      <${Stat} label="Failed" value=${format.count(failed)} tone=${failed > 0 && "bad"}
-        hint="aborts above ${rollout.plan.maxFailuresPercent}%" />
+      <${Stat} label=${rollout.counts?.refused > 0 ? "Failed or refused" : "Failed"} value=${format.count(failed)}
+        tone=${failed > 0 && "bad"} hint="aborts above ${rollout.plan.maxFailuresPercent}%" />
     <//>
   `;
   return html`
@@ -213,7 +237,7 @@ function Plan({ rollout: { plan, total } }) {
   const setting = ([pointer, json]) =>
     html`<p><${Path} pointer=${pointer} /> = <${Value} json=${json} absent="removed" /></p>`;
   const facts = [
-    ["Selection", [format.plural(total, "device"), plan.standing && " at the start", selectionOf(plan.selection)]],
+    ["Selection", [format.plural(total, "device"), " at the start", selectionOf(plan.selection)]],
     ["Canary", plan.canaryDevices ? format.plural(plan.canaryDevices, "device") : `${plan.canaryPercent}%`],
     ["Growth", `${plan.growth} times a stage`],
     ["Rate", `${plan.rate >= 1 ? format.count(plan.rate) : plan.rate} devices/s`],
@@ -267,28 +291,19 @@ function Devices({ rollout }) {
 export function Rollout({ namespace, name }) {
   const query = useCall("Rollouts/Get", { namespace, name }, { everyMs: ROLLOUT_MS });
   const rollout = query.data?.rollout;
-  const undo = html`<${Command} words=${commandFor("rollout undo", name, namespace)} />`;
   const canUndo = !UNDO_STATES.includes(rollout?.state);
   const content = () => html`
     ${keptOf(rollout) > 0 && html`<${Kept} rollout=${rollout} />`}
     ${
       rollout.reason &&
-      html`<${Notice} tone="bad" title="It has aborted by itself"><div class="stack tight">
-        <p>
-          <${Message} value=${rollout.reason} />.
-          ${canUndo && " The devices that have fetched the change keep it until you undo it:"}
-        </p>
-        ${canUndo && undo}
-      </div><//>`
+      html`<${Notice} tone="bad" title="It has aborted by itself">
+        <${Message} value=${rollout.reason} />.
+        ${canUndo && " The devices that have fetched the change keep it until you undo it."}
+      <//>`
     }
     <${Spread} query=${query} />
     <${Plan} rollout=${rollout} />
     <${Devices} rollout=${rollout} />
-    ${
-      canUndo &&
-      !rollout.reason &&
-      html`<${Card} title="Undo" description="This gives each device its own earlier values.">${undo}<//>`
-    }
   `;
   return html`<${Page} title=${html`<${Text} value=${name} />`} parent=${{ label: "Rollouts", href: href("rollouts") }}
     badge=${rollout && html`<${State} rollout=${rollout} />`}

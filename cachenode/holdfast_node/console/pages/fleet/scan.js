@@ -1,18 +1,23 @@
 // Searches that go through a namespace page by page. Only those that are known to be cheap are ever repeated.
 import {
   Button,
+  base64Of,
+  call,
   Failure,
   format,
   html,
   Loading,
   Notice,
   Sentence,
+  textOf,
   useCall,
   useMemo,
   usePoll,
   useRef,
+  useSession,
   useState,
 } from "../../kit.js";
+import { readablePrefixes } from "./rights.js";
 
 export const PAGE_ITEMS = 25;
 // A search that finds little pauses after this time, so that a slip does not read a huge namespace.
@@ -20,14 +25,16 @@ const PATIENCE_MS = 15_000;
 const LIVE_MS = 5000;
 const LIVE_CALLS_MAX = 8;
 const LIST_MS = 2000;
+const NAMES_A_PAGE = 1000;
+const NAMES_IN_A_ROW = 50_000;
 const START = { items: [], doubts: [], calls: 0, isBusy: true };
 
 /**
- * `load(page, signal)` returns `{items, next, doubts?, isHeavy?}`. The scan pauses when it has `wanted` further items,
+ * `load(page, signal)` returns `{items, next, doubts?, isHeavy?, searched?}`. It pauses when it has `wanted` more items,
  * and after a heavy page. `first(signal)` may return an item to show before all others, without waiting for them;
  * it needs `idOf(item)`. With `isLive`, the first items are kept up to date if few calls find them.
  *
- * Returns `{items, doubts, at, isBusy, isComplete, isRepeated, error, more, restart}`.
+ * Returns `{items, doubts, searched, at, isBusy, isComplete, isRepeated, error, more, restart}`.
  */
 export function useScan(load, inputs, { wanted = PAGE_ITEMS, patienceMs = PATIENCE_MS, isLive, first, idOf } = {}) {
   const kept = useMemo(() => ({ state: START, goal: wanted }), [JSON.stringify(inputs)]);
@@ -44,10 +51,10 @@ export function useScan(load, inputs, { wanted = PAGE_ITEMS, patienceMs = PATIEN
       const pinned = await first(signal).catch((error) => (error.isPassing ? Promise.reject(error) : undefined));
       return { ...state, pinned, items: pinned ? [pinned] : [] };
     }
-    const { items: found, next, doubts = [], isHeavy } = await load(state.next, signal);
+    const { items: found, next, doubts = [], isHeavy, searched } = await load(state.next, signal);
     const items = [...state.items, ...found.filter((item) => !state.pinned || idOf(item) !== idOf(state.pinned))];
     const isBusy = Boolean(next) && items.length < kept.goal && !isHeavy && Date.now() < deadline;
-    const progress = { next, isBusy, isComplete: !next, calls: state.calls + 1, at: Date.now() };
+    const progress = { next, searched, isBusy, isComplete: !next, calls: state.calls + 1, at: Date.now() };
     return { ...state, ...progress, items, doubts: [...state.doubts, ...doubts] };
   };
 
@@ -81,6 +88,32 @@ export function useScan(load, inputs, { wanted = PAGE_ITEMS, patienceMs = PATIEN
   };
 }
 
+/**
+ * A scan for the keys that begin with `start` and for which `matches(name)` holds; `inputs` identify that test. No index
+ * knows them, so it reads all names that the user may read, and pauses after many. `searched` is their number so far.
+ */
+export function useNameSearch(namespace, start, matches, inputs) {
+  const prefixes = readablePrefixes(useSession().identity, namespace)
+    .filter((prefix) => prefix.startsWith(start) || start.startsWith(prefix))
+    .map((prefix) => (prefix.length > start.length ? prefix : start));
+  // Without any, the node says which right is missing.
+  if (prefixes.length === 0) prefixes.push(start);
+  const read = async ({ index, from, searched }, signal) => {
+    const scan = { range: { prefix: base64Of(prefixes[index]) }, from, limit: NAMES_A_PAGE, keysOnly: true };
+    const { items = [], next } = (await call("Cache/Scan", { namespace, scan }, { signal })).page ?? {};
+    const unshown = items.filter((item) => matches(textOf(item.key)));
+    return { index: next ? index : index + 1, from: next, searched: searched + items.length, unshown };
+  };
+  const load = async (before = { index: 0, searched: 0, unshown: [] }, signal) => {
+    const after = before.unshown.length > 0 ? before : await read(before, signal);
+    const unshown = after.unshown.slice(PAGE_ITEMS);
+    const next = (unshown.length > 0 || after.index < prefixes.length) && { ...after, unshown };
+    const isHeavy = Math.floor(after.searched / NAMES_IN_A_ROW) > Math.floor(before.searched / NAMES_IN_A_ROW);
+    return { items: after.unshown.slice(0, PAGE_ITEMS), next, isHeavy, searched: after.searched };
+  };
+  return useScan(load, [namespace, prefixes, inputs]);
+}
+
 /** Polls a list that comes in one answer, as its `field`. Each row costs the node work, so it adds a pause. */
 export function useList(method, request, field, pauseMs) {
   const rows = useRef(0);
@@ -89,17 +122,23 @@ export function useList(method, request, field, pauseMs) {
   return query;
 }
 
+function extentOf({ items, searched, isComplete }, summary, total) {
+  const ofTotal = total > (searched ?? items.length) && ` of about ${format.count(total)}`;
+  if (searched === undefined) return `${summary}${isComplete ? "" : ofTotal || " so far"}`;
+  if (isComplete) return `${summary} in ${format.plural(searched, "name")}. The search is complete`;
+  return `${summary} so far, in ${format.count(searched)}${ofTotal || ""} ${searched === 1 ? "name" : "names"} searched`;
+}
+
 /**
  * Shows a scan. The children are its table. `empty` is shown only once everything was examined. `total` is how many
- * items there are, if that is roughly known without counting.
+ * items there are, or how many names a search has to read, if that is roughly known without counting.
  */
 export function Scanned({ scan, summary, total, empty, children }) {
   const { items, error, isBusy, isComplete, isRepeated } = scan;
   if (items.length === 0 && error) return html`<${Failure} error=${error} />`;
   if (items.length === 0 && isComplete) return empty;
   const age = isRepeated ? "" : `, as of ${format.clock(scan.at)}`;
-  const extent = total > items.length ? ` of about ${format.count(total)}` : " so far";
-  const status = isBusy ? `Searching… ${summary} so far` : `${summary}${isComplete ? "" : extent}${age}`;
+  const status = isBusy ? `Searching… ${extentOf(scan, summary)}` : `${extentOf(scan, summary, total)}${age}`;
   const footer = html`<div class="table-footer">
     <span class="muted" role="status">${status}</span>
     <div class="row">

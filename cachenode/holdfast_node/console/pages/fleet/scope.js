@@ -3,7 +3,7 @@ import { Card, go, href, html, Loaded, Notice, Page, plain, Select, Text, useSes
 import { MirrorNotice } from "./mirror.js";
 import { readablePrefixes } from "./rights.js";
 
-const JOBS_NAMESPACE = "holdfast.jobs";
+export const JOBS_NAMESPACE = "holdfast.jobs";
 
 /** For each page, the namespace that it showed last. */
 const lastShown = new Map();

@@ -22,25 +22,21 @@ import {
   useSession,
   useState,
 } from "../../kit.js";
+import { KEYS_MAX, PAUSE_MIN_MS, PAUSE_PER_KEY_MS } from "../fleet/counts.js";
 import { administers, readablePrefixes } from "../fleet/rights.js";
 import { Outcomes, State } from "../fleet/rollout.js";
+import { JOBS_NAMESPACE } from "../fleet/scope.js";
 
 const FLEETS_MAX = 3;
 const ROLLOUTS_MAX = 3;
 const ROLLOUTS_MS = 3000;
 const VERSIONS_MAX = 3;
 const SILENT_MS = 5 * 60_000;
-// The three counts take the cluster about 60 µs for each key. With these pauses that is 0.5% of a core.
-const PAUSE_PER_KEY_MS = 12;
 // A shard costs about as much as so many keys.
 const KEYS_PER_SHARD = 100;
-const PAUSE_MIN_MS = 5000;
 // How often the page looks whether a pause is over.
 const LOOK_MS = 2000;
-// Larger namespaces are counted only on request.
-const KEYS_MAX = 20_000;
 const COUNT_TIMEOUT_MS = 60_000;
-const JOBS_NAMESPACE = "holdfast.jobs";
 const ENDED = new Set(["done", "aborted", "undone"]);
 
 const weightOf = ({ keys, shards }) => format.number(keys) + KEYS_PER_SHARD * format.number(shards);
