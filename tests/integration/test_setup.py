@@ -18,12 +18,14 @@ import holdfast
 import pytest
 from click.testing import CliRunner
 from holdfast._admin.connection import Connection
+from holdfast._shared.network.endpoints import find_credentials
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_cli.app import root
 from holdfast_node.config import ConfigError, from_mapping
 from holdfast_node.node import joining
+from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.process import server
 
 from tests.certificates import Certificates
@@ -55,10 +57,11 @@ class Hosts:
     async def stop(self, *hosts: int) -> None:
         """A node that is not ready does not look at `stop`: a signal would end its process."""
         for host in hosts:
-            task, stop = self._running.pop(host)
+            task, stop = self._running[host]
             stop.set() if host in self._ready else task.cancel()
+        for host in hosts:
             with contextlib.suppress(asyncio.CancelledError):
-                await task
+                await self._running.pop(host)[0]
             self._ready.discard(host)
 
     def data(self, host: int) -> Path:
@@ -107,6 +110,14 @@ def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
     hosts = Hosts(tmp_path)
     of_node = holdfast.Tls(*(hosts.files[f"{name}_file"] for name in ("ca", "cert", "key")))
 
+    async def forwarded_for_admin() -> HoldfastError:
+        """In a cluster, a node may call for any user."""
+        channels = Forwarder(find_credentials(of_node, hosts.seeds))
+        with pytest.raises(HoldfastError) as refusal:
+            await channels.forward(hosts.seeds[0], pb.InitClusterRequest(), 30, caller="admin:")
+        await channels.close()
+        return refusal.value
+
     async def scenario() -> None:
         hosts.start(0)
         hosts.start(1)
@@ -122,6 +133,7 @@ def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
         await hosts.waiting(2)
         for tls in (of_node, hosts.certificates.client("billing")):
             assert (await hosts.ask(0, tls)).reason is Reason.PERMISSION_DENIED
+        assert (await forwarded_for_admin()).reason is Reason.PERMISSION_DENIED
         assert "only the first seed" in str(await hosts.ask(1))
         assert hosts.with_nodes() == []
 

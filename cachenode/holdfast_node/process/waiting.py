@@ -192,7 +192,8 @@ class _Waiting:
     # ---- the port ----
 
     def caller(self, credentials: Credentials) -> Caller:
-        return Caller(self._gate, credentials, lambda _: False)
+        """Only the certificate counts: there are no tokens yet, and a node may not call for a user."""
+        return Caller(self._gate, credentials._replace(node_secret=None, authorization=None), lambda _: False)
 
     def find(self, path: bytes) -> Method:
         if path == self._method.path.encode():
