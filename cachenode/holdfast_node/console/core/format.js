@@ -28,6 +28,9 @@ export const plural = (value, one, many = `${one}s`) => `${count(value)} ${numbe
 /** 0.5, 12.3, 1.23K, 45.6M */
 export const compact = ifKnown((value) => abbreviated.format(value));
 
+/** A count for a tile. It is exact while it fits, so that it can be compared with tables. */
+export const figure = (value) => (number(value) < 100_000 ? count(value) : compact(value));
+
 /** 1.23K/s */
 export const rate = ifKnown((value) => `${compact(value)}/s`);
 

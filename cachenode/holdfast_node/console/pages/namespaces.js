@@ -2,7 +2,17 @@
 import { Card, Empty, Field, format, html, Loaded, Notice, Page, Stat, setParams, Table, useStatus } from "../kit.js";
 import { figure, Gauge, namespaceLink, UNKNOWN } from "./cluster/cells.js";
 import { OneNamespace } from "./cluster/namespace.js";
-import { capacityOf, fullAt, RateStats, rateOf, rateText, sizeOf, sizeText, totalText } from "./cluster/usage.js";
+import {
+  capacityOf,
+  fullAt,
+  jobsRemark,
+  RateStats,
+  rateOf,
+  rateText,
+  sizeOf,
+  sizeText,
+  totalText,
+} from "./cluster/usage.js";
 import { namespaceBadge } from "./overview/findings.js";
 
 const nameOf = (row) => row.namespace.name;
@@ -56,6 +66,7 @@ function list({ namespaces = [], rates }, filter) {
     ${rows.some((row) => row.rates?.isPartial) && html`<${Notice} tone="warn">A node has given no figures, so the rates lack its share.<//>`}
     ${rates && !filter && html`<${Summary} namespaces=${namespaces} total=${rates} />`}
     <${Card} flush><${Table} label="Namespaces" columns=${COLUMNS} rows=${rows} rowKey=${nameOf} empty=${empty} /><//>
+    ${rates && !filter && jobsRemark(rows) && html`<p class="muted small">${jobsRemark(rows)}</p>`}
     ${
       rows.some((row) => !row.rates) &&
       html`<p class="muted small">Figures need the role <code>monitor</code>, or the right to read all keys of a namespace.</p>`

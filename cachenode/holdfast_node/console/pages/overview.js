@@ -19,7 +19,7 @@ import {
 } from "../kit.js";
 import { isUp, namespaceLink } from "./cluster/cells.js";
 import { badgesOf, hasBadDisk, loadOf, membersOf, troubleOf, uptimeOf } from "./cluster/node-state.js";
-import { rateText, sizeText, totalText } from "./cluster/usage.js";
+import { jobsRemark, rateText, sizeText, totalText } from "./cluster/usage.js";
 import { RecentEvents } from "./events.js";
 import { Findings, Health, namespaceBadge } from "./overview/findings.js";
 import { Fleets } from "./overview/fleet.js";
@@ -61,7 +61,7 @@ function Traffic({ rates, namespaces }) {
   const latency = (of) => partial || (of ? `Median ${format.duration(of.p50Ms)}` : "None just now");
   const evictions = rates.evictionsPerS ? `${format.rate(rates.evictionsPerS)} evicted` : "No evictions";
   return html`
-    <${Stat} label="Keys" value=${size("keys", format.compact)} hint=${size("bytes", format.bytes)} />
+    <${Stat} label="Keys" value=${size("keys", format.figure)} hint=${size("bytes", format.bytes)} />
     <${Stat} label="Reads" value=${rateText({ rates }, "readsPerS")} hint=${latency(rates.readLatency)} />
     <${Stat} label="Writes" value=${rateText({ rates }, "writesPerS")} hint=${latency(rates.writeLatency)} />
     <${Stat} label="Hit ratio" value=${format.percent(rates.hitRatio ?? null)} hint=${partial || evictions} />
@@ -72,9 +72,11 @@ function Node({ node, status }) {
   const load = loadOf(node, status);
   return html`<li class="node-line">
     <div>
-      <a href=${href("nodes", { id: node.id })}>Node ${node.id}</a>
+      <p class="one-line">
+        <a href=${href("nodes", { id: node.id })}>Node ${node.id}</a>
+        ${node.runs && html`<span class="muted small"> up ${uptimeOf(node).split(" ", 2).join(" ")}</span>`}
+      </p>
       <p class="muted small one-line">${isUp(node) ? `Leads ${format.plural(node.leaders, "shard")}` : node.address}</p>
-      ${node.runs && html`<p class="muted small one-line">Up ${uptimeOf(node)}</p>`}
     </div>
     ${badgesOf(node, status)[0]}
     ${load !== null && html`<${Progress} label="Load" value=${load}>${format.percent(load)}<//>`}
@@ -106,7 +108,8 @@ const NAMESPACE_COLUMNS = [
 function Namespaces({ namespaces }) {
   const size = (each) => format.number(each.namespace.bytes);
   const largest = namespaces.toSorted((a, b) => size(b) - size(a)).slice(0, NAMESPACES_MAX);
-  return html`<${Card} title="Namespaces" flush actions=${html`<a href=${href("namespaces")}>All namespaces</a>`}>
+  return html`<${Card} title="Namespaces" description=${jobsRemark(largest)} flush
+    actions=${html`<a href=${href("namespaces")}>All namespaces</a>`}>
     <${Table} label="The largest namespaces" columns=${NAMESPACE_COLUMNS} rowKey=${(row) => row.namespace.name}
       rows=${namespaces.filter((each) => largest.includes(each))} />
   <//>`;

@@ -1,5 +1,6 @@
 // The figures of a NamespaceStatus. They are null where the user may not see them, or no replica has answered.
 import { format, html, Stat, Stats } from "../../kit.js";
+import { JOBS_NAMESPACE } from "../fleet/scope.js";
 import { atLeast } from "./cells.js";
 
 export const rateOf = ({ rates }, field) => (rates ? (rates[field] ?? 0) : null);
@@ -18,6 +19,11 @@ export function totalText(rows, field, write) {
   const isPartial = rows.some((row) => !row.rates || row.namespace.uncountedShards);
   return atLeast(isPartial, write(sizes.length > 0 ? format.sum(sizes, (size) => size) : null));
 }
+
+/** For a table below the cluster's rates, which are not the sum of its rows. */
+export const jobsRemark = (rows) =>
+  rows.some((row) => row.namespace.name === JOBS_NAMESPACE && row.rates) &&
+  `The cluster's rates leave out ${JOBS_NAMESPACE}, which workers poll. Its keys and shards are counted.`;
 
 /** The bytes that it may hold. A limit on bytes takes the place of the shards' budgets. */
 export const capacityOf = ({ namespace }) =>

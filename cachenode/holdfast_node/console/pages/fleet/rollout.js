@@ -209,7 +209,7 @@ function Spread({ query }) {
       <${Stat} label=${isActive ? "Under way" : "Undecided"} value=${format.count(underWay)}
         hint=${isActive ? "pending or trying" : "when it ended"} />
       <${Stat} label=${rollout.counts?.refused > 0 ? "Failed or refused" : "Failed"} value=${format.count(failed)}
-        tone=${failed > 0 && "bad"} hint="aborts above ${rollout.plan.maxFailuresPercent}%" />
+        tone=${failed > 0 && "bad"} hint=${isActive ? `aborts above ${rollout.plan.maxFailuresPercent}%` : "when it ended"} />
     <//>
   `;
   return html`
@@ -241,6 +241,7 @@ function Plan({ rollout: { plan, total } }) {
     ["Canary", plan.canaryDevices ? format.plural(plan.canaryDevices, "device") : `${plan.canaryPercent}%`],
     ["Growth", `${plan.growth} times a stage`],
     ["Rate", `${plan.rate >= 1 ? format.count(plan.rate) : plan.rate} devices/s`],
+    ["Aborts above", `${plan.maxFailuresPercent}% failed`],
     ["Deadline", format.duration(plan.deadlineMs)],
     ["Soak time", `${format.duration(plan.soakMs)}${plan.heardAgain ? ", then heard again" : ""}`],
   ];
@@ -278,7 +279,8 @@ function Devices({ rollout }) {
   const hasFailures = rollout.reason && !UNDO_STATES.includes(rollout.state);
   const shown = chosen || (hasFailures && FAILURES) || (keptOf(rollout) > 0 ? "kept" : "");
   const select = html`<${Select} label="Outcome" hideLabel value=${shown} options=${options} onChange=${setChosen} />`;
-  return html`<${Card} title="Devices" description=${shown && "By their present outcome."} actions=${select} flush>
+  const remark = ACTIVE_STATES.includes(rollout.state) ? "" : " It may have changed since the rollout ended.";
+  return html`<${Card} title="Devices" description=${shown && `By their present outcome.${remark}`} actions=${select} flush>
     ${
       shown
         ? html`<${Surveyed} rollout=${rollout} outcomes=${shown.split(" ")}

@@ -90,7 +90,7 @@ function Fleet({ fleet: { namespace, total, differing, silent, versions } }) {
     </li>`;
   return html`<div class="fleet-summary">
     <${Ring} parts=${[inSync, behind]}>
-      <b>${total < 100_000 ? format.count(total) : format.compact(total)}</b>
+      <b>${format.figure(total)}</b>
       <a href=${href("devices", { namespace })}>in <${Text} value=${namespace} max=${12} /></a>
     <//>
     <div class="stack">
