@@ -26,6 +26,7 @@ from holdfast_chaos.cluster.layout import free_ports
 from holdfast_node.config import from_mapping
 from holdfast_node.monitoring.memory import resident_bytes
 from holdfast_node.monitoring.namespace_traffic import Counts
+from holdfast_node.status import gathering
 from holdfast_node.status.events import event_list, files, recorder, samples, service
 from holdfast_node.status.events.diary import Diary
 
@@ -33,7 +34,7 @@ from tests.one_node import one_node
 
 NODES = (1, 2, 3)
 # On a busy machine 1 000 shards keep electing leaders.
-PATIENT = {"election_min_ms": 5000, "election_max_ms": 10_000, "heartbeat_ms": 1000}
+PATIENT = {"election_min_ms": 20_000, "election_max_ms": 40_000, "heartbeat_ms": 4000}
 
 
 def fill(diary: Diary) -> None:
@@ -67,23 +68,24 @@ async def measure(own: recorder.Recorder, look: Any, stub: Any, folder: Path) ->
     diary, refresh_ms = own._diary, (await look()).refresh_ms
 
     def storm() -> None:
-        own._leader_changes, own._terms = {}, dict.fromkeys(own._terms, 0)
+        own._leader_changes, own._terms = (0, 0), dict.fromkeys(own._terms, 0)
         own.tick()
 
     def write(name: str, message: Callable[[], Any]) -> None:
-        own._core.agent._levels.store_record(name, files.packed({}, message()))  # type: ignore[attr-defined]
+        diary._writer._store(f"{name}.copy", files.packed({}, message()))
 
     def sample() -> None:
         own._step = 0, own._now() - 30, 0.0
         own._sample(own._now(), diary.now_ms())
         write(files.SAMPLES, diary.ring.message)
 
+    diary.save = diary.save_samples = lambda: None  # type: ignore[method-assign]  # `write` is measured
     pause_s = max(recorder.LOOK_S_MIN, recorder.LOOK_FACTOR * refresh_ms / 1000)
     parts: dict[str, tuple[Callable[[], Any], float]] = {
         "a look at the node": (own.tick, recorder.TICK_S),
         "a look at the findings": (look, pause_s),
         "a sample, written": (sample, samples.STEP_MS / 1000),
-        "in a storm: all shards elect": (storm, recorder.SAVE_S),
+        "in a storm: all shards elect": (storm, recorder.TICK_S),
         "in a storm: the events, written": (
             lambda: write(files.EVENTS, lambda: pb.ListEventsResponse(events=diary.events.events)),
             recorder.SAVE_S,
@@ -98,13 +100,18 @@ async def measure(own: recorder.Recorder, look: Any, stub: Any, folder: Path) ->
         seconds = await least_cpu_s(lambda: getattr(stub, name)(request), 3)  # noqa: B023 - awaited at once
         print(f"{name}, not reused, with the caller and all three nodes: {1000 * seconds:.0f} ms")
     tracemalloc.start()
-    await look()
-    print(
-        f"Python objects during a look, of all three nodes: {tracemalloc.get_traced_memory()[1] / 1e6:.1f} MB"
-    )
+    peaks = []
+    for _ in range(5):
+        tracemalloc.clear_traces()
+        await look()
+        peaks.append(tracemalloc.get_traced_memory()[1])
+    print(f"Python objects during a look, of all three nodes: {min(peaks) / 1e6:.1f} MB")
     tracemalloc.stop()
     print(
-        *(f"file {n}: {(folder / n).stat().st_size / 1e6:.2f} MB" for n in (files.EVENTS, files.SAMPLES)),
+        *(
+            f"file {n}: {(folder / f'{n}.copy').stat().st_size / 1e6:.2f} MB"
+            for n in (files.EVENTS, files.SAMPLES)
+        ),
         sep="\n",
     )
 
@@ -123,7 +130,8 @@ async def run(home: Path, shards: int) -> None:
 
     async with AsyncExitStack() as stack:
         stack.enter_context(patch.object(recorder.Recorder, "watch_findings", hand_over))
-        stack.enter_context(patch.multiple(service, SHARED_S_MIN=0, SHARED_FACTOR=0))
+        stack.enter_context(patch.multiple(service, SHARED_S_MIN=0, SHARED_FACTOR=0, ANSWER_S=60))
+        stack.enter_context(patch.object(gathering, "ANSWER_S", 60))
         configs = [from_mapping({**common, "node": n, "data_dir": str(home / str(n))}) for n in NODES]
         channels = await asyncio.gather(*(stack.enter_async_context(one_node(each)) for each in configs))
         while len(looks) < len(NODES) or not (await looks[1][1]()).picture.is_served:  # noqa: ASYNC110 - it polls

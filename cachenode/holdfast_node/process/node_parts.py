@@ -139,10 +139,7 @@ class NodeParts:
         self._diary = Diary(directory, self._clock, installed_version())
         stack.push(lambda _kind, problem, _trace: self._diary.close(problem or self.restart_reason))
         self._traffic = Traffic()
-        self._wal = stored[1]
-        self._directory = directory
-        self._http = http
-        self._tls = tls
+        self._wal, self._directory, self._http, self._tls = stored[1], directory, http, tls
         self._forwarder = forwarder_of(tls)
         stack.push_async_callback(self._forwarder.close)
         self._is_open = False  # whether the gRPC port is open

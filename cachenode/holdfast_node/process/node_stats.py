@@ -18,7 +18,6 @@ from holdfast._shared.text import size_text
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
-from holdfast.v1.placement_pb2 import NodeRuns
 from holdfast_raft.errors import RaftError
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.node.nap_cache import NapCache
@@ -50,7 +49,7 @@ from holdfast_node.shard.errors import from_raft
 from holdfast_node.shard.group_clock import median
 from holdfast_node.shard.shard import ShardFigures
 from holdfast_node.status.differences import Differences
-from holdfast_node.status.events.diary import Diary
+from holdfast_node.status.events.diary import Diary, NodeRuns
 
 log = logging.getLogger(__name__)
 

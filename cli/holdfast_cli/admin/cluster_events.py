@@ -70,7 +70,7 @@ def events(
     It works without a majority. It names the nodes that do not answer: what only they have seen is missing.
     """
     request = cluster_pb2.ListEventsRequest(
-        limit=limit, node=node, namespace=one_line(namespace or ""), kinds=map(one_line, kinds),
+        limit=limit, node=node or 0, namespace=one_line(namespace or ""), kinds=map(one_line, kinds),
         within_ms=0 if since is None else min(max(1, since), _MS_MAX),
     )  # fmt: skip
     answer = ask(options, lambda admin: admin.list_events(request))

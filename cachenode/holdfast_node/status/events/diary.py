@@ -18,7 +18,7 @@ from typing import Final
 from holdfast._redaction import redact
 from holdfast._shared.text import age_text
 from holdfast.v1 import cluster_pb2 as pb
-from holdfast.v1.placement_pb2 import NodeRuns
+from holdfast.v1.placement_pb2 import NodeRuns as NodeRuns  # noqa: PLC0414 - node_stats.py imports it here
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.node.data_directory import DataDirectory
@@ -77,7 +77,7 @@ class Diary:
             if subject[0] not in (kinds.STOPPED, kinds.CRASHED):
                 self.events.end(subject, ran_until_ms, is_known=False)
         self._note_last_end(os.path.lexists(directory.path / files.RUNNING), ran_until_ms)
-        self._note_start(version, is_first=directory.is_new)
+        self._note_start(version, is_first=not (directory.has_replicas or self.memo.starts))
         self._writer.write(files.RUNNING, b"")
         self.save()
 

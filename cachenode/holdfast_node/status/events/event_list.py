@@ -12,8 +12,9 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final
 
-from holdfast.v1.cluster_pb2 import ClusterEvent as Event
+from holdfast.v1.cluster_pb2 import ClusterEvent
 
+Event = ClusterEvent
 EVENTS_MAX: Final = 1000
 TEXT_CHARS_MAX: Final = 300
 SEPARATE_MAX, REPEAT_MS = 3, 600_000
@@ -60,7 +61,7 @@ class EventList:
             self._append(event)
 
     def add(self, event: Event, summary: str = "") -> Event:
-        """Returns the event in the list that counts it. summary: its text if it is summed up with earlier ones."""
+        """Returns the listed event that counts it. summary: the text if that is an earlier one."""
         event.text, event.count = event.text[:TEXT_CHARS_MAX], event.count or 1
         event.last_ms = max(event.last_ms, event.time_ms)
         self.changes += 1

@@ -14,6 +14,7 @@ import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from operator import attrgetter
 from typing import Final
 
 from holdfast._shared.status.problems import FOUND_KINDS, Problem
@@ -61,7 +62,7 @@ class Recorder:
         self._met: set[int] = set()
         self._versions: dict[int, str] = {}
         self._terms = {number: group.term for number, group in core.driver.groups.items()}
-        self._leader_changes: dict[int, int] = {}
+        self._leader_changes = 0, 0  # the groups, and the sum of their changes
         self._step: tuple[int, float, float] | None = None  # its number, and the clock and CPU at its start
         self._saved_at = -math.inf
 
@@ -136,14 +137,12 @@ class Recorder:
     def _note_elections(self, now: float, now_ms: int) -> None:
         """The first leader of a group is no news."""
         groups = self._core.driver.groups
-        changes = {number: group.leader_changes for number, group in groups.items()}
+        changes = len(groups), sum(map(attrgetter("leader_changes"), groups.values()))
         if changes == self._leader_changes:
             return
         won = defaultdict[int, list[int]](list)
-        for number, _ in changes.items() - self._leader_changes.items():
-            group = groups[number]
-            if (leader := group.leader) is None:
-                changes[number] = -1  # look again
+        for number, group in groups.items():
+            if group.term == self._terms.get(number) or (leader := group.leader) is None:
                 continue
             is_news = now - self._connected_at.get(leader, now) > NEWS_S
             if is_news and group.term > max(1, self._terms.get(number, group.term)):

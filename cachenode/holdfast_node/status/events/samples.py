@@ -98,7 +98,8 @@ def _summed(time_ms: int, parts: list[pb.Sample], is_partial: bool) -> pb.Sample
     row = [1000 * count / span_ms for count in _sum(row for row, _ in rows)]
     rates = Sums(dict(zip((*_PLAIN, "refusals"), row, strict=False)))
     for name, buckets in (("reads", row[_READS:_WRITES]), ("writes", row[_WRITES:])):
-        rates.update({name: sum(buckets), **{(name, at): n for at, n in enumerate(buckets) if n}})  # type: ignore[dict-item]
+        rates.update({(name, at): n for at, n in enumerate(buckets) if n})
+        rates.update({name: sum(buckets)})
     is_partial = is_partial or any(part.is_cut for part in parts)
     sample = pb.Sample(time_ms=time_ms, rates=rates_message(rates, is_partial=is_partial))
     for part in parts:

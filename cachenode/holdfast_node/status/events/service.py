@@ -62,7 +62,7 @@ class EventsService:
     # ---- events ----------------------------------------------------------------------------------------
 
     async def _list_events(self, request: pb.ListEventsRequest, call: Call) -> pb.ListEventsResponse:
-        grants, limit = _grants(call, "Cluster/ListEvents", request), request.limit or LIMIT_DEFAULT
+        grants, limit = _authorize(call, "Cluster/ListEvents", request), request.limit or LIMIT_DEFAULT
         if limit > EVENTS_MAX:
             raise messages.invalid("limit", f"may be {EVENTS_MAX}, is {limit}")
         if unknown := [kind for kind in request.kinds if kind not in KINDS]:
@@ -118,7 +118,7 @@ class EventsService:
     # ---- samples ---------------------------------------------------------------------------------------
 
     async def _list_samples(self, request: pb.ListSamplesRequest, call: Call) -> pb.ListSamplesResponse:
-        grants, diary = _grants(call, "Cluster/ListSamples", request), self._diary
+        grants, diary = _authorize(call, "Cluster/ListSamples", request), self._diary
         if len(request.namespaces) > NAMESPACES_MAX:
             raise messages.invalid("namespaces", f"may be {NAMESPACES_MAX}, are {len(request.namespaces)}")
         names = [*map(checked_namespace, request.namespaces)]
@@ -175,7 +175,7 @@ class EventsService:
             )
 
 
-def _grants(call: Call, method: str, request: Any) -> Grants:
+def _authorize(call: Call, method: str, request: Any) -> Grants:
     grants = call.caller.grants(method)
     if request.local and not grants.may_monitor:
         raise call.caller.denied(f"call {method} with `local`, which needs the role monitor", {"act": method})
