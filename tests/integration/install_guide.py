@@ -169,6 +169,8 @@ def play(machines: Machines) -> dict[str, object]:
         machines.json(install[1][1][-1], three[0])["changed"],
         machines.json("holdfast cluster init")["founded"],
     ]
+    wrong = "/opt/holdfast/bin/holdfast node install ../cache-2/cache-2.tar 2>&1 || true"
+    assert "take the file of this host" in machines.run(wrong, three[0])
     before = {node["id"]: node["address"] for node in machines.json("holdfast node list")}
 
     def replace() -> int:

@@ -52,8 +52,9 @@ def install(options: Options, file: Path, replace: bool) -> None:
             f" service manager run `holdfast serve --config {FOLDER / host_file.CONFIG}`"
         )
     changed = _make_user()
-    FOLDER.mkdir(exist_ok=True)
-    FOLDER.chmod(0o755)
+    if not FOLDER.exists():
+        FOLDER.mkdir()
+        FOLDER.chmod(0o755)  # regardless of the umask
     if not STATE.exists():
         STATE.mkdir(mode=0o700)
     shutil.chown(STATE, USER, USER)
