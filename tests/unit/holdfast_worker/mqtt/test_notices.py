@@ -90,7 +90,7 @@ def test_a_value_that_is_sent_again_is_in_one_delta():
             following = group.create_task(notices.follow())
             await notices.until_watching()
             await client.devices.update("d", {"a": {"b": 1}}, resend=True)
-            await client.devices.update("d", {"e": 2, "f": 1})
+            await client.devices.update("d", {"a": {"b": 1, "c": 1}, "e": 2, "f": 1}, replace=True)
             assert [await deltas.get(), await deltas.get()] == [{"a": {"b": 1}, "e": 1}, {"e": 2}]
             following.cancel()
             await notices.close()
