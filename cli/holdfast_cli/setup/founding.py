@@ -106,7 +106,7 @@ class _Founding:
                 return
             if time.monotonic() > self._deadline:
                 code = EXIT_UNKNOWN if self._state in ("begun", "restoring") else EXIT_REFUSED
-                raise CommandError(f"{missing}. `journalctl -u holdfast` on a host says why; {_AGAIN}", code)
+                raise CommandError(f"{missing}. `journalctl -u holdfast` on a host shows why; {_AGAIN}", code)
             if missing != said and time.monotonic() > quiet_until:
                 note(f"waiting: {(said := missing)}")
             await asyncio.sleep(polling.POLL_S)

@@ -66,7 +66,7 @@ def install(options: Options, file: Path, replace: bool) -> None:
     command = str(program) if program.exists() else f"{sys.executable} -m holdfast_cli"
     changed += _write(UNIT, unit.replace(_PROGRAM, command).encode(), 0o644, "root")
     _run("systemctl", "daemon-reload")
-    advice = f". `journalctl -u holdfast` says why. The service cannot read a Python in a home: {program}"
+    advice = f". `journalctl -u holdfast` shows why. The service cannot read a Python in a home: {program}"
     _run("systemctl", "enable", "--now", UNIT.stem, advice=advice)
     done = f"changed: {', '.join(changed)}" if changed else "no change: it was so before"
     print_result(options, {"changed": bool(changed), "changes": changed}, f"the service runs; {done}")
