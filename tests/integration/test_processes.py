@@ -7,7 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import grpc
@@ -115,7 +115,12 @@ def test_auto_keeps_its_processes_and_they_share_a_port(tmp_path):
         eventually(lambda: answering(shared, 10) == {1, 2}, "it listens again")
         for verb in ("namespace set default --replicas 1", "node drain 2 --wait", "node remove 2"):
             assert Holdfast(address)(*verb.split()).status == 0
-        eventually(lambda: answering(shared, 20) == {1}, "the removed node gets no connections")
+
+        def has_left():
+            with suppress(grpc.RpcError):  # the kernel resets a connection that arrives as the socket closes
+                return answering(shared, 20) == {1}
+
+        eventually(has_left, "the removed node gets no connections")
 
 
 @pytest.mark.parametrize(

@@ -208,7 +208,7 @@ class Server:
         settings, slot = self._config.tls, next(self._next_slot)
         age_s = math.inf if settings is None else settings.connection_age_ms / 1000
         connection = Connection(port, tls, age_s, partial(self._lost, slot))
-        if self._is_draining:
+        if self._is_draining or (port is self._shared_port and self._shared is None):
             connection.say_goodbye()
         self._count += 1
         self._opening.add(task := self._loop.create_task(self._open(accepted, connection, slot)))
@@ -254,8 +254,7 @@ class Server:
             self._open_shared(self._shared_port)
             return
         log.warning("node.shared_port_left: it has no replica, and reaches no other node")
-        self._listeners.remove(self._shared)
-        self._shared.close()
+        self._shared.stop_listening()
         self._shared = None
         for connection in self._connections():
             if connection.is_at(self._shared_port):
