@@ -941,7 +941,7 @@ type ListEventsRequest struct {
 	Kinds []string `protobuf:"bytes,4,rep,name=kinds,proto3" json:"kinds,omitempty"`
 	// Only those that have happened or lasted within so many ms before now. 0: all.
 	WithinMs uint64 `protobuf:"varint,5,opt,name=within_ms,json=withinMs,proto3" json:"within_ms,omitempty"`
-	// As nodes ask each other: the answering node's own list, with no filter but `limit`. Needs the right to monitor.
+	// As nodes ask each other: the answering node's own list, whole and unsorted. Needs the right to monitor.
 	Local         bool `protobuf:"varint,6,opt,name=local,proto3" json:"local,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1021,7 +1021,8 @@ func (x *ListEventsRequest) GetLocal() bool {
 
 type ListEventsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The latest `time_ms` first. Without the right to monitor, only findings about the caller's namespaces.
+	// The latest first: by `time_ms`, or by `last_ms` if `count` is above 1. Without the right to monitor, only findings
+	// about the caller's namespaces.
 	Events []*ClusterEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
 	// What only these nodes have seen is missing.
 	MissingNodes []*MissingNode `protobuf:"bytes,2,rep,name=missing_nodes,json=missingNodes,proto3" json:"missing_nodes,omitempty"`

@@ -39,7 +39,7 @@ type ClusterClient interface {
 	// The jobs of the namespaces that the caller administers, and the workers. It needs a majority.
 	ListJobs(ctx context.Context, in *ListJobsRequest, opts ...grpc.CallOption) (*ListJobsResponse, error)
 	// What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
-	// and reuses their answers for about a second. It needs no majority.
+	// and reuses their answers for a second, or longer if the lists are long. It needs no majority.
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	// Rates and load in the last hour, for charts. The nodes are asked as for ListEvents.
 	ListSamples(ctx context.Context, in *ListSamplesRequest, opts ...grpc.CallOption) (*ListSamplesResponse, error)
@@ -105,7 +105,7 @@ type ClusterServer interface {
 	// The jobs of the namespaces that the caller administers, and the workers. It needs a majority.
 	ListJobs(context.Context, *ListJobsRequest) (*ListJobsResponse, error)
 	// What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
-	// and reuses their answers for about a second. It needs no majority.
+	// and reuses their answers for a second, or longer if the lists are long. It needs no majority.
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	// Rates and load in the last hour, for charts. The nodes are asked as for ListEvents.
 	ListSamples(context.Context, *ListSamplesRequest) (*ListSamplesResponse, error)

@@ -485,7 +485,7 @@ class ListEventsRequest(_message.Message):
     within_ms: _builtins.int
     """Only those that have happened or lasted within so many ms before now. 0: all."""
     local: _builtins.bool
-    """As nodes ask each other: the answering node's own list, with no filter but `limit`. Needs the right to monitor."""
+    """As nodes ask each other: the answering node's own list, whole and unsorted. Needs the right to monitor."""
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only those of these kinds. Empty: all."""
@@ -522,7 +522,9 @@ class ListEventsResponse(_message.Message):
     """There are earlier events than `limit` permits."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterEvent]:
-        """The latest `time_ms` first. Without the right to monitor, only findings about the caller's namespaces."""
+        """The latest first: by `time_ms`, or by `last_ms` if `count` is above 1. Without the right to monitor, only findings
+        about the caller's namespaces.
+        """
 
     @_builtins.property
     def missing_nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingNode]:

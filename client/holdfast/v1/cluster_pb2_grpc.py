@@ -83,7 +83,7 @@ class ClusterServicer(object):
 
     def ListEvents(self, request, context):
         """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
-        and reuses their answers for about a second. It needs no majority.
+        and reuses their answers for a second, or longer if the lists are long. It needs no majority.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

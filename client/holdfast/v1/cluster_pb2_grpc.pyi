@@ -41,7 +41,7 @@ class ClusterStub:
     """The jobs of the namespaces that the caller administers, and the workers. It needs a majority."""
     ListEvents: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]
     """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
-    and reuses their answers for about a second. It needs no majority.
+    and reuses their answers for a second, or longer if the lists are long. It needs no majority.
     """
     ListSamples: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListSamplesRequest, _cluster_pb2.ListSamplesResponse]
     """Rates and load in the last hour, for charts. The nodes are asked as for ListEvents."""
@@ -59,7 +59,7 @@ class ClusterAsyncStub(ClusterStub):
     """The jobs of the namespaces that the caller administers, and the workers. It needs a majority."""
     ListEvents: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]  # type: ignore[assignment]
     """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
-    and reuses their answers for about a second. It needs no majority.
+    and reuses their answers for a second, or longer if the lists are long. It needs no majority.
     """
     ListSamples: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListSamplesRequest, _cluster_pb2.ListSamplesResponse]  # type: ignore[assignment]
     """Rates and load in the last hour, for charts. The nodes are asked as for ListEvents."""
@@ -92,7 +92,7 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListEventsResponse, _abc.Awaitable[_cluster_pb2.ListEventsResponse]]:
         """What has happened. Each node keeps what it has seen. The answering node asks the others, waits at most 1 s for them,
-        and reuses their answers for about a second. It needs no majority.
+        and reuses their answers for a second, or longer if the lists are long. It needs no majority.
         """
 
     @_abc_1.abstractmethod
