@@ -74,7 +74,7 @@ RESTORE_OR_RESET = (
 )
 _AFTER_RESET = (
     "If the data is lost or was reset, join as a new node: replace `node`, [[nodes]] and [[namespaces]] by"
-    " `join` and `advertise`"
+    " `seeds`, `address` and `advertise`"
 )
 # What an interrupted first start may leave behind.
 _HARMLESS = frozenset({LOCK, NODE + _TEMPORARY, "lost+found", "admin.sock"})
@@ -91,8 +91,8 @@ class SecondProcessError(DirectoryRefusedError):
         """why: names the other process. address, path: of this process."""
         super().__init__(
             f"{why}. This process, at {address} with the data directory {path}, stops. If the directory is"
-            " a copy, use it only while the original is stopped. To add a node, run `holdfast serve"
-            " --join` with a new data directory"
+            " a copy, use it only while the original is stopped. To add a node, start it with `seeds`"
+            " and a new data directory"
         )
 
 
@@ -119,8 +119,8 @@ class ClusterExistsError(DirectoryRefusedError):
             f"cluster {name!r} exists already: its node at {address} knows node {node} with another data"
             " directory. This empty node stops, because it could found a second cluster of that name. If the"
             " cluster has lost its majority for good, run `holdfast recover plan` on a surviving node. Then"
-            f" {reset}add this node with `holdfast serve --join`. To replace the cluster instead, stop all"
-            " its nodes first"
+            f" {reset}start this node with `seeds` in place of `node` and [[nodes]]. To replace the cluster"
+            " instead, stop all its nodes first"
         )
 
 
@@ -544,7 +544,7 @@ def _check_identity(
             + (
                 ""
                 if first_shape
-                else ". That node has joined: it needs `join` in place of `node` and the lists"
+                else ". That node has joined: it needs `seeds` in place of `node` and the lists"
             )
         )
     if first_shape and not shape:
@@ -590,8 +590,9 @@ def _make(
 ) -> dict[str, Any]:
     if not init:
         raise DirectoryRefusedError(
-            f"data directory {path} contains no node. For a new node, start with --init. If this node had"
-            f" data before, do not: its disk is missing. {_AFTER_RESET}"
+            f"data directory {path} contains no node. For a new cluster, use `holdfast cluster prepare`, or"
+            " start with --init. If this node had data before, do not: its disk is missing."
+            f" {_AFTER_RESET}"
         )
     check_new(path)
     document = {

@@ -100,11 +100,11 @@ function Events({ label, answer: { events, nowMs, missingNodes } }) {
     empty=${html`<${Empty} icon="events" title=${title} />`} />`;
 }
 
-/** Outages and findings get their places first, so that the events of a restart do not hide its cause. */
+/** Crashes and other trouble get their places first, so that the events of a restart do not hide its cause. */
 async function loadRecent(node, signal) {
   const requests = [
-    { kinds: OUTAGES, limit: 3, withinMs: 7 * DAY_MS },
-    { kinds: ["finding"], limit: 2, withinMs: DAY_MS },
+    { kinds: ["node-crashed"], limit: 2, withinMs: 7 * DAY_MS },
+    { kinds: ["node-cut-off", "node-lost", "finding"], limit: 3, withinMs: DAY_MS },
     { limit: RECENT_MAX },
   ];
   const answers = await Promise.all(requests.map((each) => call("Cluster/ListEvents", { ...each, node }, { signal })));
