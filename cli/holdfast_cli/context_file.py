@@ -93,7 +93,7 @@ class _WrongContentError(Exception):
 
 
 def init_state(name: str) -> str:
-    """How far `holdfast cluster init` has come with this context: begun, done, or empty."""
+    """How far `holdfast cluster init` has come with this context: see setup/founding.py."""
     import tomllib
 
     return str(tomllib.loads(_text(config_path())).get("contexts", {}).get(name, {}).get("init", ""))

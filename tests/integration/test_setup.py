@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import holdfast
 import pytest
@@ -22,11 +23,18 @@ from holdfast._shared.network.endpoints import find_credentials
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import placement_pb2 as pb
 from holdfast_chaos.cluster.layout import free_ports
+from holdfast_cli.admin import node_replace
 from holdfast_cli.app import root
+from holdfast_cli.commands import CommandError
+from holdfast_cli.setup import host_file, install
 from holdfast_node.config import ConfigError, from_mapping
 from holdfast_node.node import joining
+from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.placement.cluster import Node
+from holdfast_node.placement.state import PlacementState
 from holdfast_node.process import server
+from holdfast_node.rpc.placement.admin import check_majorities
 
 from tests.certificates import Certificates
 from tests.integration.process_cluster import ROOT
@@ -106,7 +114,7 @@ async def logged(caplog, text: str) -> None:
 
 
 def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
-    """A silent host, other seeds, a node's key, a user and another node are refused. One of two wins."""
+    """Refused: a silent host, other seeds, a process with data, a node's key, a user. One of two wins."""
     hosts = Hosts(tmp_path)
     of_node = holdfast.Tls(*(hosts.files[f"{name}_file"] for name in ("ca", "cert", "key")))
 
@@ -122,7 +130,9 @@ def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
         hosts.start(0)
         hosts.start(1)
         await hosts.waiting(0, 1)
-        assert f"cannot reach {hosts.seeds[2]}" in str(await hosts.ask(0))
+        while f"cannot reach {hosts.seeds[1]}" in str(refusal := await hosts.ask(0)):  # until it reconnects
+            pass
+        assert f"cannot reach {hosts.seeds[2]}" in str(refusal)
         hosts.start(2, seeds=hosts.seeds[2])
         await hosts.waiting(2)
         while (refusal := await hosts.ask(0)).reason is Reason.STOPPED:
@@ -131,6 +141,12 @@ def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
         await hosts.stop(2)
         hosts.start(2)
         await hosts.waiting(2)
+        (further := hosts.data(2) / "process-2").mkdir()
+        (further / "node.json").touch()
+        while (refusal := await hosts.ask(0)).reason is Reason.STOPPED:
+            pass
+        assert "still has a node in" in str(refusal)
+        further.rename(further.with_suffix(".reset-1"))
         for tls in (of_node, hosts.certificates.client("billing")):
             assert (await hosts.ask(0, tls)).reason is Reason.PERMISSION_DENIED
         assert (await forwarded_for_admin()).reason is Reason.PERMISSION_DENIED
@@ -171,6 +187,9 @@ def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeyp
         assert isinstance(await hosts.ask(0), HoldfastError)
         await hosts.stop(2)
         hosts.start(2, data_dir=str(tmp_path / "empty-2"))
+        assert "has existed: mount their disks" in await init()
+        contexts = tmp_path / "contexts.toml"  # as after a run that ended while it waited for the replicas
+        contexts.write_text(contexts.read_text().replace('"done"', '"founded"'))
         assert "has existed: mount their disks" in await init()
         assert list(tmp_path.glob("empty-*/node.json")) == []
 
@@ -227,10 +246,14 @@ def test_seeds_exclude_the_other_ways_to_start(more):
     ("words", "says"),
     [
         ("prod cache-4", "name all its hosts"),
+        ("prod cache-1", "name all its hosts"),
+        ("staging cache-7", "give another folder"),
+        ("prod cache-1 cache-1.", "would be made twice"),
+        ("prod [fd00::2] [fd00:0::2]", "would be made twice"),
         ("prod cache-1 --dir other", "give the folder of its CA"),
         ("prod cache-1 cache-1", "would be made twice"),
         ("prod cache-1 ca", "would be made twice"),
-        ("prod cache-1 --also proxy", "is not valid for proxy"),
+        ("prod cache-1 [fd00::2]:7410 --also proxy", "is not valid for proxy"),
         ("prod cache-1 ../x", "is not HOST[:PORT][=ZONE]"),
         ("prod cache-1 cache-2:60000", "is not HOST[:PORT][=ZONE]"),
     ],
@@ -246,6 +269,69 @@ def test_prepare_refuses_what_would_make_another_cluster(words, says, tmp_path, 
 
     assert (ended.exit_code != 0, says in ended.output) == (True, True), ended.output
     assert {file: file.read_bytes() for file in tmp_path.rglob("*.*")} == before
+
+
+def test_prepare_changes_nothing_for_another_order_or_without_the_zones(tmp_path, monkeypatch):
+    """A host that is installed again would otherwise join without its zone."""
+    monkeypatch.chdir(tmp_path)
+    runner = CliRunner(env={"HOLDFAST_CONFIG": str(tmp_path / "contexts.toml")})
+    assert runner.invoke(root, "cluster prepare prod cache-1=a cache-2=b").exit_code == 0
+
+    rows = json.loads(runner.invoke(root, "cluster prepare prod cache-2 cache-1 -o json").stdout)
+
+    assert [row["changed"] for row in rows] == [False, False]
+
+
+@pytest.mark.parametrize(
+    ("words", "says"),
+    [
+        ("second/cache-1.tar", "has none of the CAs"),
+        ("first/cache-1.tar --replace", "so it would start empty"),
+        ("first/cache-1.tar", "a unit cannot name"),
+    ],
+)
+def test_install_refuses_what_would_cut_a_host_off(words, says, tmp_path, monkeypatch):
+    """The host has a file of the first CA, and its data elsewhere. The path of its Python has a space."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(install, "FOLDER", tmp_path)
+    monkeypatch.setattr(sys, "executable", "/opt/my cache/bin/python")
+    monkeypatch.setattr(os, "geteuid", lambda: 1)  # so that nothing is ever installed here
+    for folder in ("first", "second"):
+        runner = CliRunner(env={"HOLDFAST_CONFIG": str(tmp_path / f"{folder}.toml")})
+        assert runner.invoke(root, f"cluster prepare prod cache-1 --dir {folder}").exit_code == 0
+    for name, data in host_file.read(tmp_path / "first/cache-1.tar").items():
+        (tmp_path / name).write_bytes(data.replace(b"/var/lib/holdfast", bytes(tmp_path)))
+    with DataDirectory.open(tmp_path / "data", cluster_id="prod", node=1, shape=[], init=True):
+        ended = runner.invoke(root, f"node install {words}")
+
+    assert (ended.exit_code != 0, says in ended.output) == (True, True), ended.output
+
+
+def test_a_join_does_not_count_on_a_node_that_is_down():
+    """That one may be lost, and the disk of the empty one only not mounted."""
+    state = PlacementState()
+    state.nodes = {node: Node(node, f"cache-{node}:7400", "", "", (), 100, node) for node in range(1, 6)}
+    state.placement = SimpleNamespace(group=0, replicas=(3, 4, 5))
+    state.shards = {1: SimpleNamespace(group=1, replicas=(1, 2, 3))}
+    request = pb.JoinClusterRequest(address="cache-1:7400", incarnation=99)
+
+    check_majorities(state, request, {2, 3, 4, 5})
+    with pytest.raises(HoldfastError, match="group 1 has no majority"):
+        check_majorities(state, request, {3, 4, 5})
+
+
+def test_replace_of_the_wrong_host_names_the_right_one():
+    """Success would let the operator go on to the next host while replicas are missing."""
+    nodes = [
+        pb.Node(id=1, address="[fd00::1]:7400", state=pb.Node.STATE_UP, incarnation=1),
+        pb.Node(id=2, address="cache-2:7400", replaced=True, incarnation=2),
+    ]
+
+    async def list_nodes(_request):
+        return pb.ListNodesResponse(nodes=nodes)
+
+    with pytest.raises(CommandError, match="these hosts have: cache-2"):
+        asyncio.run(node_replace._advance(SimpleNamespace(list_nodes=list_nodes), "[fd00::1]", []))
 
 
 @pytest.mark.slow

@@ -86,7 +86,7 @@ class Node(NamedTuple):
         if self.gone:
             return "has lost its data directory: another node serves at its address"
         if self.expected:
-            return f"has not joined yet: start it with `holdfast serve --join` at {self.address}"
+            return f"has not joined yet: install or start it at {self.address}"
         if self.draining:
             return f"is being drained: to end that, run `holdfast node uncordon {self.id}`"
         if self.is_cordoned(now_ms):

@@ -189,7 +189,7 @@ def add(content: Content, c: AddNode) -> Result:
         problem = Refusal(
             Reason.CONDITION_FAILED,
             f"{c.address} is node {there.id}'s address; a node that lost its data directory need not be"
-            " added: start it with `holdfast serve --join`",
+            " added: start it empty, and run `holdfast node replace`",
             "address",
         )
     if problem is None and there is None:
@@ -204,7 +204,7 @@ def add(content: Content, c: AddNode) -> Result:
         node = _give_id(content, wanted)
     return Answer(
         content.epoch,
-        f"node {node.id} is expected: start it with `holdfast serve --join` at {c.address}",
+        f"node {node.id} is expected: install or start it at {c.address}",
         changed=node != there,
         node=node,
     )

@@ -33,6 +33,7 @@ from holdfast_node.network.http import HttpServer
 from holdfast_node.network.server import Server
 from holdfast_node.node import joining
 from holdfast_node.node.data_directory import (
+    NODE,
     DataDirectory,
     DirectoryRefusedError,
     check_new,
@@ -144,7 +145,10 @@ class _Waiting:
         if not members:
             self._open_port()
             found = "; ".join(f"{seed}: {why}" for seed, why in silences.items()) or "it is the only one"
-            self._report(f"no seed serves the cluster ({found})" + (_ADVICE if self._may_found else ""))
+            advice = _ADVICE if self._may_found else ""
+            if config.advertise not in config.seeds and not config.join:
+                advice = f". To found one, `seeds` must name this node as it advertises: {config.advertise}"
+            self._report(f"no seed serves the cluster ({found}){advice}")
             return None
         await self._close_port()  # clients would otherwise prefer it to the members
         refusals = []
@@ -221,6 +225,12 @@ class _Waiting:
 
     async def _init(self, request: Any, call: Call) -> pb.InitClusterResponse:
         config, caller = self._config, call.caller
+        for file in config.data_dir.glob(f"process-*/{NODE}"):
+            if not file.parent.suffix:  # `node reset` gives it one
+                message = f"the host of {config.advertise} still has a node in {file.parent}"
+                raise error(
+                    Reason.INVALID, f"{message}: to give up its data, run `holdfast node reset` on it"
+                )
         if not request.dry_run:
             if self._tls is not None and (caller.claim.name not in (FOUNDER, LOCAL) or caller.claim.device):
                 message = f"only the certificate of the user {FOUNDER} may found a cluster, or admin.sock"

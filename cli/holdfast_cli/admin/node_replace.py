@@ -49,10 +49,14 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
     nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
     if not any(map(is_placed, nodes)):
         raise admin_failures.UnansweredError(Reason.NO_QUORUM, "the placement group does not answer")
-    own = [node for node in nodes if host.lower() in (node.address.lower(), _host_of(node.address))]
+    own = [n for n in nodes if host.lower() == n.address.lower() or _bare(host) == _host_of(n.address)]
     if not own:
         hosts = ", ".join(sorted({_host_of(node.address) for node in nodes}))
         raise CommandError(f"there is no node at {host}; the hosts are {hosts}", EXIT_REFUSED)
+    others = sorted({_host_of(node.address) for node in nodes if node.replaced and node not in own})
+    if others and not removed and all(node.state == pb.Node.STATE_UP and not node.replaced for node in own):
+        message = f"{host} has no former nodes, but these hosts have: {', '.join(others)}. Name one of them"
+        raise CommandError(message, EXIT_REFUSED)
     waiting = []
     for node in own:
         if node.replaced:
@@ -69,4 +73,8 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
 
 
 def _host_of(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]").lower()
+    return _bare(address.rpartition(":")[0])
+
+
+def _bare(host: str) -> str:
+    return host.strip("[]").lower()

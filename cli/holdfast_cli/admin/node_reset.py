@@ -70,8 +70,8 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
     else:
         note(f"renamed {folder} to {aside}")
         note(
-            "Next: start it as a new node, with `seeds` or `join` in its configuration and a certificate"
-            " that is not tied to its old id. Then `holdfast node remove` the old id"
+            "Next: start it as a new node, with `seeds` in its configuration and a certificate that is not"
+            " tied to its old id. Then `holdfast node replace HOST` removes the old id"
         )
 
 

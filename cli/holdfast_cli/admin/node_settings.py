@@ -107,7 +107,7 @@ def add(
         raise click.BadParameter(f"{address!r} is not HOST:PORT", param_hint="HOST:PORT")
     if weight == 0:
         raise click.UsageError("--weight 0: add the node first, then use `holdfast node set ID --weight 0`")
-    text = f"{address} is registered; start it there: holdfast serve --join {options.endpoints.split(',')[0]}"
+    text = f"{address} is registered; run `holdfast node install` there, or start it with `seeds`"
     with sendable():
         request = pb.AddNodeRequest(
             address=address, zone=zone, labels=dict(labels), weight=weight or 0, dry_run=dry_run

@@ -36,7 +36,8 @@ $ holdfast cluster init --restore
 """
 
 REPLICAS: Final = 3
-_AGAIN: Final = "run `holdfast cluster init` again"
+_UNFINISHED: Final = ("begun", "founded", "restoring")
+"""States in the context. begun: the request may have arrived. founded: rights are still to be turned on."""
 
 
 class Result(NamedTuple):
@@ -60,7 +61,7 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
     It is safe to run again: it finishes an interrupted run, and otherwise leaves a cluster as it is.
     """
     founding = _Founding(options, wait_s, restore=restore, again=again or restore)
-    found = ask(options, founding.run, writes=True, continues=f"to finish, {_AGAIN}")
+    found = ask(options, founding.run, writes=True, continues=f"to finish, {founding.remedy()}")
     what = "is founded" if found.founded else "exists already"
     text = f"cluster {found.cluster_id} {what}; rights are {'on' if found.rights else 'off'}"
     print_result(options, found._asdict(), text)
@@ -82,12 +83,19 @@ class _Founding:
         self._has_founded = False
         self._seeds: Sequence[str] = ()
 
+    def remedy(self) -> str:
+        """Without a context, the next run cannot know that rights are still to be turned on."""
+        rights = "" if self._context or self._restore else ", and with TLS `holdfast auth enable`"
+        return f"run `holdfast cluster init{' --restore' * self._restore}` again{rights}"
+
     async def run(self, admin: Connection) -> Result:
         self._seeds = [address for address in admin.endpoints if not address.startswith("unix:")]
         await self._repeat(partial(self._found, admin))
-        if self._state in ("begun", "restoring"):
-            await self._repeat(partial(self._missing_replicas, admin))
         if self._state == "begun":
+            self._remember("founded")
+        if self._state in _UNFINISHED:
+            await self._repeat(partial(self._missing_replicas, admin))
+        if self._state == "founded":
             await self._repeat(partial(_turn_rights_on, admin))
         rights = (await admin.get_access(access_pb2.GetAccessRequest())).enabled
         self._remember("done")
@@ -105,8 +113,9 @@ class _Founding:
             if not missing:
                 return
             if time.monotonic() > self._deadline:
-                code = EXIT_UNKNOWN if self._state in ("begun", "restoring") else EXIT_REFUSED
-                raise CommandError(f"{missing}. `journalctl -u holdfast` on a host shows why; {_AGAIN}", code)
+                code = EXIT_UNKNOWN if self._state in _UNFINISHED else EXIT_REFUSED
+                advice = f"`journalctl -u holdfast` on a host shows why; {self.remedy()}"
+                raise CommandError(f"{missing}. {advice}", code)
             if missing != said and time.monotonic() > quiet_until:
                 note(f"waiting: {(said := missing)}")
             await asyncio.sleep(polling.POLL_S)
@@ -126,7 +135,7 @@ class _Founding:
             return ""
         if failures:
             raise next((each for each in failures if not _may_pass(each)), failures[0])
-        if self._state == "done" and not self._again:
+        if self._state not in ("", "begun") and not self._again:
             raise CommandError(
                 f"all hosts are empty, but the cluster of context {self._context} has existed: mount their"
                 " disks, and restart them. If its data is lost, add --restore or --again",

@@ -42,7 +42,7 @@ def configuration(cluster: str, host: Host, hosts: Sequence[Host]) -> str:
 # All settings: docs/reference/config.md. `holdfast node install` keeps your changes.
 cluster_id = "{cluster}"
 # An empty node joins through these, or waits for `holdfast cluster init`.
-seeds = "{",".join(each.address for each in hosts)}"
+seeds = "{",".join(sorted(each.address for each in hosts))}"
 advertise = "{host.address}"
 {zone}data_dir = "/var/lib/holdfast/data"
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -30,7 +32,7 @@ _PROGRAM: Final = "/opt/holdfast/bin/holdfast"
 
 
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
-@click.option("--replace", is_flag=True, help="Replace the host's node.toml too, and lose changes of it.")
+@click.option("--replace", is_flag=True, help="Replace the host's node.toml too, and accept another CA.")
 @output_option
 def install(options: Options, file: Path, replace: bool) -> None:
     """Installs a file of `holdfast cluster prepare` on this host, and starts the service.
@@ -44,13 +46,9 @@ def install(options: Options, file: Path, replace: bool) -> None:
     requirements.check()
     files = host_file.read(file)
     keeps_config = _check_config(file, files[host_file.CONFIG], replace)
-    if os.geteuid():
-        raise CommandError(f"only root can create the user {USER} and its unit: run this with sudo")
-    if shutil.which("systemctl") is None:
-        raise CommandError(
-            f"this host has no systemd. Unpack the file with `tar -xf {file} -C {FOLDER}`, and let your"
-            f" service manager run `holdfast serve --config {FOLDER / host_file.CONFIG}`"
-        )
+    if not replace:
+        _check_authority(file, files["ca.crt"])
+    _check_host(file)
     changed = _make_user()
     if not FOLDER.exists():
         FOLDER.mkdir()
@@ -69,12 +67,24 @@ def install(options: Options, file: Path, replace: bool) -> None:
     advice = f". `journalctl -u holdfast` shows why. The service cannot read a Python in a home: {program}"
     _run("systemctl", "enable", "--now", UNIT.stem, advice=advice)
     done = f"changed: {', '.join(changed)}" if changed else "no change: it was so before"
-    print_result(options, {"changed": bool(changed), "changes": changed}, f"the service runs; {done}")
+    print_result(options, {"changed": bool(changed), "changes": changed}, f"the service is started; {done}")
     config = FOLDER / host_file.CONFIG
     if keeps_config and config.read_bytes() != files[host_file.CONFIG]:
         remark(options, f"{config} differs from that in {file}, and is kept; --replace replaces it")
     elif replace and str(config) in changed:
         remark(options, "a node that was running uses the new node.toml after `systemctl restart holdfast`")
+
+
+def _check_host(file: Path) -> None:
+    if not re.fullmatch(r"[\w/.+-]+", sys.executable):
+        raise CommandError(f"a unit cannot name {sys.executable!r}: install into a path like /opt/holdfast")
+    if os.geteuid():
+        raise CommandError(f"only root can create the user {USER} and its unit: run this with sudo")
+    if shutil.which("systemctl") is None:
+        raise CommandError(
+            f"this host has no systemd. Unpack the file with `tar -xf {file} -C {FOLDER}`, and let your"
+            f" service manager run `holdfast serve --config {FOLDER / host_file.CONFIG}`"
+        )
 
 
 def _check_config(file: Path, text: bytes, replace: bool) -> bool:
@@ -89,8 +99,17 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
         new = from_mapping(tomllib.loads(text.decode()))
         old = load(path) if path.exists() and not replace else None
         owner = DataDirectory.peek(new.data_dir) if old is None else None
+        before = new.data_dir
+        with contextlib.suppress(ConfigError):  # --replace is also for a file that is broken
+            before = load(path).data_dir if replace and path.exists() else before
+        strands_data = before.resolve() != new.data_dir.resolve() and DataDirectory.peek(before) is not None
     except (ConfigError, DirectoryRefusedError, ValueError) as problem:
         raise CommandError(f"{file} is not installed: {problem}") from None
+    if strands_data:
+        raise CommandError(
+            f"this host has its data in {before}, but {file} names {new.data_dir}, so it would start empty:"
+            f" stop the node and move the data there, or change {path} by hand"
+        )
     if old is not None and (old.advertise != new.advertise or old.cluster_id not in ("", new.cluster_id)):
         raise CommandError(
             f"{file} is for {new.advertise} in cluster {new.cluster_id!r}, but {path} is for {old.advertise}"
@@ -102,6 +121,20 @@ def _check_config(file: Path, text: bytes, replace: bool) -> bool:
             " take the file of that cluster, or move the directory away"
         )
     return old is not None
+
+
+def _check_authority(file: Path, bundle: bytes) -> None:
+    """A running node takes new certificates at once, and with those of another CA it loses its cluster."""
+    path = FOLDER / "ca.crt"
+    old, new = (
+        set(re.findall(rb"BEGINCERTIFICATE-----([^-]+)", b"".join(text.split())))
+        for text in (path.read_bytes() if path.exists() else b"", bundle)
+    )
+    if old and old.isdisjoint(new):
+        raise CommandError(
+            f"{file} has none of the CAs in {path}, so the node would lose its cluster: run `holdfast cluster"
+            " prepare` with the folder of the cluster's CA. For a new cluster, add --replace"
+        )
 
 
 def _make_user() -> list[str]:
@@ -117,8 +150,12 @@ def _make_user() -> list[str]:
 
 def _write(path: Path, data: bytes, mode: int, group: str) -> list[str]:
     """Returns the path if it has changed. A running node never sees a file that it cannot read."""
+    import grp  # exists on Unix only
+
     if path.exists() and path.read_bytes() == data:
-        return []
+        found = path.stat()
+        if (found.st_mode & 0o777, found.st_gid) == (mode, grp.getgrnam(group).gr_gid):
+            return []
     with replacing(path, mode) as file:
         shutil.chown(file.name, "root", group)
         file.write(data)

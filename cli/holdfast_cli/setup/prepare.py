@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from holdfast_cli import certs, context_file
 from holdfast_cli.commands import CommandError, Options, output_option
-from holdfast_cli.output import print_rows, remark
+from holdfast_cli.output import print_rows, remark, warn
 from holdfast_cli.safe_files import locked, replace_file
 from holdfast_cli.setup import host_file
 
@@ -47,15 +48,17 @@ def prepare(options: Options, name: str, hosts: tuple[str, ...], also: tuple[str
     """Makes a file for each host of the cluster NAME, with its configuration and certificate.
 
     HOSTS are all hosts of the cluster, each as HOST[:PORT][=ZONE], by the names under which nodes and clients
-    reach them. It also makes a CA, the certificate of the user admin, and the context NAME. Certificates that
-    exist are kept, so run it again to add a host, or after `holdfast certs renew`.
+    reach them. It also makes a CA, the certificate of the user admin, and the context NAME. Certificates and
+    zones that exist are kept, so run it again to add a host, or after `holdfast certs renew`.
 
     Each file has the key of its host. Copy it there, and run `holdfast node install`.
     """
     if not re.fullmatch(_NAME, name):
         raise click.UsageError(f"{name!r}: the name of a cluster has 1 to 64 of A-Z a-z 0-9 . _ -")
     named = _parsed(hosts)
-    _check_context(name, named, folder)
+    left_out = _check_context(name, named, folder)
+    zones = _earlier_zones(name, folder)
+    named = [host._replace(zone=host.zone or zones.get(host.address, "")) for host in named]
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with locked(folder):
         signer = certs.authority.Authority(folder)
@@ -70,6 +73,8 @@ def prepare(options: Options, name: str, hosts: tuple[str, ...], also: tuple[str
             table.setdefault(f"tls_{field}", str((folder / file).absolute()))
         context = "" if document.setdefault("current", name) == name else f" --context {name}"
     print_rows(options, rows, {"ADDRESS": "address", "FILE": "file", "CHANGED": "changed"})
+    if left_out:
+        warn(options, f"the context and the files no longer name {', '.join(left_out)}")
     then = "" if context_file.init_state(name) else f", then `holdfast cluster init{context}` here"
     remark(options, f"Next: copy each file to its host and run `holdfast node install FILE` there{then}")
 
@@ -85,28 +90,53 @@ def _parsed(texts: Sequence[str]) -> list[Host]:
                 f"{text!r} is not HOST[:PORT][=ZONE] with a port of {_PORTS[0]} to {_PORTS[-1]}. Write an"
                 " IPv6 address in brackets"
             )
-        host = host_file.Host((found[1] or found[2]).lower(), port, found[4] or "")
-        certs.authority.alternative_name(host.name)
+        spelled = str(certs.authority.alternative_name(found[1] or found[2]).value)  # as in its certificate
+        host = host_file.Host(spelled, port, found[4] or "")
         if host.stem in ("ca", ADMIN, *hosts):
             raise click.UsageError(f"{host.stem}.crt would be made twice: name each host once, and in full")
         hosts[host.stem] = host
     return list(hosts.values())
 
 
-def _check_context(name: str, hosts: Sequence[Host], folder: Path) -> None:
-    """A second CA, or a list without the present hosts, would make another cluster of that name."""
+def _check_context(name: str, hosts: Sequence[Host], folder: Path) -> list[str]:
+    """A second CA, or a list without most present hosts, would make another cluster of that name.
+
+    Returns the present hosts that are left out.
+    """
     known = context_file.read().named.get(name)
     if known is None:
-        return
+        return []
     ca, own = Path(known.tls_ca or ""), folder / "ca.crt"
-    other_way = f"For a new cluster, choose another name, or run `holdfast context remove {name}`"
+    other_way = f"For a new cluster, choose another name and --dir, or run `holdfast context remove {name}`"
     if not (ca.is_file() and own.is_file() and ca.read_bytes() == own.read_bytes()):
         raise CommandError(
             f"the context {name} trusts {known.tls_ca or 'no CA'}, not {own}: give the folder of its CA with"
             f" --dir. {other_way}"
         )
-    if {host.address for host in hosts}.isdisjoint(known.endpoints.split(",")):
+    present = set(known.endpoints.split(","))
+    left_out = sorted(present - {host.address for host in hosts})
+    if 2 * len(left_out) >= len(present):
         raise CommandError(f"the cluster {name} is at {known.endpoints}: name all its hosts. {other_way}")
+    return left_out
+
+
+def _earlier_zones(name: str, folder: Path) -> dict[str, str]:
+    """By address. Refuses the folder of another cluster, whose keys would open this one too."""
+    import tomllib
+
+    zones = {}
+    for file in sorted(folder.glob("*.tar")):
+        found: dict[str, Any] = {}
+        with contextlib.suppress(CommandError, ValueError):  # not ours, or damaged: it is written again
+            found = tomllib.loads(host_file.read(file)[host_file.CONFIG].decode())
+        if found.get("cluster_id", name) != name:
+            raise CommandError(
+                f"{file} is of the cluster {found['cluster_id']}, whose certificates would be valid in {name}"
+                " too: give another folder with --dir"
+            )
+        if re.fullmatch(_NAME, zone := str(found.get("zone", ""))):
+            zones[str(found.get("advertise"))] = zone
+    return zones
 
 
 def _certify(signer: Authority, stem: str, name: str, hosts: Sequence[str]) -> None:

@@ -42,7 +42,7 @@ EPOCH_MAX = 1 << 63
 """No clock gives such an epoch. If it were accepted, its sender could never connect again."""
 
 _NO_PEER = "unless it is just joining, it was removed, and can only join again with an empty data directory"
-_OTHER_DISK = "if its data directory was lost, start it with --join and an empty one"
+_OTHER_DISK = "if its data directory was lost, start it with `seeds` and an empty one"
 _OTHER_CLUSTER = "correct the addresses of the nodes, or `cluster_id`"
 
 

@@ -168,7 +168,9 @@ class PlacementAdmin:
         if not request.keeps_majorities:
             return await self._join(leading, request)
         async with self._replacing:
-            _check_majorities(leading.state, request)
+            context = self._context
+            up = {node for node in leading.state.nodes if node == context.node or context.is_connected(node)}
+            check_majorities(leading.state, request, up)
             return await self._join(leading, request)
 
     async def _join(self, leading: Leading, request: Any) -> Any:
@@ -462,18 +464,22 @@ def _rights_notes(leading: Leading, name: str) -> list[str]:
     return [warning]
 
 
-def _check_majorities(state: PlacementState, request: pb.JoinClusterRequest) -> None:
-    """Raises HoldfastError if a group would lose its majority for good with the node that is replaced."""
+def check_majorities(state: PlacementState, request: pb.JoinClusterRequest, up: set[int]) -> None:
+    """Raises HoldfastError if a group has no majority without the node that would be replaced.
+
+    Only nodes that are up count: one that is down may be lost, while this disk is only not mounted.
+    """
     there = state.at_address(request.address)
     if there is None or any(node.incarnation == request.incarnation for node in state.nodes.values()):
         return
-    left = state.members().keys() - {there.id}
+    left = (state.members().keys() & up) - {there.id}
     for row in (state.placement, *state.shards.values()):
         if there.id in row.replicas and 2 * len(left.intersection(row.replicas)) <= len(row.replicas):
             raise error(
                 Reason.CONDITION_FAILED,
                 f"it would replace node {there.id}, without which group {row.group} has no majority. Mount"
-                " that node's disk and restart it. If the disk is lost for good, run `holdfast recover plan`",
+                " that node's disk and restart it, or start the group's other nodes. If they are lost for"
+                " good, run `holdfast recover plan`",
             )
 
 

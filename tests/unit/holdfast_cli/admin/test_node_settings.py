@@ -62,7 +62,7 @@ def test_add_registers_a_node_before_it_joins():
     assert scripted.requests("AddNode") == [
         pb.AddNodeRequest(address="10.0.0.7:7400", zone="b", labels={"disk": "ssd"}, weight=200)
     ]
-    assert "holdfast serve --join" in result.stderr
+    assert "holdfast node install" in result.stderr
 
 
 def test_removing_a_node_with_replicas_is_refused_with_the_next_step():
