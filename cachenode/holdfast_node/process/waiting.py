@@ -21,6 +21,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from holdfast._shared.retry import SILENCE
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
@@ -57,7 +58,6 @@ FOUNDER: Final = "admin"
 _ADVICE: Final = (
     ". If this node had data, mount its disk and restart it. For a new cluster, run `holdfast cluster init`"
 )
-_SILENT: Final = (Reason.STOPPED, Reason.DEADLINE)
 
 
 async def settle(
@@ -172,7 +172,7 @@ class _Waiting:
         except HoldfastError as problem:
             if problem.field == "seeds":
                 return "waits too"
-            if problem.reason in _SILENT:
+            if problem.reason in SILENCE:
                 return await self._channels.diagnose(seed, problem.message) or "does not answer"
         return ""
 
@@ -250,7 +250,7 @@ class _Waiting:
         try:
             found = await self._channels.ask(seed, pb.InitClusterRequest(dry_run=True), ANSWER_S, metadata=())
         except HoldfastError as problem:
-            if problem.reason in _SILENT:
+            if problem.reason in SILENCE:
                 why = await self._channels.diagnose(seed, problem.message) or problem.message
                 raise error(Reason.STOPPED, f"{self._config.advertise} cannot reach {seed}: {why}") from None
             raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {problem.message}") from None

@@ -168,7 +168,7 @@ _FINAL = frozenset(
     }
 )
 
-_SILENCE = frozenset({Reason.STOPPED, Reason.DEADLINE})
+SILENCE = frozenset({Reason.STOPPED, Reason.DEADLINE})
 # How much a failure that may pass tells the caller: the cause, a symptom, or only that no answer came.
 _CAUSE, _SYMPTOM, _NO_ANSWER = 3, 2, 1
 _TELLS = {
@@ -287,7 +287,7 @@ def _patience_is_over(failure: FailedAttempt, elapsed_ms: float, policy: Policy)
             return elapsed_ms >= policy.lagging_patience_ms
         case Reason.NOT_LEADER if not failure.has_hint or failure.redirects > FREE_REDIRECTS:
             return elapsed_ms >= policy.election_patience_ms
-    return failure.reason in _SILENCE and failure.silent_ms >= policy.silence_patience_ms
+    return failure.reason in SILENCE and failure.silent_ms >= policy.silence_patience_ms
 
 
 def _by_reason(  # noqa: C901 - one case for each reason
@@ -372,7 +372,7 @@ class Attempts:
             return GiveUp()
         self._redirects = self._redirects + 1 if facts.get("has_hint") else 0
         self._in_first_round &= facts.get("has_untried", False)
-        if failure.reason not in _SILENCE:
+        if failure.reason not in SILENCE:
             self._silent_since = None
         elif self._silent_since is None:
             self._silent_since = now
@@ -415,7 +415,7 @@ class Attempts:
             found = copy.copy(found)  # several calls may have failed with the same object
             found.message += f" (last attempt: {last})"
             found.args = (found.message,)
-        elif found.reason in _SILENCE and self._silent_ms >= self._policy.silence_patience_ms:
+        elif found.reason in SILENCE and self._silent_ms >= self._policy.silence_patience_ms:
             found = error(Reason.NO_QUORUM, f"no replica answers (last attempt: {last})")
         return found.under(Outcome.UNKNOWN if self.in_doubt else Outcome.REFUSED)
 
