@@ -24,7 +24,7 @@ from holdfast import Client, Event, EventKind, Watch
 from holdfast._shared import retry
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import Document, receipt_id
-from holdfast._shared.documents.patches import Json
+from holdfast._shared.documents.patches import Json, Path
 from holdfast._shared.revised import REVISION_BYTES, ending_with
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
@@ -62,15 +62,23 @@ class _Request(NamedTuple):
     change: Change | None
 
 
-def _sent_again(before: Document, after: Document) -> Json:
+def _sent_again(before: Document, after: Document) -> set[Path]:
     """The desired fields that this write has stamped without changing them, as `resend` does."""
     earlier, section = before.values("desired"), after.section("desired")
-    again: Json = {}
+    again: set[Path] = set()
     for path, stamp in section.stamps().items():
         value = patches.at(section.values, path)
         if stamp.revision == after.key_revision and patches.is_identical(patches.at(earlier, path), value):
-            patches.put(again, path, value)
+            again.add(path)
     return again
+
+
+def _with_fields(delta: Json, paths: set[Path], desired: Json) -> Json:
+    fields: Json = {}
+    for path in sorted(paths):
+        if (value := patches.at(desired, path)) is not None:
+            patches.put(fields, path, value)
+    return patches.merged(delta, fields)
 
 
 class Notices:
@@ -97,6 +105,7 @@ class Notices:
         self._untold: dict[
             str, tuple[View | None, int]
         ] = {}  # by rollouts: the view before, the version after
+        self._again: dict[str, set[Path]] = {}  # what is to be sent again, once a rollout's change is fetched
         self._offers: dict[str, asyncio.Event] = {}
         self.is_resending = True
 
@@ -184,6 +193,7 @@ class Notices:
         if event.kind is EventKind.TOUCHED:
             return None
         self._being_read.pop(device, None)
+        self._again.pop(device, None)
         self._fetches.note_deletion(device)
         if before and self._requests.pop((device, -before.version), None):
             return None
@@ -204,7 +214,11 @@ class Notices:
         request = self._requests.pop((device, receipt.id), None) if receipt and is_fresh else None
         current, is_told = shadows.view_of(after), before is not None and not is_unfetched(before)
         previous = shadows.view_of(before) if before and is_told else None
+        is_set = request is None and after.revision("desired") == after.key_revision
+        again = _sent_again(before, after) if before and is_set else set()
         if is_unfetched(after):
+            if again and not is_told and len(self._again) < REQUESTS_KEPT:
+                self._again.setdefault(device, set()).update(again)
             if request is None:  # else the request sees to it
                 if len(self._untold) < REQUESTS_KEPT:
                     self._untold[device] = previous, current.version
@@ -212,8 +226,8 @@ class Notices:
             return None
         self._being_read.pop(device, None)
         differing = after.delta()
-        if before and request is None and after.revision("desired") == after.key_revision:
-            differing = patches.merged(differing, _sent_again(before, after))
+        if again := again | self._again.pop(device, set()):
+            differing = _with_fields(differing, again, after.values("desired"))
         last = self._send(previous, current, differing, request.token if request else None)
         if request is None:
             return self._send_change(shadows.view_of(before) if before else None, current)
@@ -271,6 +285,8 @@ class Notices:
         if document is None:
             return None
         current, differing = shadows.view_of_message(document), patches.loads(document.delta)
+        if again := self._again.pop(device, None):
+            differing = _with_fields(differing, again, patches.loads(document.desired.json))
         if previous is not None and version == current.version:
             self._send(previous, current, differing, token)
             return self._send_change(previous, current)

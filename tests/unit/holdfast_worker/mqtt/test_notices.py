@@ -10,6 +10,7 @@ from holdfast.devices import Devices
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeClient
 from holdfast.v1.devices_pb2 import DevicesGetResponse
+from holdfast_worker.mqtt import notices as module
 from holdfast_worker.mqtt.fetches import Fetches
 from holdfast_worker.mqtt.notices import Notices
 from holdfast_worker.mqtt.topics import Settings
@@ -92,6 +93,29 @@ def test_a_value_that_is_sent_again_is_in_one_delta():
             await client.devices.update("d", {"a": {"b": 1}}, resend=True)
             await client.devices.update("d", {"a": {"b": 1, "c": 1}, "e": 2, "f": 1}, replace=True)
             assert [await deltas.get(), await deltas.get()] == [{"a": {"b": 1}, "e": 1}, {"e": 2}]
+            following.cancel()
+            await notices.close()
+
+    asyncio.run(scenario())
+
+
+def test_a_value_that_is_sent_again_waits_for_the_fetch_of_a_rollout(monkeypatch):
+    """It is in the first delta after that, and in no later one."""
+    monkeypatch.setattr(module, "is_unfetched", lambda _: True)
+
+    async def scenario():
+        async with FakeClient() as client, asyncio.timeout(10), asyncio.TaskGroup() as group:
+            await client.devices.update("d", {"a": 1, "b": 1}, reported={"a": 1})
+            offers = asyncio.Queue()
+            notices = Notices(
+                client, Settings(), deltas := Deltas(), Mock(offer=offers.put_nowait), NOBODY_REVOKED
+            )
+            following = group.create_task(notices.follow())
+            await notices.until_watching()
+            await client.devices.update("d", {"a": 1}, resend=True)
+            await notices.resend(await offers.get())
+            await notices.resend("d")
+            assert [await deltas.get(), await deltas.get()] == [{"a": 1, "b": 1}, {"b": 1}]
             following.cancel()
             await notices.close()
 
