@@ -1169,7 +1169,9 @@ type ClusterEvent struct {
 	State  ClusterEvent_State `protobuf:"varint,11,opt,name=state,proto3,enum=holdfast.v1.ClusterEvent_State" json:"state,omitempty"`
 	LastMs uint64             `protobuf:"varint,12,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
 	// The nodes that have recorded it. Empty without the right to monitor.
-	SeenBy        []uint32 `protobuf:"varint,13,rep,packed,name=seen_by,json=seenBy,proto3" json:"seen_by,omitempty"`
+	SeenBy []uint32 `protobuf:"varint,13,rep,packed,name=seen_by,json=seenBy,proto3" json:"seen_by,omitempty"`
+	// Only with `local`, of a finding: the Namespace.home that its namespace had then.
+	Home          uint32 `protobuf:"varint,14,opt,name=home,proto3" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1295,13 +1297,22 @@ func (x *ClusterEvent) GetSeenBy() []uint32 {
 	return nil
 }
 
+func (x *ClusterEvent) GetHome() uint32 {
+	if x != nil {
+		return x.Home
+	}
+	return 0
+}
+
 type ListSamplesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sum the rates of these namespaces, at most 1000. Each needs the right to monitor, or to read all its keys. Empty: as
 	// GetStatusResponse.rates.
 	Namespaces []string `protobuf:"bytes,1,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// As nodes ask each other: the answering node's own samples, with `counts`. Needs the right to monitor.
-	Local         bool `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"`
+	Local bool `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"`
+	// Only with `local`: the Namespace.home of each name. Figures of a namespace with another one are left out.
+	Homes         map[string]uint32 `protobuf:"bytes,3,rep,name=homes,proto3" json:"homes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1348,6 +1359,13 @@ func (x *ListSamplesRequest) GetLocal() bool {
 		return x.Local
 	}
 	return false
+}
+
+func (x *ListSamplesRequest) GetHomes() map[string]uint32 {
+	if x != nil {
+		return x.Homes
+	}
+	return nil
 }
 
 type ListSamplesResponse struct {
@@ -1429,8 +1447,10 @@ type Sample struct {
 	Counts map[string]*NamespaceCounts `protobuf:"bytes,5,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	SpanMs uint32                      `protobuf:"varint,6,opt,name=span_ms,json=spanMs,proto3" json:"span_ms,omitempty"`
 	// Some namespaces are only in that sum.
-	IsCut         bool                    `protobuf:"varint,7,opt,name=is_cut,json=isCut,proto3" json:"is_cut,omitempty"`
-	Sizes         map[string]*Sample_Size `protobuf:"bytes,8,rep,name=sizes,proto3" json:"sizes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	IsCut bool                    `protobuf:"varint,7,opt,name=is_cut,json=isCut,proto3" json:"is_cut,omitempty"`
+	Sizes map[string]*Sample_Size `protobuf:"bytes,8,rep,name=sizes,proto3" json:"sizes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The Namespace.home of those in `counts` and `sizes`. Absent: 0.
+	Homes         map[string]uint32 `protobuf:"bytes,9,rep,name=homes,proto3" json:"homes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1517,6 +1537,13 @@ func (x *Sample) GetIsCut() bool {
 func (x *Sample) GetSizes() map[string]*Sample_Size {
 	if x != nil {
 		return x.Sizes
+	}
+	return nil
+}
+
+func (x *Sample) GetHomes() map[string]uint32 {
+	if x != nil {
+		return x.Homes
 	}
 	return nil
 }
@@ -1947,7 +1974,7 @@ type Sample_Size struct {
 
 func (x *Sample_Size) Reset() {
 	*x = Sample_Size{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +1986,7 @@ func (x *Sample_Size) String() string {
 func (*Sample_Size) ProtoMessage() {}
 
 func (x *Sample_Size) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[22]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2111,7 +2138,7 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\bhas_more\x18\x04 \x01(\bR\ahasMore\";\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem\"\xd4\x03\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"\xe8\x03\n" +
 	"\fClusterEvent\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -2126,21 +2153,27 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x04R\x05count\x125\n" +
 	"\x05state\x18\v \x01(\x0e2\x1f.holdfast.v1.ClusterEvent.StateR\x05state\x12\x17\n" +
 	"\alast_ms\x18\f \x01(\x04R\x06lastMs\x12\x17\n" +
-	"\aseen_by\x18\r \x03(\rR\x06seenBy\"Y\n" +
+	"\aseen_by\x18\r \x03(\rR\x06seenBy\x12\x12\n" +
+	"\x04home\x18\x0e \x01(\rR\x04home\"Y\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rSTATE_ONGOING\x10\x01\x12\x0f\n" +
 	"\vSTATE_ENDED\x10\x02\x12\x15\n" +
-	"\x11STATE_END_UNKNOWN\x10\x03\"J\n" +
+	"\x11STATE_END_UNKNOWN\x10\x03\"\xc6\x01\n" +
 	"\x12ListSamplesRequest\x12\x1e\n" +
 	"\n" +
 	"namespaces\x18\x01 \x03(\tR\n" +
 	"namespaces\x12\x14\n" +
-	"\x05local\x18\x02 \x01(\bR\x05local\"\x9c\x01\n" +
+	"\x05local\x18\x02 \x01(\bR\x05local\x12@\n" +
+	"\x05homes\x18\x03 \x03(\v2*.holdfast.v1.ListSamplesRequest.HomesEntryR\x05homes\x1a8\n" +
+	"\n" +
+	"HomesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x9c\x01\n" +
 	"\x13ListSamplesResponse\x12-\n" +
 	"\asamples\x18\x01 \x03(\v2\x13.holdfast.v1.SampleR\asamples\x12=\n" +
 	"\rmissing_nodes\x18\x02 \x03(\v2\x18.holdfast.v1.MissingNodeR\fmissingNodes\x12\x17\n" +
-	"\astep_ms\x18\x03 \x01(\rR\x06stepMs\"\x9a\x05\n" +
+	"\astep_ms\x18\x03 \x01(\rR\x06stepMs\"\x8a\x06\n" +
 	"\x06Sample\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12(\n" +
 	"\x05rates\x18\x02 \x01(\v2\x12.holdfast.v1.RatesR\x05rates\x124\n" +
@@ -2149,7 +2182,8 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\x06counts\x18\x05 \x03(\v2\x1f.holdfast.v1.Sample.CountsEntryR\x06counts\x12\x17\n" +
 	"\aspan_ms\x18\x06 \x01(\rR\x06spanMs\x12\x15\n" +
 	"\x06is_cut\x18\a \x01(\bR\x05isCut\x124\n" +
-	"\x05sizes\x18\b \x03(\v2\x1e.holdfast.v1.Sample.SizesEntryR\x05sizes\x1aQ\n" +
+	"\x05sizes\x18\b \x03(\v2\x1e.holdfast.v1.Sample.SizesEntryR\x05sizes\x124\n" +
+	"\x05homes\x18\t \x03(\v2\x1e.holdfast.v1.Sample.HomesEntryR\x05homes\x1aQ\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12-\n" +
@@ -2165,7 +2199,11 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"SizesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12.\n" +
-	"\x05value\x18\x02 \x01(\v2\x18.holdfast.v1.Sample.SizeR\x05value:\x028\x01B\b\n" +
+	"\x05value\x18\x02 \x01(\v2\x18.holdfast.v1.Sample.SizeR\x05value:\x028\x01\x1a8\n" +
+	"\n" +
+	"HomesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01B\b\n" +
 	"\x06_bytes\"u\n" +
 	"\n" +
 	"NodeSample\x12!\n" +
@@ -2229,7 +2267,7 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(Finding_Severity)(0),       // 0: holdfast.v1.Finding.Severity
 	(ShardStatus_State)(0),      // 1: holdfast.v1.ShardStatus.State
@@ -2254,36 +2292,38 @@ var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(*Job)(nil),                 // 20: holdfast.v1.Job
 	(*Worker)(nil),              // 21: holdfast.v1.Worker
 	nil,                         // 22: holdfast.v1.GetStatusResponse.ReplicasEntry
-	nil,                         // 23: holdfast.v1.Sample.NodesEntry
-	nil,                         // 24: holdfast.v1.Sample.CountsEntry
-	(*Sample_Size)(nil),         // 25: holdfast.v1.Sample.Size
-	nil,                         // 26: holdfast.v1.Sample.SizesEntry
-	(*ShardMap)(nil),            // 27: holdfast.v1.ShardMap
-	(*Node)(nil),                // 28: holdfast.v1.Node
-	(*Shard)(nil),               // 29: holdfast.v1.Shard
-	(*Plan)(nil),                // 30: holdfast.v1.Plan
-	(*Namespace)(nil),           // 31: holdfast.v1.Namespace
-	(*HotKey)(nil),              // 32: holdfast.v1.HotKey
-	(*ReplicaStatus)(nil),       // 33: holdfast.v1.ReplicaStatus
-	(*NamespaceCounts)(nil),     // 34: holdfast.v1.NamespaceCounts
+	nil,                         // 23: holdfast.v1.ListSamplesRequest.HomesEntry
+	nil,                         // 24: holdfast.v1.Sample.NodesEntry
+	nil,                         // 25: holdfast.v1.Sample.CountsEntry
+	(*Sample_Size)(nil),         // 26: holdfast.v1.Sample.Size
+	nil,                         // 27: holdfast.v1.Sample.SizesEntry
+	nil,                         // 28: holdfast.v1.Sample.HomesEntry
+	(*ShardMap)(nil),            // 29: holdfast.v1.ShardMap
+	(*Node)(nil),                // 30: holdfast.v1.Node
+	(*Shard)(nil),               // 31: holdfast.v1.Shard
+	(*Plan)(nil),                // 32: holdfast.v1.Plan
+	(*Namespace)(nil),           // 33: holdfast.v1.Namespace
+	(*HotKey)(nil),              // 34: holdfast.v1.HotKey
+	(*ReplicaStatus)(nil),       // 35: holdfast.v1.ReplicaStatus
+	(*NamespaceCounts)(nil),     // 36: holdfast.v1.NamespaceCounts
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	5,  // 0: holdfast.v1.GetStatusResponse.findings:type_name -> holdfast.v1.Finding
 	7,  // 1: holdfast.v1.GetStatusResponse.namespaces:type_name -> holdfast.v1.NamespaceStatus
 	8,  // 2: holdfast.v1.GetStatusResponse.rates:type_name -> holdfast.v1.Rates
 	6,  // 3: holdfast.v1.GetStatusResponse.shards:type_name -> holdfast.v1.ShardStatus
-	27, // 4: holdfast.v1.GetStatusResponse.map:type_name -> holdfast.v1.ShardMap
-	28, // 5: holdfast.v1.GetStatusResponse.nodes:type_name -> holdfast.v1.Node
-	29, // 6: holdfast.v1.GetStatusResponse.placement:type_name -> holdfast.v1.Shard
+	29, // 4: holdfast.v1.GetStatusResponse.map:type_name -> holdfast.v1.ShardMap
+	30, // 5: holdfast.v1.GetStatusResponse.nodes:type_name -> holdfast.v1.Node
+	31, // 6: holdfast.v1.GetStatusResponse.placement:type_name -> holdfast.v1.Shard
 	6,  // 7: holdfast.v1.GetStatusResponse.placement_status:type_name -> holdfast.v1.ShardStatus
-	30, // 8: holdfast.v1.GetStatusResponse.plans:type_name -> holdfast.v1.Plan
+	32, // 8: holdfast.v1.GetStatusResponse.plans:type_name -> holdfast.v1.Plan
 	22, // 9: holdfast.v1.GetStatusResponse.replicas:type_name -> holdfast.v1.GetStatusResponse.ReplicasEntry
 	0,  // 10: holdfast.v1.Finding.severity:type_name -> holdfast.v1.Finding.Severity
 	1,  // 11: holdfast.v1.ShardStatus.state:type_name -> holdfast.v1.ShardStatus.State
-	31, // 12: holdfast.v1.NamespaceStatus.namespace:type_name -> holdfast.v1.Namespace
+	33, // 12: holdfast.v1.NamespaceStatus.namespace:type_name -> holdfast.v1.Namespace
 	1,  // 13: holdfast.v1.NamespaceStatus.state:type_name -> holdfast.v1.ShardStatus.State
 	8,  // 14: holdfast.v1.NamespaceStatus.rates:type_name -> holdfast.v1.Rates
-	32, // 15: holdfast.v1.NamespaceStatus.hot_keys:type_name -> holdfast.v1.HotKey
+	34, // 15: holdfast.v1.NamespaceStatus.hot_keys:type_name -> holdfast.v1.HotKey
 	0,  // 16: holdfast.v1.NamespaceStatus.severity:type_name -> holdfast.v1.Finding.Severity
 	9,  // 17: holdfast.v1.Rates.read_latency:type_name -> holdfast.v1.Latency
 	9,  // 18: holdfast.v1.Rates.write_latency:type_name -> holdfast.v1.Latency
@@ -2291,31 +2331,33 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	12, // 20: holdfast.v1.ListEventsResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
 	0,  // 21: holdfast.v1.ClusterEvent.severity:type_name -> holdfast.v1.Finding.Severity
 	2,  // 22: holdfast.v1.ClusterEvent.state:type_name -> holdfast.v1.ClusterEvent.State
-	16, // 23: holdfast.v1.ListSamplesResponse.samples:type_name -> holdfast.v1.Sample
-	12, // 24: holdfast.v1.ListSamplesResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
-	8,  // 25: holdfast.v1.Sample.rates:type_name -> holdfast.v1.Rates
-	23, // 26: holdfast.v1.Sample.nodes:type_name -> holdfast.v1.Sample.NodesEntry
-	24, // 27: holdfast.v1.Sample.counts:type_name -> holdfast.v1.Sample.CountsEntry
-	26, // 28: holdfast.v1.Sample.sizes:type_name -> holdfast.v1.Sample.SizesEntry
-	20, // 29: holdfast.v1.ListJobsResponse.jobs:type_name -> holdfast.v1.Job
-	21, // 30: holdfast.v1.ListJobsResponse.workers:type_name -> holdfast.v1.Worker
-	33, // 31: holdfast.v1.GetStatusResponse.ReplicasEntry.value:type_name -> holdfast.v1.ReplicaStatus
-	17, // 32: holdfast.v1.Sample.NodesEntry.value:type_name -> holdfast.v1.NodeSample
-	34, // 33: holdfast.v1.Sample.CountsEntry.value:type_name -> holdfast.v1.NamespaceCounts
-	25, // 34: holdfast.v1.Sample.SizesEntry.value:type_name -> holdfast.v1.Sample.Size
-	3,  // 35: holdfast.v1.Cluster.GetStatus:input_type -> holdfast.v1.GetStatusRequest
-	18, // 36: holdfast.v1.Cluster.ListJobs:input_type -> holdfast.v1.ListJobsRequest
-	10, // 37: holdfast.v1.Cluster.ListEvents:input_type -> holdfast.v1.ListEventsRequest
-	14, // 38: holdfast.v1.Cluster.ListSamples:input_type -> holdfast.v1.ListSamplesRequest
-	4,  // 39: holdfast.v1.Cluster.GetStatus:output_type -> holdfast.v1.GetStatusResponse
-	19, // 40: holdfast.v1.Cluster.ListJobs:output_type -> holdfast.v1.ListJobsResponse
-	11, // 41: holdfast.v1.Cluster.ListEvents:output_type -> holdfast.v1.ListEventsResponse
-	15, // 42: holdfast.v1.Cluster.ListSamples:output_type -> holdfast.v1.ListSamplesResponse
-	39, // [39:43] is the sub-list for method output_type
-	35, // [35:39] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	23, // 23: holdfast.v1.ListSamplesRequest.homes:type_name -> holdfast.v1.ListSamplesRequest.HomesEntry
+	16, // 24: holdfast.v1.ListSamplesResponse.samples:type_name -> holdfast.v1.Sample
+	12, // 25: holdfast.v1.ListSamplesResponse.missing_nodes:type_name -> holdfast.v1.MissingNode
+	8,  // 26: holdfast.v1.Sample.rates:type_name -> holdfast.v1.Rates
+	24, // 27: holdfast.v1.Sample.nodes:type_name -> holdfast.v1.Sample.NodesEntry
+	25, // 28: holdfast.v1.Sample.counts:type_name -> holdfast.v1.Sample.CountsEntry
+	27, // 29: holdfast.v1.Sample.sizes:type_name -> holdfast.v1.Sample.SizesEntry
+	28, // 30: holdfast.v1.Sample.homes:type_name -> holdfast.v1.Sample.HomesEntry
+	20, // 31: holdfast.v1.ListJobsResponse.jobs:type_name -> holdfast.v1.Job
+	21, // 32: holdfast.v1.ListJobsResponse.workers:type_name -> holdfast.v1.Worker
+	35, // 33: holdfast.v1.GetStatusResponse.ReplicasEntry.value:type_name -> holdfast.v1.ReplicaStatus
+	17, // 34: holdfast.v1.Sample.NodesEntry.value:type_name -> holdfast.v1.NodeSample
+	36, // 35: holdfast.v1.Sample.CountsEntry.value:type_name -> holdfast.v1.NamespaceCounts
+	26, // 36: holdfast.v1.Sample.SizesEntry.value:type_name -> holdfast.v1.Sample.Size
+	3,  // 37: holdfast.v1.Cluster.GetStatus:input_type -> holdfast.v1.GetStatusRequest
+	18, // 38: holdfast.v1.Cluster.ListJobs:input_type -> holdfast.v1.ListJobsRequest
+	10, // 39: holdfast.v1.Cluster.ListEvents:input_type -> holdfast.v1.ListEventsRequest
+	14, // 40: holdfast.v1.Cluster.ListSamples:input_type -> holdfast.v1.ListSamplesRequest
+	4,  // 41: holdfast.v1.Cluster.GetStatus:output_type -> holdfast.v1.GetStatusResponse
+	19, // 42: holdfast.v1.Cluster.ListJobs:output_type -> holdfast.v1.ListJobsResponse
+	11, // 43: holdfast.v1.Cluster.ListEvents:output_type -> holdfast.v1.ListEventsResponse
+	15, // 44: holdfast.v1.Cluster.ListSamples:output_type -> holdfast.v1.ListSamplesResponse
+	41, // [41:45] is the sub-list for method output_type
+	37, // [37:41] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -2338,7 +2380,7 @@ func file_holdfast_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   24,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -614,6 +614,7 @@ class ClusterEvent(_message.Message):
     STATE_FIELD_NUMBER: _builtins.int
     LAST_MS_FIELD_NUMBER: _builtins.int
     SEEN_BY_FIELD_NUMBER: _builtins.int
+    HOME_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     """When it happened or began, ms since 1970."""
     kind: _builtins.str
@@ -634,6 +635,8 @@ class ClusterEvent(_message.Message):
     """How often it has happened between `time_ms` and `last_ms`. At least 1."""
     state: Global___ClusterEvent.State.ValueType
     last_ms: _builtins.int
+    home: _builtins.int
+    """Only with `local`, of a finding: the Namespace.home that its namespace had then."""
     @_builtins.property
     def seen_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The nodes that have recorded it. Empty without the right to monitor."""
@@ -654,10 +657,11 @@ class ClusterEvent(_message.Message):
         state: Global___ClusterEvent.State.ValueType = ...,
         last_ms: _builtins.int = ...,
         seen_by: _abc.Iterable[_builtins.int] | None = ...,
+        home: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "group", b"group", "job", b"job", "kind", b"kind", "last_ms", b"last_ms", "namespace", b"namespace", "node", b"node", "seen_by", b"seen_by", "severity", b"severity", "state", b"state", "text", b"text", "time_ms", b"time_ms", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "group", b"group", "home", b"home", "job", b"job", "kind", b"kind", "last_ms", b"last_ms", "namespace", b"namespace", "node", b"node", "seen_by", b"seen_by", "severity", b"severity", "state", b"state", "text", b"text", "time_ms", b"time_ms", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -667,8 +671,29 @@ Global___ClusterEvent: _TypeAlias = ClusterEvent  # noqa: Y015
 class ListSamplesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class HomesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAMESPACES_FIELD_NUMBER: _builtins.int
     LOCAL_FIELD_NUMBER: _builtins.int
+    HOMES_FIELD_NUMBER: _builtins.int
     local: _builtins.bool
     """As nodes ask each other: the answering node's own samples, with `counts`. Needs the right to monitor."""
     @_builtins.property
@@ -677,15 +702,20 @@ class ListSamplesRequest(_message.Message):
         GetStatusResponse.rates.
         """
 
+    @_builtins.property
+    def homes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Only with `local`: the Namespace.home of each name. Figures of a namespace with another one are left out."""
+
     def __init__(
         self,
         *,
         namespaces: _abc.Iterable[_builtins.str] | None = ...,
         local: _builtins.bool = ...,
+        homes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["local", b"local", "namespaces", b"namespaces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["homes", b"homes", "local", b"local", "namespaces", b"namespaces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -818,6 +848,26 @@ class Sample(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class HomesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     TIME_MS_FIELD_NUMBER: _builtins.int
     RATES_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
@@ -826,6 +876,7 @@ class Sample(_message.Message):
     SPAN_MS_FIELD_NUMBER: _builtins.int
     IS_CUT_FIELD_NUMBER: _builtins.int
     SIZES_FIELD_NUMBER: _builtins.int
+    HOMES_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     """Its end, ms since 1970, by the clock of GetStatusResponse.gathered_ms. With `local`: by that of events."""
     bytes: _builtins.int
@@ -852,6 +903,10 @@ class Sample(_message.Message):
 
     @_builtins.property
     def sizes(self) -> _containers.MessageMap[_builtins.str, Global___Sample.Size]: ...
+    @_builtins.property
+    def homes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The Namespace.home of those in `counts` and `sizes`. Absent: 0."""
+
     def __init__(
         self,
         *,
@@ -863,10 +918,11 @@ class Sample(_message.Message):
         span_ms: _builtins.int = ...,
         is_cut: _builtins.bool = ...,
         sizes: _abc.Mapping[_builtins.str, Global___Sample.Size] | None = ...,
+        homes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "bytes", b"bytes", "rates", b"rates"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "bytes", b"bytes", "counts", b"counts", "is_cut", b"is_cut", "nodes", b"nodes", "rates", b"rates", "sizes", b"sizes", "span_ms", b"span_ms", "time_ms", b"time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "bytes", b"bytes", "counts", b"counts", "homes", b"homes", "is_cut", b"is_cut", "nodes", b"nodes", "rates", b"rates", "sizes", b"sizes", "span_ms", b"span_ms", "time_ms", b"time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__bytes: _TypeAlias = _typing.Literal["bytes"]  # noqa: Y015
     _WhichOneofArgType__bytes: _TypeAlias = _typing.Literal["_bytes", b"_bytes"]  # noqa: Y015

@@ -32,12 +32,12 @@ KINDS: Final = (
     STARTED, STOPPED, CRASHED, LOST, CUT_OFF, JOINED, REMOVED, ELECTION, PLAN, UPGRADE, FINDING, EVENTS_LOST,
 )  # fmt: skip
 
-Subject = tuple[str, str, int, str, str]
+Subject = tuple[str, str, int, str, str, int]
 
 
 def subject_of(event: Event) -> Subject:
     """Equal for events that repeat each other."""
-    return event.kind, event.topic, event.node, event.namespace, event.job
+    return event.kind, event.topic, event.node, event.namespace, event.job, event.home
 
 
 class EventList:

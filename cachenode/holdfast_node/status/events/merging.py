@@ -2,15 +2,18 @@
 
 - What several nodes have seen of one subject at the same time is one event.
 - A lost connection is left out if the node itself reports why: it had stopped or crashed. The others know the
-  time of a crash better than it does.
+  time of a crash better than it does. If it stays away after its start, that is a lost connection again.
 - If two nodes have lost each other, both ran. The one that has lost more nodes was cut off.
+- An outage is left out if its witnesses were cut off from more nodes, which ran and saw none.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
+
+from holdfast._shared.status.problems import UNAVAILABLE
 
 from holdfast_node.status.events import event_list as kinds
 from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, ONGOING, Event, Subject, subject_of
@@ -30,16 +33,29 @@ _SAME_MS_BY_KIND: Final = {
 Seen = tuple[int, Event]
 
 
+class _Loss(NamedTuple):
+    """A lost connection as one witness has recorded it."""
+
+    witness: int
+    time_ms: int
+    last_ms: int
+
+
 def merged(lists: Mapping[int, Sequence[Event]]) -> list[Event]:
     """The latest first. lists: by the node that has recorded them. Their events are changed and reused."""
     by_subject = defaultdict[Subject, list[Seen]](list)
+    losses = defaultdict[int, list[_Loss]](list)  # by the node that was lost
     for node, own in lists.items():
         for event in own:
             by_subject[subject_of(event)].append((node, event))
+            if event.kind == kinds.LOST:
+                losses[event.node].append(_Loss(node, event.time_ms, event.last_ms))
     events = [_joined(same) for seen in by_subject.values() for same in _overlapping(seen)]
     lost, down = _by_node(events, kinds.LOST), _by_node(events, kinds.STOPPED, kinds.CRASHED)
-    unexplained = [each for node in lost for each in lost[node] if not _is_explained(each, down[node])]
-    others = [event for event in events if event.kind != kinds.LOST]
+    unexplained = [
+        part for node in lost for each in lost[node] for part in _unexplained(each, down[node], losses[node])
+    ]
+    others = [event for event in events if event.kind != kinds.LOST and not _is_illusion(event, losses, down)]
     return sorted([*others, *_named(unexplained)], key=_recency, reverse=True)
 
 
@@ -91,19 +107,48 @@ def _by_node(events: Iterable[Event], *wanted: str) -> defaultdict[int, list[Eve
     return found
 
 
-def _is_explained(lost: Event, downs: list[Event]) -> bool:
-    """Whether the node was down when its connection was lost. Corrects the time of a crash."""
+def _unexplained(lost: Event, downs: list[Event], losses: list[_Loss]) -> list[Event]:
+    """The parts of a lost connection in which the node was not down. Corrects the time of a crash."""
     causes = [down for down in downs if _overlap(lost, down, START_MS) and down.time_ms <= lost.last_ms]
     causes = [down for down in causes if lost.time_ms <= down.last_ms + SAME_MS]
     if not causes or lost.count > sum(down.count for down in causes):
-        return False
+        return [lost]
     first = min(causes, key=lambda down: abs(down.time_ms - lost.time_ms))
     if lost.time_ms < min(down.time_ms for down in causes) - START_MS:
-        return False  # it was cut off long before it ended
+        return [lost]  # it was cut off long before it ended
     if first.kind == kinds.CRASHED and first.seen_by == [first.node]:
         first.time_ms = max(first.time_ms, min(lost.time_ms, first.last_ms - 1))
     first.seen_by[:] = sorted({*first.seen_by, *lost.seen_by})
-    return True
+    causes.sort(key=lambda down: down.time_ms)
+    runs = [*zip(causes, [*(down.time_ms for down in causes[1:]), lost.last_ms], strict=True)]
+    parts: list[Event] = []
+    for down, until_ms in runs if lost.count == 1 else runs[-1:]:  # between several losses it was connected
+        due_ms = down.last_ms + START_MS
+        witnesses = {each.witness for each in losses if each.time_ms <= due_ms < each.last_ms}
+        if witnesses and until_ms > due_ms and down.state != ONGOING:
+            part = Event(kind=lost.kind, node=lost.node, severity=lost.severity, seen_by=sorted(witnesses))
+            part.time_ms, part.last_ms, part.count = down.last_ms, until_ms, 1
+            part.state = lost.state if down is causes[-1] else ENDED
+            parts.append(part)
+    return parts
+
+
+def _is_illusion(event: Event, losses: Mapping[int, list[_Loss]], downs: Mapping[int, list[Event]]) -> bool:
+    """Whether it is an outage that only the smaller side of a broken network has seen."""
+    if event.kind != kinds.FINDING or event.topic not in UNAVAILABLE:
+        return False
+    at_ms = event.time_ms
+    sides = [
+        {
+            each.witness
+            for each in losses.get(node, ())
+            if each.time_ms - SAME_MS <= at_ms <= each.last_ms + SAME_MS
+        }
+        for node in event.seen_by
+    ]
+    others = sides[0].intersection(*sides)
+    ran = [node for node in others if not any(_overlap(event, down, 0) for down in downs.get(node, ()))]
+    return len(ran) > len(event.seen_by)
 
 
 def _overlap(one: Event, other: Event, ms: int) -> bool:

@@ -13,8 +13,9 @@ import heapq
 import math
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from operator import attrgetter
+from types import MappingProxyType
 from typing import Final
 
 from holdfast._shared.status.problems import FOUND_KINDS, Problem
@@ -46,6 +47,8 @@ OF_A_KIND_MAX: Final = 20
 _NOT_RECORDED: Final = frozenset(("node-down", "node-cut-off", "unchecked"))  # the first two are node-lost
 _OF_NODES: Final = FOUND_KINDS | {"no-redundancy", "replicas-pending", "few-replicas", "spread"}
 """Findings that need no answer of the placement leader or about the jobs."""
+_NEED_NO_FIGURES: Final = _OF_NODES | {"plan-overdue", "worker-lost"}
+"""As those of jobs, these are checked although a node does not answer."""
 _DONE: Final = {Kind.SPLIT: "split", Kind.MERGE: "merged", Kind.MOVE: "moved"}
 
 
@@ -199,7 +202,8 @@ class Recorder:
         own = sample.nodes[core.node]
         own.busy_percent = min(100, round(100 * (self._step[2] - before[2]) / span_s))
         own.memory_used_bytes, own.leaders = core.agent.memory.used_bytes, led.total()
-        self._diary.ring.add(sample, self._traffic.by_name)
+        homes = {name: space.home for name, space in core.namespaces.items()}
+        self._diary.ring.add(sample, self._traffic.by_name, homes)
         self._diary.save_samples()
 
     # ---- findings --------------------------------------------------------------------------------------
@@ -223,38 +227,44 @@ class Recorder:
     def _take(self, found: Gathered, seen_ms: int) -> float:
         """Returns the pause until the next look."""
         unanswered = {*found.picture.overview.unanswered}
-        note_findings(self._events, found.problems, unanswered, seen_ms, self._diary.now_ms())
+        homes = {space.name: space.home for space in found.namespaces}
+        note_findings(self._events, found.problems, unanswered, seen_ms, self._diary.now_ms(), homes)
         return max(LOOK_S_MIN, LOOK_FACTOR * found.refresh_ms / 1000)
 
 
 def note_findings(
-    events: EventList, problems: list[Problem], unanswered: set[int], seen_ms: int, now_ms: int
+    events: EventList,
+    problems: list[Problem],
+    unanswered: set[int],
+    seen_ms: int,
+    now_ms: int,
+    homes: Mapping[str, int] = MappingProxyType({}),
 ) -> None:
     """A finding that could not be checked has not ended. seen_ms: the time of the look before."""
     grouped: dict[Subject, list[Problem]] = {}
     counts = Counter[str]()
     for each in (each for each in problems if each.kind not in _NOT_RECORDED):
-        subject = kinds.FINDING, each.kind, each.node, each.namespace, each.job
+        subject = kinds.FINDING, each.kind, each.node, each.namespace, each.job, homes.get(each.namespace, 0)
         if subject not in grouped:
             counts[each.kind] += 1
             if counts[each.kind] > OF_A_KIND_MAX:
-                subject = kinds.FINDING, each.kind, 0, "", ""
+                subject = kinds.FINDING, each.kind, 0, "", "", 0
         grouped.setdefault(subject, []).append(each)
     watched = (*events.ongoing, *events.unobserved)
     is_unchecked = any(each.kind == "unchecked" and not each.node for each in problems)
     for subject in [each for each in watched if each[0] == kinds.FINDING and each not in grouped]:
-        _, topic, node, _, _ = subject
-        is_hidden = node in unanswered
+        _, topic, node, _, job, _ = subject
+        is_hidden = node in unanswered if node or job else bool(unanswered) and topic not in _NEED_NO_FIGURES
         is_hidden |= (is_unchecked and topic not in _OF_NODES) or counts[topic] > OF_A_KIND_MAX
         events.end(subject, seen_ms if is_hidden else now_ms, is_known=not is_hidden)
     for subject, (first, *more) in grouped.items():
         text = first.text[: kinds.TEXT_CHARS_MAX - 40] + f" (and {len(more)} more like it)" * bool(more)
-        if subject[2:] != (first.node, first.namespace, first.job):  # its readers may not see these names
+        if subject[2:5] != (first.node, first.namespace, first.job):  # its readers may not see these names
             text = f"further findings of the kind {first.kind}: {1 + len(more)}"
         event = Event(
             time_ms=now_ms, severity=severity_number(first), text=text, group=0 if more else first.group
         )
-        event.kind, event.topic, event.node, event.namespace, event.job = subject
+        event.kind, event.topic, event.node, event.namespace, event.job, event.home = subject
         events.begin(event)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE
@@ -23,6 +24,7 @@ STEP_MS, STEPS = 30_000, 120
 NAMESPACES_MAX: Final = 50
 ALL: Final = ""
 """In place of a namespace: the sum of all but that of the jobs."""
+_NO_HOMES: Final[Mapping[str, int]] = MappingProxyType({})
 
 Row = Sequence[int]
 """Counters in a form that adds up fast: _PLAIN, refusals, the buckets of reads, and those of writes."""
@@ -39,13 +41,16 @@ class Ring:
         self._samples = deque(((each.time_ms, each.SerializeToString()) for each in stored), maxlen=STEPS)
         self._totals: dict[str, Row] = {}
 
-    def add(self, sample: pb.Sample, traffic: Mapping[str, Counts]) -> None:
+    def add(
+        self, sample: pb.Sample, traffic: Mapping[str, Counts], homes: Mapping[str, int] = _NO_HOMES
+    ) -> None:
         """Completes the sample with the operations since the last one. traffic: the running counters."""
         totals = {name: _row_of_counts(counts) for name, counts in traffic.items()}
         rows = {name: _since(self._totals.get(name, _ZEROS), now) for name, now in totals.items()}
         rows, self._totals = {name: row for name, row in rows.items() if any(row)}, totals
         for name in heapq.nlargest(NAMESPACES_MAX, rows, key=lambda name: sum(rows[name][_READS - 1 :])):
             sample.counts[name].CopyFrom(_message(rows[name]))
+        sample.homes.update({name: homes[name] for name in (*sample.counts, *sample.sizes) if name in homes})
         sample.is_cut = len(rows) > NAMESPACES_MAX
         sample.counts[ALL].CopyFrom(
             _message(_sum(row for name, row in rows.items() if name != JOBS_NAMESPACE))
@@ -61,21 +66,24 @@ class Ring:
             answer.samples.add().MergeFromString(data)
         return answer
 
-    def answer(self, names: Sequence[str], now_ms: int) -> pb.ListSamplesResponse:
-        """The last hour, with the sum of these namespaces under the name ALL."""
+    def answer(
+        self, names: Sequence[str], now_ms: int, homes: Mapping[str, int] = _NO_HOMES
+    ) -> pb.ListSamplesResponse:
+        """The last hour, with the sum of these namespaces under the name ALL. homes: their present ones."""
         answer, wanted = pb.ListSamplesResponse(step_ms=STEP_MS), set(names)
         for time_ms, data in self._samples:
             if not now_ms - STEPS * STEP_MS < time_ms <= now_ms + STEP_MS:
                 continue
             own = pb.Sample.FromString(data)
-            found = [name for name in own.counts if name in wanted]
+            former = {name for name in wanted.intersection(own.homes) if own.homes[name] != homes.get(name)}
+            found = [name for name in own.counts if name in wanted and name not in former]
             is_cut = own.is_cut and len(found) < len(wanted)
             sample = answer.samples.add(time_ms=time_ms, span_ms=own.span_ms, nodes=own.nodes, is_cut=is_cut)
             if found:
                 counts = [own.counts[name] for name in found]
                 total = _message(_sum(map(_row_of_message, counts))) if len(found) > 1 else counts[0]
                 sample.counts[ALL].CopyFrom(total)
-            if len(names) == 1 and names[0] in own.sizes:
+            if len(names) == 1 and names[0] in own.sizes and not former:
                 sample.sizes[ALL].CopyFrom(own.sizes[names[0]])
         return answer
 

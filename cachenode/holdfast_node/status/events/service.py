@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE
@@ -19,6 +19,7 @@ from holdfast.v1 import cluster_pb2 as pb
 from holdfast_node.access.rights import Grants
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -36,6 +37,8 @@ SHARED_S_MIN, SHARED_FACTOR = 1.0, 200
 """A merged list is reused for this time, or this many times the CPU time that it has taken."""
 TURN_FACTOR: Final = 10
 """Calls for samples take turns, with a pause of so many times their CPU time. Any user may make them."""
+TURN_S: Final = 0.1
+"""A turn waits at most so long for the other nodes, so that one that is silent does not hold up the next."""
 
 
 class _Merged(NamedTuple):
@@ -50,14 +53,18 @@ class EventsService:
         self._context, self._core, self._forwarder, self._diary = context, core, forwarder, diary
         self._shared: asyncio.Task[_Merged] | None = None
         self._turn, self._next_turn_at = asyncio.Lock(), 0.0
+        self._summing: dict[tuple[bytes, bool], asyncio.Task[pb.ListSamplesResponse]] = {}
 
     def handlers(self) -> dict[str, Handler]:
         return {"ListEvents": self._list_events, "ListSamples": self._list_samples}
 
     async def close(self) -> None:
+        tasks: list[asyncio.Task[Any]] = [*self._summing.values()]
         if self._shared is not None:
-            self._shared.cancel()
-            await asyncio.gather(self._shared, return_exceptions=True)
+            tasks.append(self._shared)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     # ---- events ----------------------------------------------------------------------------------------
 
@@ -82,14 +89,14 @@ class EventsService:
                 or namespace not in ("", event.namespace)
                 or (wanted and event.kind not in wanted)
                 or (request.within_ms and now_ms - last_ms > request.within_ms)
-                or not (grants.may_monitor or _may_see(grants, event))
+                or not (grants.may_monitor or _may_see(grants, event, self._core.namespaces))
             ):
                 continue
             if len(answer.events) == limit:
                 answer.has_more = True
                 break
             answer.events.append(event)
-            answer.events[-1].last_ms = last_ms
+            answer.events[-1].last_ms, answer.events[-1].home = last_ms, 0
             if not grants.may_monitor:
                 answer.events[-1].ClearField("seen_by")
         return answer
@@ -123,7 +130,7 @@ class EventsService:
             raise messages.invalid("namespaces", f"may be {NAMESPACES_MAX}, are {len(request.namespaces)}")
         names = [*map(checked_namespace, request.namespaces)]
         if request.local:
-            return diary.ring.answer(names or [samples.ALL], diary.now_ms())
+            return diary.ring.answer(names or [samples.ALL], diary.now_ms(), request.homes)
         if denied := [name for name in names if not grants.may_count(name)]:
             what = f"see the figures of namespace {denied[0]}, which needs the right to read all its keys"
             raise call.caller.denied(what, {"act": "Cluster/ListSamples", "namespace": denied[0]})
@@ -131,24 +138,30 @@ class EventsService:
             known = sorted(self._core.namespaces.keys() - {JOBS_NAMESPACE})
             if not (names := [*filter(grants.may_count, known)][:NAMESPACES_MAX]):
                 return pb.ListSamplesResponse(step_ms=samples.STEP_MS)
+        spaces = self._core.namespaces
+        homes = {name: spaces[name].home for name in names if name in spaces}
+        question = pb.ListSamplesRequest(local=True, namespaces=names, homes=homes)
+        key = question.SerializeToString(deterministic=True), grants.may_monitor
         async with self._turn:
-            await asyncio.sleep(max(0.0, self._next_turn_at - self._context.now()))
-            answers, missing = await self._ask_others(pb.ListSamplesRequest(local=True, namespaces=names))
-            began = time.thread_time()
-            answer = self._summed(names, answers, missing, grants)
-            self._next_turn_at = self._context.now() + TURN_FACTOR * (time.thread_time() - began)
-        return answer
+            if (task := self._summing.get(key)) is None:
+                await asyncio.sleep(max(0.0, self._next_turn_at - self._context.now()))
+                task = self._summing[key] = asyncio.create_task(self._summed(question, grants))
+                task.add_done_callback(lambda _: self._summing.pop(key))
+                await asyncio.wait([task], timeout=TURN_S)
+        return await asyncio.shield(task)  # others wait for it, too
 
-    def _summed(
-        self, names: list[str], answers: dict[int, Any], missing: dict[int, str], grants: Grants
-    ) -> pb.ListSamplesResponse:
-        diary, now_ms = self._diary, self._diary.now_ms()
-        own, ahead_ms = diary.ring.answer(names or [samples.ALL], now_ms), self._context.wall_ms() - now_ms
+    async def _summed(self, question: pb.ListSamplesRequest, grants: Grants) -> pb.ListSamplesResponse:
+        answers, missing = await self._ask_others(question)
+        began, now_ms = time.thread_time(), self._diary.now_ms()
+        own = self._diary.ring.answer(question.namespaces or [samples.ALL], now_ms, question.homes)
+        ahead_ms = self._context.wall_ms() - now_ms
         found = samples.summed([own, *answers.values()], is_partial=bool(missing))
         for sample in found:
             sample.time_ms = max(0, sample.time_ms + (ahead_ms if abs(ahead_ms) > 1000 else 0))
             if not grants.may_monitor:
                 sample.ClearField("nodes")
+        pause_s = TURN_FACTOR * (time.thread_time() - began)
+        self._next_turn_at = max(self._next_turn_at, self._context.now()) + pause_s
         return pb.ListSamplesResponse(
             samples=found, missing_nodes=_missing(missing, grants), step_ms=samples.STEP_MS
         )
@@ -182,8 +195,10 @@ def _authorize(call: Call, method: str, request: Any) -> Grants:
     return grants
 
 
-def _may_see(grants: Grants, event: Event) -> bool:
-    """For a caller without the role monitor."""
+def _may_see(grants: Grants, event: Event, spaces: Mapping[str, Namespace]) -> bool:
+    """For a caller without the role monitor. A former namespace of the name may have been another's."""
+    if event.namespace and (event.namespace not in spaces or spaces[event.namespace].home != event.home):
+        return False
     problem = Problem(event.topic, "", namespace=event.namespace, job=event.job)
     return event.kind == FINDING and concerns(problem, grants)
 

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import threading
 from contextlib import contextmanager
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from holdfast._shared.status.problems import Problem
 from holdfast.v1 import cluster_pb2 as pb
 from holdfast_node.monitoring.namespace_traffic import Counts
 from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.placement.cluster import Namespace
 from holdfast_node.status.events import event_list as kinds
-from holdfast_node.status.events import files, samples
+from holdfast_node.status.events import files, samples, service
 from holdfast_node.status.events.diary import Diary
 from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, EVENTS_MAX, ONGOING, Event, EventList
 from holdfast_node.status.events.merging import merged
@@ -67,6 +71,8 @@ def test_a_finding_of_a_thousand_shards_is_one_event_for_each_namespace():
         (Problem("disk-low", "", 2), [], set(), ENDED),
         (Problem("disk-low", "", 2), [], {2}, END_UNKNOWN),
         (Problem("job-lags", "", job="j"), [Problem("unchecked", "")], set(), END_UNKNOWN),
+        (Problem("near-limit", "", namespace="a"), [], {2}, END_UNKNOWN),
+        (Problem("no-majority", "", namespace="a"), [], {2}, ENDED),
     ],
 )
 def test_a_finding_ends_only_if_it_was_checked(problem, later, unanswered, state):
@@ -126,6 +132,51 @@ def test_a_crash_does_not_explain_an_earlier_loss():
     found = merged({1: [event(kinds.LOST, 100, 510)], 3: [event(kinds.CRASHED, 480, 500)]})
 
     assert [each.kind for each in found] == [kinds.CRASHED, kinds.LOST]
+
+
+@pytest.mark.parametrize("restarts_again", [False, True])
+def test_a_node_that_cannot_connect_after_its_start_was_cut_off(restarts_again):
+    """From its start on, also if another restart has ended that. The others are not blamed."""
+    own = [event(kinds.STOPPED, 100, 105), *(event(kinds.LOST, 115, 7300, node=node) for node in (1, 2))]
+    own += [event(kinds.STOPPED, 7300, 7301)] * restarts_again
+    found = merged({3: own, **{node: [event(kinds.LOST, 100, 7300 + restarts_again)] for node in (1, 2)}})
+
+    assert [row for row in rows(found) if row[0] != kinds.STOPPED] == [(kinds.CUT_OFF, 3, 105, 7300, 1)]
+
+
+def test_a_node_that_returns_is_not_blamed_for_one_that_was_cut_off_meanwhile():
+    """Node 2 has met it again at once."""
+    lists = {
+        1: [event(kinds.LOST, 100, 900), event(kinds.LOST, 150, 900, node=2)],
+        2: [event(kinds.LOST, 100, 201), event(kinds.LOST, 150, 900, node=1)],
+        3: [event(kinds.STOPPED, 100, 200), event(kinds.LOST, 210, 900, node=1)],
+    }
+
+    assert [row[:2] for row in rows(merged(lists))] == [(kinds.CUT_OFF, 1), (kinds.STOPPED, 3)]
+
+
+@pytest.mark.parametrize(
+    ("others", "is_kept"),
+    [
+        ([(kinds.LOST, 100, 200)], False),
+        ([(kinds.CRASHED, 100, 200)], True),
+        ([(kinds.LOST, 199, 200)], True),  # they were paused
+        ([(kinds.LOST, 100, 150), (kinds.CRASHED, 150, 200)], True),
+        ([(kinds.LOST, 100, 200), (kinds.FINDING, 112, 205)], True),
+    ],
+)
+def test_an_outage_that_only_an_isolated_node_saw_is_none(others, is_kept):
+    """It is one if the other two did not run, or saw it too."""
+
+    def seen(by, kind, *times):
+        if kind == kinds.FINDING:
+            return event(kind, *times, node=0, topic="no-majority", namespace="a")
+        return event(kind, *times, node=1 if kind == kinds.LOST else by)
+
+    lists = {node: [seen(node, *each) for each in others] for node in (2, 3)}
+    found = merged({1: [seen(1, kinds.FINDING, 110, 210)], **lists})
+
+    assert any(each.kind == kinds.FINDING for each in found) == is_kept
 
 
 @pytest.mark.parametrize("state", [ENDED, ONGOING])
@@ -277,3 +328,66 @@ def test_a_namespace_that_is_not_kept_apart_is_partial():
     (own,), (whole,) = (samples.summed([ring.answer([n], STEP_MS)], is_partial=False) for n in ("n59", ""))
 
     assert (own.rates.is_partial, whole.rates.is_partial, whole.rates.reads_per_s) == (True, False, 60)
+
+
+# ---- the service ---------------------------------------------------------------------------------------
+
+
+def service_of(homes, ask=None):
+    """With an empty diary. ask: gives the answers of its one peer."""
+    diary = SimpleNamespace(events=EventList(), ring=Ring(), now_ms=lambda: 2 * STEP_MS)
+    context = Mock(node=1, now=lambda: 0.0, wall_ms=diary.now_ms)
+    core = Mock(namespaces={name: Namespace(name, home=home) for name, home in homes.items()})
+    core.addresses.peers_of.return_value = [2] if ask else []
+    return service.EventsService(context, core, Mock(ask=ask), diary).handlers(), diary
+
+
+def call_of(*, may_monitor):
+    return Mock(**{"caller.grants.return_value": Mock(may_monitor=may_monitor)})
+
+
+@pytest.mark.parametrize(("may_monitor", "texts"), [(False, ["new"]), (True, ["new", "old"])])
+def test_a_tenant_sees_no_finding_of_a_former_namespace_of_its_name(may_monitor, texts):
+    """Although no look has seen the name without that finding."""
+    handlers, diary = service_of({"a": 8})
+    for home, text in ((7, "old"), (8, "new")):
+        problems = [Problem("no-leader", text, namespace="a")]
+        note_findings(diary.events, problems, set(), 0, 1000 * home, {"a": home})
+    answer = asyncio.run(handlers["ListEvents"](pb.ListEventsRequest(), call_of(may_monitor=may_monitor)))
+
+    assert [each.text for each in answer.events] == texts
+
+
+@pytest.mark.parametrize(("home", "figures"), [(7, (1, 5)), (8, (0, 0))])
+def test_the_figures_of_a_former_namespace_are_not_charted(home, figures):
+    """They are those of a node that has missed the deletion."""
+    peer, diary = service_of({"a": 7})
+    (counts := Counts()).reads.add(0.002, 30)
+    sample = pb.Sample(time_ms=STEP_MS, sizes={"a": {"bytes": 5, "led_shards": 1, "shards": 1}})
+    diary.ring.add(sample, {"a": counts}, {"a": 7})
+    handlers, _ = service_of(
+        {"a": home}, lambda _, request, __: peer["ListSamples"](request, call_of(may_monitor=True))
+    )
+    answer = asyncio.run(handlers["ListSamples"](pb.ListSamplesRequest(), call_of(may_monitor=False)))
+
+    assert [(each.rates.reads_per_s, each.bytes) for each in answer.samples] == [figures]
+
+
+def test_calls_for_samples_wait_for_a_silent_node_together():
+    """The same question is asked once, and another one does not wait for its answer."""
+    asked, has_both = [], asyncio.Event()
+
+    async def ask(_, request, __):
+        asked.extend(request.namespaces)
+        if "b" in asked:
+            has_both.set()
+        await has_both.wait()
+        return pb.ListSamplesResponse()
+
+    async def scenario():
+        handle, call = service_of({"a": 1, "b": 2}, ask)[0]["ListSamples"], call_of(may_monitor=True)
+        async with asyncio.timeout(5):
+            await asyncio.gather(*(handle(pb.ListSamplesRequest(namespaces=[n]), call) for n in "aaaab"))
+
+    asyncio.run(scenario())
+    assert asked == ["a", "b"]
