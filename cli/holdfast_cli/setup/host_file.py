@@ -77,7 +77,7 @@ def read(path: Path) -> dict[str, bytes]:
                 entry = archive.getmember(name)
                 content = archive.extractfile(entry) if entry.isfile() else None
                 if content is None or entry.size > FILE_BYTES_MAX:
-                    raise KeyError(name)  # noqa: TRY301
+                    raise KeyError(name)  # noqa: TRY301 - the same message as for a missing file
                 files[name] = content.read()
     except (tarfile.TarError, KeyError):
         raise CommandError(

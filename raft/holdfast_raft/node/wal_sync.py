@@ -22,7 +22,10 @@ logger = logging.getLogger(__name__)
 MARK_AFTER = 0.01
 """Seconds after its last sync at which an idle WAL writes a synced_to mark."""
 NOTE_EVERY = MARK_AFTER
-"""Seconds between two writes of the committed indexes. Each delays its sync. A mark is never too early."""
+"""Seconds between two writes of the committed indexes, because each delays its sync.
+
+At most MARK_AFTER, so that the last sync before an idle time writes them.
+"""
 
 
 class WalSync:
