@@ -284,6 +284,9 @@ class DiskRoom:
             before, used, free = free, self._disk.used_bytes(), self._disk.free_bytes()
             if abs(free - before) < self._reserve.piece_bytes:
                 break
+        else:
+            if stored_bytes is not None:  # the last figure is better than a guess, which may put the node out
+                return
         self.limit_bytes = min(before, free) + used
 
     def _ended(self, error: BaseException | None) -> None:

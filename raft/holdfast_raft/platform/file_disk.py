@@ -17,7 +17,8 @@ import errno
 import fcntl
 import os
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from holdfast_raft.platform.disk_errors import NO_ROOM
@@ -113,6 +114,35 @@ class SameDirectory:
         raise OSError(errno.ESTALE, "the data directory is gone or was replaced", str(self._root))
 
 
+class _Allocations:
+    """The calls that take or free the blocks of a whole file. Meanwhile these are in no file, and not free."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._begun = self._ended = 0
+
+    @contextlib.contextmanager
+    def one(self) -> Iterator[None]:
+        with self._changed:
+            self._begun += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._ended += 1
+                self._changed.notify_all()
+
+    def between(self, measure: Callable[[], int]) -> int:
+        """A measurement that no such call has overlapped. The calls never wait for it."""
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._begun == self._ended)
+                begun = self._begun
+            result = measure()
+            if self._begun == begun:
+                return result
+
+
 class FileDisk:
     """A directory of the operating system. Creates it, and its parents, if necessary."""
 
@@ -121,6 +151,7 @@ class FileDisk:
         _make_durably(root)
         self._to_change = SameDirectory(root).path_of
         self._removal = FileRemoval(root / GONE)
+        self._allocations = _Allocations()
 
     def __repr__(self) -> str:
         return f"<FileDisk {self.root}>"
@@ -137,7 +168,8 @@ class FileDisk:
         try:
             if size:
                 _write_in_place(descriptor)
-                os.posix_fallocate(descriptor, 0, size)
+                with self._allocations.one():
+                    os.posix_fallocate(descriptor, 0, size)
         except OSError as error:
             os.close(descriptor)
             full.unlink()
@@ -154,15 +186,16 @@ class FileDisk:
     def unlink(self, path: str) -> None:
         full = self._to_change(path)
         size = full.stat().st_size
-        if size > LARGE_BYTES and self.free_bytes() > size + _HURRY_BELOW_BYTES:
-            try:
-                self._removal.take(full)
-            except OSError as error:
-                if error.errno not in NO_ROOM:
-                    raise
-                full.unlink()  # a full disk may have no room for the new name
-        else:
-            full.unlink()
+        with self._allocations.one():
+            if size > LARGE_BYTES and self.free_bytes() > size + _HURRY_BELOW_BYTES:
+                try:
+                    self._removal.take(full)
+                except OSError as error:
+                    if error.errno not in NO_ROOM:
+                        raise
+                    full.unlink()  # a full disk may have no room for the new name
+            else:
+                full.unlink()
 
     def sync_dir(self, folder: str) -> None:
         _sync_folder(self.root / folder)
@@ -172,7 +205,7 @@ class FileDisk:
         return facts.f_bavail * facts.f_frsize if facts.f_blocks else _UNLIMITED_BYTES
 
     def used_bytes(self) -> int:
-        return sum(_size_of(self.root / folder) for folder in _OWN_FOLDERS)
+        return self._allocations.between(lambda: sum(_size_of(self.root / name) for name in _OWN_FOLDERS))
 
 
 class ReadOnlyDisk(FileDisk):
@@ -180,6 +213,7 @@ class ReadOnlyDisk(FileDisk):
 
     def __init__(self, root: Path) -> None:
         self.root = root
+        self._allocations = _Allocations()
 
     def open(self, path: str) -> RealFile:
         full = self.root / path

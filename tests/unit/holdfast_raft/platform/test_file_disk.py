@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import errno
 import os
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
+from holdfast_raft.platform import file_disk
 from holdfast_raft.platform.file_disk import FileDisk
 from holdfast_raft.platform.file_removal import LARGE_BYTES
 
@@ -182,3 +184,38 @@ def test_a_file_system_without_a_size_is_not_full(tmp_path, monkeypatch, blocks,
     monkeypatch.setattr(os, "statvfs", lambda _path: facts)
 
     assert (FileDisk(tmp_path).free_bytes() < 1 << 40) == is_full
+
+
+def test_used_space_includes_a_file_that_is_being_allocated(disk, monkeypatch):
+    """Its blocks are no longer free, but it has no size yet. Without it, the disk would seem to shrink."""
+    disk.make_dir("wal")
+    allocate, asked = os.posix_fallocate, []
+
+    def allocate_slowly(*arguments):
+        asked.append(other_thread.submit(disk.used_bytes))
+        wait(asked, timeout=0.1)
+        allocate(*arguments)
+
+    monkeypatch.setattr(os, "posix_fallocate", allocate_slowly)
+    with ThreadPoolExecutor(1) as other_thread:
+        disk.create("wal/1", 8192).close()
+
+    assert asked[0].result() == 8192
+
+
+def test_used_space_is_measured_again_if_a_file_was_replaced_meanwhile(disk, monkeypatch):
+    """The free space is the same afterwards, so nothing else would show that both files were missed."""
+    disk.make_dir("wal")
+    disk.create("wal/1", 8192).close()
+    size_of = file_disk._size_of
+
+    def between_the_two(folder):
+        monkeypatch.setattr(file_disk, "_size_of", size_of)
+        disk.unlink("wal/1")
+        size = size_of(folder)
+        disk.create("wal/2", 8192).close()
+        return size
+
+    monkeypatch.setattr(file_disk, "_size_of", between_the_two)
+
+    assert disk.used_bytes() == 8192
