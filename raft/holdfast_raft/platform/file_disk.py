@@ -115,7 +115,7 @@ class SameDirectory:
 
 
 class _Allocations:
-    """The calls that take or free the blocks of a whole file. Meanwhile these are in no file, and not free."""
+    """The calls that take or free the blocks of a file. Meanwhile these are in no file, and not free."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
