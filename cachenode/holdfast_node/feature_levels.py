@@ -87,6 +87,9 @@ MISSES_LEVEL: Final = 5
 READERS_LEVEL: Final = 5
 CONNECTIONS_LEVEL: Final = 5
 LEASES_LEVEL: Final = 5
+FIRST_RIGHTS_LEVEL: Final = 5
+POLICY_ORDERS_LEVEL: Final = 5
+"""Of the receiver's program, as MEMORY_REPORTS_LEVEL."""
 
 
 def known(level: int) -> int:

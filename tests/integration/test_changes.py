@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
@@ -330,8 +331,8 @@ def test_below_their_feature_level_all_uses_of_queues_name_the_upgrade(tmp_path)
         assert not seen(Consumer(channel, "default").take())
 
 
-def test_a_creation_does_not_succeed_while_a_shard_lacks_the_queue(cluster, consume):
-    """That shard could acknowledge writes before it learns of the consumer."""
+def test_a_change_does_not_succeed_while_a_shard_lacks_it(cluster, consume):
+    """That shard could acknowledge writes before it learns of the consumer, or evict after `noevict`."""
     command(cluster, "namespace create partial --hashed --shards 3 --replicas 1")
     consumer = consume("partial")
     request = placement_pb2.SetNamespaceRequest(name="partial", set_consumer={"name": "second"})
@@ -343,7 +344,12 @@ def test_a_creation_does_not_succeed_while_a_shard_lacks_the_queue(cluster, cons
         return "some shards may not keep its changes" in failure.details()
 
     eventually(fails, "a leader of the placement group")
+    keep = placement_pb2.SetNamespaceRequest(name="partial", eviction="EVICTION_NOEVICT")
+    failure = consumer.placement.SetNamespace.future(keep, timeout=1).exception()
+    assert failure is not None
+    assert re.search(r"shard \d+ has not confirmed", failure.details())
     cluster.start()
+    assert consumer.set(eviction="EVICTION_NOEVICT").namespace.eviction == keep.eviction
     assert len(consumer.set(set_consumer={"name": "second"}).namespace.consumers) == 2
 
 

@@ -169,8 +169,8 @@ class Policy(NamedTuple):
         history_events, history_bytes: bounds of the events kept for watchers. The oldest are dropped first.
         limit: for all shards of the namespace together; 0: none.
         slice: this shard's part of each limit that is set (slices/). The budget is not above it.
-        epoch: of the metadata from which `eviction`, `consumers` and `mirror` are. A policy of an earlier
-            epoch cannot replace it.
+        epoch: its settings are from metadata of at least this epoch. A policy of an earlier epoch cannot
+            replace it.
         queue_bytes_max: what the memory of the nodes allows each queue; 0: no bound.
     """
 

@@ -3,6 +3,8 @@
 Invariants:
 - A role is replaced only if it is still the one that the call has seen.
 - A call succeeds only after every shard has applied the role. A repeat continues where a call has stopped.
+- A role that refuses writes is also confirmed by its epoch. A shard may still have it from an earlier time,
+  and a leader that knows only the role in between would accept writes.
 - A namespace becomes a mirror only after the last check. So a repeat that finds that role can skip them.
 """
 
@@ -33,6 +35,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert
 from holdfast_node.rpc.placement.admin import check_not_restoring, new_home
+from holdfast_node.rpc.placement.confirmation import confirm_settings
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 PEER_BYTES_MAX: Final = 256
@@ -160,6 +163,8 @@ class RoleCalls:
         raise error(Reason.CONDITION_FAILED, message, field="overwrite")
 
     async def _count(self, leading: Leading, space: Namespace) -> int:
+        if space.mirror.role:
+            await confirm_settings(leading, space.name, self._context.now)
         return sum(result.range.keys for result in await self._survey(leading, space))
 
     def _check_source(self, space: Namespace, request: pb.MirrorsFollowRequest) -> None:
@@ -237,7 +242,10 @@ class RoleCalls:
             if space.mirror.role == Role.SUPERSEDED:  # the successor may have given out locks
                 await self._renumber(leading, space, await self._survey(leading, space))
             await self._set(leading, space, NO_MIRROR)
-        return pb.MirrorsSetSuccessorResponse(mirror=(await self._status(leading, request)).mirror)
+        mirror = (await self._status(leading, request)).mirror
+        if mirror.role:
+            await confirm_settings(leading, space.name, self._context.now)
+        return pb.MirrorsSetSuccessorResponse(mirror=mirror)
 
 
 def _found(leading: Leading, name: str) -> Namespace:

@@ -230,7 +230,7 @@ class PlacementAgent:
         return report._replace(keys=shard.key_count, size_bytes=shard.byte_count, **load)
 
     def _load_of(self, shard: Shard) -> dict[str, Any]:
-        load = self._figures.shard_load(shard)
+        load = self._figures.shard_load(shard) | {"confirmed_epoch": shard.confirmed_epoch}
         return load | {"queues": shard.queue_figures()} if shard.state.queues else load
 
     def _copies(self) -> Iterable[CopyReport]:
@@ -285,8 +285,8 @@ class PlacementAgent:
             replicas.drop_copy(order.group)
         elif isinstance(order, node_messages.TransferOrder):
             self._transfer(order)
-        elif isinstance(order, node_messages.SliceOrder):
-            self._slice(order)
+        elif isinstance(order, node_messages.SliceOrder | node_messages.PolicyOrder):
+            self._pass_to_shard(order)
         elif isinstance(order, node_messages.StoreLevelOrder):
             store = partial(self._levels.store_level, min(order.level, LEVEL_MAX))
             self._driver.files(store, lambda _: self.changed())
@@ -318,10 +318,14 @@ class PlacementAgent:
         self._proposing.add(name)
         replica.propose_seal_command(command, self._clock.monotonic() + PROPOSAL_WITHIN, done)
 
-    def _slice(self, order: node_messages.SliceOrder) -> None:
+    def _pass_to_shard(self, order: node_messages.SliceOrder | node_messages.PolicyOrder) -> None:
         replica = self._local_replicas.replicas.get(order.group)
-        if isinstance(replica, Shard):
+        if not isinstance(replica, Shard):
+            return
+        if isinstance(order, node_messages.SliceOrder):
             replica.slices.take(order)
+        else:
+            replica.confirm_policy(order.epoch, self.changed)
 
     def _transfer(self, order: node_messages.TransferOrder) -> None:
         group = self._driver.groups.get(order.group)

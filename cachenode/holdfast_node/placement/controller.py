@@ -34,6 +34,7 @@ from holdfast_raft.errors import RaftError
 from holdfast_raft.platform.clock import Clock
 
 from holdfast_node.cache.seal import Target
+from holdfast_node.feature_levels import POLICY_ORDERS_LEVEL
 from holdfast_node.namespace_limits import NO_LIMITS
 from holdfast_node.placement import node_messages, plan_steps
 from holdfast_node.placement.cluster import Refusal
@@ -77,6 +78,16 @@ class ReceivedReport(NamedTuple):
 
     report: Report
     at: float
+
+
+class Confirmations(NamedTuple):
+    """The shards that have not confirmed a policy.
+
+    unable: their leaders know the policy, but run a release that cannot confirm it. missing: all others.
+    """
+
+    missing: list[int]
+    unable: list[int]
 
 
 class PlacementController:
@@ -435,6 +446,29 @@ class PlacementController:
     def metadata(self) -> ClusterMetadata:
         """The cluster metadata that every node should have."""
         return metadata_of(self.replica.state, self.map())
+
+    def ask_for_policy(self, namespace: str, epoch: int) -> Confirmations:
+        """Orders the shards of a namespace to confirm its policy of this epoch. Call it until they have."""
+        now, found = self._clock.monotonic(), Confirmations([], [])
+        leaders = {
+            replica.group: (node, last.report, replica)
+            for node, last in self._by_age()
+            for replica in last.report.replicas
+            if replica.leads
+        }
+        for group in sorted(row.group for row in self.replica.state.row(namespace)):
+            if group not in leaders:
+                found.missing.append(group)
+                continue
+            node, report, replica = leaders[group]
+            if report.program_level < POLICY_ORDERS_LEVEL:
+                (found.unable if report.epoch >= epoch and replica.has_quorum else found.missing).append(
+                    group
+                )
+            elif replica.confirmed_epoch < epoch:
+                found.missing.append(group)
+                self._send_order(node, node_messages.PolicyOrder(group, epoch), now)
+        return found
 
     def map(self) -> ShardMap:
         """The map with the leaders from the latest reports."""

@@ -57,6 +57,7 @@ class ReplicaReport(NamedTuple):
     hot_key: bytes = b""
     level: int = 0
     queues: tuple[QueueFigures, ...] = ()
+    confirmed_epoch: int = 0
 
 
 class SliceReport(NamedTuple):
@@ -261,6 +262,13 @@ class SliceOrder(NamedTuple):
     others: int = 0
 
 
+class PolicyOrder(NamedTuple):
+    """Bring the policy of `epoch`, or a later one, into the log of `group`; see node_messages.proto."""
+
+    group: int
+    epoch: int
+
+
 class CreateOrder(NamedTuple):
     """Create a replica of a new, empty shard."""
 
@@ -336,6 +344,7 @@ Order = (
     | DropCopyOrder
     | TransferOrder
     | SliceOrder
+    | PolicyOrder
     | CreateOrder
     | StoreLevelOrder
 )
@@ -373,6 +382,7 @@ _ORDERS: dict[Any, str] = {
     DropCopyOrder: "drop_copy",
     TransferOrder: "transfer",
     SliceOrder: "slice",
+    PolicyOrder: "policy",
     CreateOrder: "create",
     StoreLevelOrder: "store_level",
 }

@@ -133,13 +133,27 @@ def _namespace(outcome: Outcome, entry: MapEntry) -> Namespace:
             space = space._replace(
                 replicas=old.replicas, unit_parts=old.unit_parts, unit_separator=old.unit_separator
             )
+    policies = [policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name]
+    newest = max(policies, key=attrgetter("epoch"), default=Policy())
     if space is None:
-        policies = [policy_of(each.facts.policy) for each in outcome.held if each.entry.namespace == name]
         policy = max(policies, default=Policy())
         space = Namespace(name, eviction=Eviction.NOEVICT, limits=Limits(*policy.limit))
-        space = space._replace(mirror=max(policies, key=attrgetter("epoch"), default=policy).mirror)
+        space = space._replace(mirror=newest.mirror, consumers=newest.consumers)
         if not policy.limit.bytes:  # otherwise its budget is only a slice
             space = space._replace(budget_bytes=policy.budget_bytes)
+    elif newest.epoch > max(known.state.epoch, known.metadata.map.epoch):
+        space = _with_policy(space, newest)
     units = entry.units or Units(space.unit_parts, space.unit_separator, hashed=False)
     space = space._replace(mirror=space.mirror.after_loss())
     return space._replace(unit_parts=units.parts, unit_separator=units.separator, hashed=units.hashed)
+
+
+def _with_policy(space: Namespace, policy: Policy) -> Namespace:
+    """With the settings that a shard's log has, and that no survivor has learned as metadata."""
+    space = space._replace(eviction=policy.eviction, consumers=policy.consumers, mirror=policy.mirror)
+    if policy.mirror.is_copy:  # its shards have neither the budget nor the limits of their namespace
+        return space
+    limits = space.limits._replace(bytes=policy.limit.bytes, keys=policy.limit.keys)
+    # A slice or the memory of the nodes may have lowered the shard's budget.
+    budget_bytes = space.budget_bytes if limits.bytes else max(space.budget_bytes, policy.budget_bytes)
+    return space._replace(limits=limits, budget_bytes=budget_bytes)

@@ -8,6 +8,9 @@ Invariants:
   be behind the time, and its keys would expire early. A leader that hears no majority cannot commit either.
 - At most one entry of each kind is outstanding. An expire entry is proposed within 100 ms of the earliest
   deadline, evict entries while the state is over its budget.
+- From feature level 4, a policy is proposed with the epoch of this node's metadata. The state then refuses
+  those of leaders with older metadata. A new epoch alone is proposed only for `confirm_policy`: otherwise
+  each change of the map would cost an entry in every shard.
 
 All decisions are made in `turn`, which the shard calls. The only timer requests the next turn, or runs it
 while the group sleeps. What the entries do is decided in cache/.
@@ -65,6 +68,10 @@ class LeaderTasks:
         self._planned_ms: float = _NEVER  # the deadline for which it was requested
         self._in_flight: dict[str, object] = {}
         self._policy_holds = 0
+        self.confirmed_epoch = 0
+        """The log has the settings of this epoch or of a later one; see `confirm_policy`."""
+        self._asked_epoch = 0
+        self._on_confirmed: Callable[[], None] = lambda: None
         if policy is not None:
             shard.slices.want_limit(policy.limit)
 
@@ -80,16 +87,23 @@ class LeaderTasks:
             if policy is not None:
                 self._shard.slices.want_limit(policy.limit)
             self.request_turn_at(self._clock.monotonic())
+        elif self._asked_epoch > self.confirmed_epoch:
+            self.request_turn_at(self._clock.monotonic())
+
+    def confirm_policy(self, epoch: int, done: Callable[[], None]) -> None:
+        """Raises `confirmed_epoch` to this one as soon as that is true, and calls the latest `done`."""
+        if epoch > self._asked_epoch:
+            self._asked_epoch, self._on_confirmed = epoch, done
+            self.request_turn_at(self._clock.monotonic())
 
     def wanted_policy(self) -> Policy:
-        """The policy that the state should have now."""
+        """The policy that the state should have now, with the state's epoch."""
         shard = self._shard
         return wanted_policy(self._configured(), shard.memory_bound, shard.slices.sizes())
 
     def _configured(self) -> Policy:
         """The namespace's policy. The state's if that is newer: this node may have missed `--noevict`."""
-        state = self._shard.state
-        inputs = self._policy, state.policy, state.level
+        inputs = self._policy, self._shard.state.policy
         if inputs != self._chosen_from:  # each turn of a leader asks
             self._chosen_from, self._chosen = inputs, _chosen_policy(*inputs)
         return self._chosen
@@ -164,8 +178,8 @@ class LeaderTasks:
         if now >= self._retry_at:
             self._shard.slices.follow(self._configured().limit)
             policy = self.wanted_policy()
-            if policy != state.policy and state.sealed is None and not self._policy_holds:
-                self.propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
+            if policy != state.policy or self._asked_epoch > self.confirmed_epoch:
+                self._follow_policy(policy, now)
             level = self._shard.cluster_level
             if state.level < level and state.sealed is None:
                 self.propose(_LEVEL, lambda stamp_ms: encode_level(stamp_ms, level), now)
@@ -177,6 +191,24 @@ class LeaderTasks:
         next_second = now // 1 + 1  # the same for all shards of the node, so they share a turn
         self.request_turn_at(min(next_second, expire_at, eviction_at))
         return True
+
+    def _follow_policy(self, wanted: Policy, now: float) -> None:
+        """Proposes the wanted policy, or confirms that the state has it."""
+        state, asked = self._shard.state, self._asked_epoch
+        known = 0 if self._policy is None else self._policy.epoch
+        # The first policy of a shard comes before its level, so the cluster's level counts too.
+        has_epochs = max(state.level, self._shard.cluster_level) >= EVICTION_LEVEL
+        if wanted == state.policy:
+            # The state's epoch alone proves nothing: a merge may join a new epoch to an old budget.
+            if known < max(asked, wanted.epoch) or _POLICY in self._in_flight:
+                return
+            if wanted.epoch >= asked or not has_epochs:
+                self.confirmed_epoch = asked
+                self._on_confirmed()
+                return
+        policy = wanted._replace(epoch=max(known, wanted.epoch)) if has_epochs else wanted
+        if state.sealed is None and not self._policy_holds:
+            self.propose(_POLICY, lambda stamp_ms: encode_policy(stamp_ms, policy), now)
 
     def _expire(self, now: float, deadline_ms: int | None) -> float:
         """Proposes an expire entry if one is due. Otherwise returns when it will be."""
@@ -240,11 +272,8 @@ class LeaderTasks:
                 self._shard.request_turn()
 
 
-def _chosen_policy(policy: Policy | None, present: Policy, level: int) -> Policy:
-    """See `LeaderTasks._configured`. The epoch rises only with the settings that it protects."""
+def _chosen_policy(policy: Policy | None, present: Policy) -> Policy:
+    """See `LeaderTasks._configured`."""
     if policy is None or policy.epoch < present.epoch:
         return present
-    kept = policy._replace(consumers=present.consumers, mirror=present.mirror)
-    if (policy.eviction is present.eviction and policy == kept) or level < EVICTION_LEVEL:
-        return kept._replace(epoch=present.epoch)
-    return policy
+    return policy._replace(epoch=present.epoch)

@@ -229,6 +229,14 @@ class Shard:
         self._policy = policy
         self._leader_tasks.want_policy(policy)
 
+    def confirm_policy(self, epoch: int, done: Callable[[], None]) -> None:
+        """See `LeaderTasks.confirm_policy`."""
+        self._leader_tasks.confirm_policy(epoch, done)
+
+    @property
+    def confirmed_epoch(self) -> int:
+        return self._leader_tasks.confirmed_epoch
+
     def has_wanted_policy(self) -> bool:
         """Whether the state has the configured policy, with the present memory bound and slice."""
         return self._policy is not None and self.state.policy == self._leader_tasks.wanted_policy()

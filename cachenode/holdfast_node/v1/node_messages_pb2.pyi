@@ -486,6 +486,7 @@ class ReplicaReport(_message.Message):
     MIDDLE_BY_LOAD_FIELD_NUMBER: _builtins.int
     HOT_KEY_FIELD_NUMBER: _builtins.int
     QUEUES_FIELD_NUMBER: _builtins.int
+    CONFIRMED_EPOCH_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     leads: _builtins.bool
     """It leads its group and has applied every entry of earlier terms."""
@@ -512,6 +513,8 @@ class ReplicaReport(_message.Message):
     middle_by_load: _builtins.bytes
     hot_key: _builtins.bytes
     """A key that takes most of the load alone. Empty: there is none."""
+    confirmed_epoch: _builtins.int
+    """The epoch of the latest PolicyOrder that its applied state fulfils. 0: none."""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.QueueFigures]:
         """One for each consumer."""
@@ -537,10 +540,11 @@ class ReplicaReport(_message.Message):
         middle_by_load: _builtins.bytes = ...,
         hot_key: _builtins.bytes = ...,
         queues: _abc.Iterable[_types_pb2.QueueFigures] | None = ...,
+        confirmed_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "confirmed_epoch", b"confirmed_epoch", "group", b"group", "has_own_snapshot", b"has_own_snapshot", "has_quorum", b"has_quorum", "hot_key", b"hot_key", "keys", b"keys", "leads", b"leads", "level", b"level", "max_aborted_plan", b"max_aborted_plan", "middle", b"middle", "middle_by_load", b"middle_by_load", "operations_per_s", b"operations_per_s", "queues", b"queues", "seal_index", b"seal_index", "seal_term", b"seal_term", "sealed", b"sealed", "size_bytes", b"size_bytes", "staleness_ms", b"staleness_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -656,6 +660,7 @@ class Order(_message.Message):
     CREATE_FIELD_NUMBER: _builtins.int
     STORE_LEVEL_FIELD_NUMBER: _builtins.int
     SLICE_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
     plan: _builtins.int
     abort: _builtins.int
     """Group ids."""
@@ -675,6 +680,8 @@ class Order(_message.Message):
     def create(self) -> Global___CreateOrder: ...
     @_builtins.property
     def slice(self) -> Global___SliceOrder: ...
+    @_builtins.property
+    def policy(self) -> Global___PolicyOrder: ...
     def __init__(
         self,
         *,
@@ -690,12 +697,13 @@ class Order(_message.Message):
         create: Global___CreateOrder | None = ...,
         store_level: _builtins.int = ...,
         slice: Global___SliceOrder | None = ...,
+        policy: Global___PolicyOrder | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "retire", b"retire", "seal", b"seal", "slice", b"slice", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "policy", b"policy", "retire", b"retire", "seal", b"seal", "slice", b"slice", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "plan", b"plan", "retire", b"retire", "seal", b"seal", "slice", b"slice", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort", b"abort", "act", b"act", "copy", b"copy", "create", b"create", "drop_copy", b"drop_copy", "plan", b"plan", "policy", b"policy", "retire", b"retire", "seal", b"seal", "slice", b"slice", "snapshot", b"snapshot", "store_level", b"store_level", "transfer", b"transfer", "unseal", b"unseal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["seal", "abort", "unseal", "copy", "snapshot", "retire", "drop_copy", "transfer", "create", "store_level", "slice"]  # noqa: Y015
+    _WhichOneofReturnType_act: _TypeAlias = _typing.Literal["seal", "abort", "unseal", "copy", "snapshot", "retire", "drop_copy", "transfer", "create", "store_level", "slice", "policy"]  # noqa: Y015
     _WhichOneofArgType_act: _TypeAlias = _typing.Literal["act", b"act"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_act) -> _WhichOneofReturnType_act | None: ...
 
@@ -864,6 +872,32 @@ class TransferOrder(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TransferOrder: _TypeAlias = TransferOrder  # noqa: Y015
+
+@_typing.final
+class PolicyOrder(_message.Message):
+    """Bring the namespace's policy of this epoch or a later one into the shard's log, and report that. The entry has the
+    epoch even if no setting differs, so that a leader with older metadata cannot replace it.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    epoch: _builtins.int
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "group", b"group"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PolicyOrder: _TypeAlias = PolicyOrder  # noqa: Y015
 
 @_typing.final
 class CreateOrder(_message.Message):

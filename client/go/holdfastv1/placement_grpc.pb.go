@@ -111,8 +111,13 @@ type PlacementClient interface {
 	//
 	// Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
 	// knows whether the owner is the same: if not, it must revoke them before the first write.
+	//
+	// With EVICTION_NOEVICT it waits for the shards as SetNamespace does. If that fails, call SetNamespace with it.
 	CreateNamespace(ctx context.Context, in *CreateNamespaceRequest, opts ...grpc.CallOption) (*CreateNamespaceResponse, error)
 	// Changes the settings, limits or consumers of a namespace. Absent fields stay as they are.
+	//
+	// A call that sets `eviction`, the budget or a limit on size succeeds once every shard has applied the settings. If
+	// the outcome is unknown, the error names the shards that may still follow earlier ones: repeat the call.
 	SetNamespace(ctx context.Context, in *SetNamespaceRequest, opts ...grpc.CallOption) (*SetNamespaceResponse, error)
 	// Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
 	// a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
@@ -491,8 +496,13 @@ type PlacementServer interface {
 	//
 	// Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
 	// knows whether the owner is the same: if not, it must revoke them before the first write.
+	//
+	// With EVICTION_NOEVICT it waits for the shards as SetNamespace does. If that fails, call SetNamespace with it.
 	CreateNamespace(context.Context, *CreateNamespaceRequest) (*CreateNamespaceResponse, error)
 	// Changes the settings, limits or consumers of a namespace. Absent fields stay as they are.
+	//
+	// A call that sets `eviction`, the budget or a limit on size succeeds once every shard has applied the settings. If
+	// the outcome is unknown, the error names the shards that may still follow earlier ones: repeat the call.
 	SetNamespace(context.Context, *SetNamespaceRequest) (*SetNamespaceResponse, error)
 	// Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
 	// a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.

@@ -346,6 +346,8 @@ class PlacementServicer(object):
 
         Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
         knows whether the owner is the same: if not, it must revoke them before the first write.
+
+        With EVICTION_NOEVICT it waits for the shards as SetNamespace does. If that fails, call SetNamespace with it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -353,6 +355,9 @@ class PlacementServicer(object):
 
     def SetNamespace(self, request, context):
         """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are.
+
+        A call that sets `eviction`, the budget or a limit on size succeeds once every shard has applied the settings. If
+        the outcome is unknown, the error names the shards that may still follow earlier ones: repeat the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

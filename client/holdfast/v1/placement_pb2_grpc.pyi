@@ -101,9 +101,15 @@ class PlacementStub:
 
     Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
     knows whether the owner is the same: if not, it must revoke them before the first write.
+
+    With EVICTION_NOEVICT it waits for the shards as SetNamespace does. If that fails, call SetNamespace with it.
     """
     SetNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]
-    """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are."""
+    """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are.
+
+    A call that sets `eviction`, the budget or a limit on size succeeds once every shard has applied the settings. If
+    the outcome is unknown, the error names the shards that may still follow earlier ones: repeat the call.
+    """
     DeleteNamespace: _grpc.UnaryUnaryMultiCallable[_placement_pb2.DeleteNamespaceRequest, _placement_pb2.DeleteNamespaceResponse]
     """Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
     a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
@@ -198,9 +204,15 @@ class PlacementAsyncStub(PlacementStub):
 
     Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
     knows whether the owner is the same: if not, it must revoke them before the first write.
+
+    With EVICTION_NOEVICT it waits for the shards as SetNamespace does. If that fails, call SetNamespace with it.
     """
     SetNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.SetNamespaceRequest, _placement_pb2.SetNamespaceResponse]  # type: ignore[assignment]
-    """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are."""
+    """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are.
+
+    A call that sets `eviction`, the budget or a limit on size succeeds once every shard has applied the settings. If
+    the outcome is unknown, the error names the shards that may still follow earlier ones: repeat the call.
+    """
     DeleteNamespace: _aio.UnaryUnaryMultiCallable[_placement_pb2.DeleteNamespaceRequest, _placement_pb2.DeleteNamespaceResponse]  # type: ignore[assignment]
     """Drops a namespace with all its keys, and with its jobs that have ended. CONDITION_FAILED names what is in the way:
     a job that has not ended (a rollout, a mirror, write-behind or an MQTT bridge), a consumer, or a restore.
@@ -418,6 +430,8 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
 
         Rights that name an earlier namespace apply to the new one, and `explanation` lists their roles. Only the caller
         knows whether the owner is the same: if not, it must revoke them before the first write.
+
+        With EVICTION_NOEVICT it waits for the shards as SetNamespace does. If that fails, call SetNamespace with it.
         """
 
     @_abc_1.abstractmethod
@@ -426,7 +440,11 @@ class PlacementServicer(metaclass=_abc_1.ABCMeta):
         request: _placement_pb2.SetNamespaceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_placement_pb2.SetNamespaceResponse, _abc.Awaitable[_placement_pb2.SetNamespaceResponse]]:
-        """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are."""
+        """Changes the settings, limits or consumers of a namespace. Absent fields stay as they are.
+
+        A call that sets `eviction`, the budget or a limit on size succeeds once every shard has applied the settings. If
+        the outcome is unknown, the error names the shards that may still follow earlier ones: repeat the call.
+        """
 
     @_abc_1.abstractmethod
     def DeleteNamespace(

@@ -35,6 +35,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
 from holdfast_node.rpc.placement import convert as placement_convert
+from holdfast_node.rpc.placement.confirmation import confirm_settings
 from holdfast_node.rpc.placement.leader import Act, LeaderCalls, Leading
 
 LIST_TIMEOUT_S = 1.0
@@ -180,6 +181,9 @@ class PlacementAdmin:
             labels_of(request.labels), request.weight, request.program_level if leading.state.level else 0,
             request.peer_port,
         )  # fmt: skip
+        if former := leading.state.at_address(command.address):  # here, so that all releases apply it alike
+            zone, labels = command.zone or former.zone, command.labels or former.labels
+            command = command._replace(zone=zone, labels=labels)
         if request.ids:
             given = (await self._leader.propose(leading, command, dry_run=True)).node
             if given is not None and given.id not in request.ids:
@@ -319,7 +323,10 @@ class PlacementAdmin:
         message.shards = len(command.shards)
         notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
         notes += _rights_notes(leading, namespace.name)
-        if not (request.dry_run or await self._gets_leaders(leading, namespace.name)):
+        if not (request.dry_run or namespace.eviction.evicts):  # a new shard evicts until it has its policy
+            remedy = f"run `holdfast namespace set {namespace.name} --noevict`"
+            notes += await confirm_settings(leading, namespace.name, self._context.now, remedy)
+        elif not (request.dry_run or await self._gets_leaders(leading, namespace.name)):
             notes.append("Some of its shards have no leader yet")
         return pb.CreateNamespaceResponse(
             namespace=message,
@@ -359,6 +366,8 @@ class PlacementAdmin:
         )
         notes = placement_convert.excess_notes(answer.namespace, message)
         notes += placement_convert.budget_notes(message, request.budget_bytes)
+        if _decides_eviction(command) and not request.dry_run:  # also without a change: it may be a repeat
+            notes += await confirm_settings(leading, request.name, self._context.now)
         return pb.SetNamespaceResponse(
             namespace=message,
             explanation=". ".join([answer.explanation, *notes]),
@@ -407,6 +416,12 @@ class PlacementAdmin:
             ),
             idle=idle,
         )
+
+
+def _decides_eviction(command: commands.SetNamespace) -> bool:
+    """Whether it sets something by which shards evict keys or refuse to grow."""
+    has_size_limit = not {"bytes", "keys"}.isdisjoint(command.limits or ())
+    return has_size_limit or command.eviction is not None or command.budget_bytes is not None
 
 
 def _middle_age_s(leading: Leading, request: Any) -> float:

@@ -46,7 +46,7 @@ TIMEOUT_S = 10.0
 CONFIRMED_WITHIN_S = 1.0
 _READS = ("Get", "List", "Explain", "Status")
 """How the names of methods begin that change nothing."""
-_LONG = frozenset(("Follow", "Status", "Promote", "SetSuccessor"))
+_LONG = frozenset(("Follow", "Status", "Promote", "SetSuccessor", "CreateNamespace", "SetNamespace"))
 """They wait for all shards of a namespace, so they get the caller's time."""
 _NAMING = frozenset(("AddNode", "SetNode", "CreateNamespace", "SetUser", "SetRole"))
 """They store names, labels or prefixes that other users can list."""

@@ -180,6 +180,44 @@ def test_a_leader_with_old_metadata_does_not_undo_noevict():
     assert seen == [Eviction.NOEVICT, Eviction.NOEVICT, Eviction.CLOCK]
 
 
+def test_a_leader_with_old_metadata_does_not_undo_a_larger_budget():
+    """It would evict keys for which the namespace has room."""
+    replica = leader("lru")
+    for capacity, epoch in ((200, 7), (100, 6)):
+        replica.shard.want_policy(Policy(capacity * SIZE, epoch=epoch))
+        replica.turn()
+        replica.group.committed()
+
+    assert replica.shard.state.policy.budget_bytes == 200 * SIZE
+
+
+def test_the_first_policy_of_a_shard_has_its_epoch():
+    """It comes before the feature level. Another node may still know an earlier namespace of this name."""
+    replica = Replica1(policy=Policy(eviction=Eviction.NOEVICT, epoch=7))
+    replica.shard.want_level(EVICTION_LEVEL)
+    settle(replica)
+    replica.shard.want_policy(Policy(epoch=5))
+    replica.turn()
+    replica.group.committed()
+
+    assert replica.shard.state.policy.eviction is Eviction.NOEVICT
+
+
+def test_a_leader_confirms_no_policy_that_it_cannot_compare():
+    """The state has the epoch, but after a merge it may have the budget of the other source."""
+    replica = leader("lru", state=State(Policy(100 * SIZE, epoch=7)))
+    replica.shard.confirm_policy(7, lambda: None)
+    seen = []
+    for epoch in (6, 7):
+        replica.shard.want_policy(Policy(200 * SIZE, epoch=epoch))
+        for _ in range(2):
+            replica.turn()
+            seen.append(replica.shard.confirmed_epoch)
+            replica.group.committed()
+
+    assert seen == [0, 0, 0, 7]
+
+
 def test_victims_under_way_stay_if_the_shard_has_stopped_evicting():
     """The policy's entry is ahead of theirs in the log."""
     replica = leader("lru")

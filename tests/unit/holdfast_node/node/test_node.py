@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from holdfast.errors import HoldfastError, Reason
 from holdfast.keys import KeyRange
 from holdfast.types import Level
 from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.node import placement_agent
+from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.cluster import Namespace, PlannerRule, Planning
 from holdfast_node.placement.commands import (
     CancelPlan,
@@ -19,6 +23,8 @@ from holdfast_node.placement.commands import (
     StartPlan,
 )
 from holdfast_node.placement.content import Answer
+from holdfast_node.placement.controller import Confirmations
+from holdfast_node.placement.node_messages import ClusterMetadata, TransferOrder
 from holdfast_node.placement.plan import Kind, Part, Phase, Plan, Shape
 
 from tests.unit.holdfast_node.cores import SOURCE, Core, Cores
@@ -146,6 +152,72 @@ def test_settings_of_a_namespace_reach_its_shards() -> None:
     cluster.until(lambda: leader.hosted(SOURCE).state.policy == Policy(3 * MIB, Eviction.NOEVICT))
 
     cluster.until(lambda: all(node.hosted(SOURCE)._reads.strict_ttl for node in cluster.on()))
+
+
+def confirmations(cluster: Cores) -> Confirmations:
+    """One round of a call that has changed the namespace."""
+    controller = cluster.conducting().core.controller
+    assert controller is not None
+    return controller.ask_for_policy("default", controller.replica.state.epoch)
+
+
+def test_a_confirmed_noevict_holds_against_a_leader_that_knows_only_the_switch_before() -> None:
+    """The shard has seen neither switch, so its settings alone give it no reason for an entry."""
+    cluster = planned_by_hand(level=LEVEL_MAX, eviction="noevict")
+    leader = cluster.led()
+    assert not cluster.write(b"kept").error
+    lagging = next(node for node in cluster.on() if node not in (leader, cluster.conducting()))
+    lagging.core.agent._receiver = deaf = Deaf(lagging.core)
+    leader.core.agent._receiver = Deaf(leader.core)
+    cluster.ask(SetNamespace("default", eviction=Eviction.CLOCK))
+    cluster.until(lambda: bool(deaf.missed))
+    cluster.ask(SetNamespace("default", eviction=Eviction.NOEVICT))
+    assert not cluster.world.run_until(lambda: not confirmations(cluster).missing, 1.0)
+
+    leader.core.agent._receiver = leader.core
+    cluster.until(lambda: confirmations(cluster) == ([], []))
+    lagging.core.update_metadata(deaf.missed[0])
+    cluster.told(TransferOrder(SOURCE, lagging.number))
+    cluster.until(lambda: cluster.led() is lagging)
+    assert not cluster.write(b"later").error
+
+    assert lagging.core.namespaces["default"].eviction is Eviction.CLOCK
+    assert lagging.hosted(SOURCE).state.policy.eviction is Eviction.NOEVICT
+
+
+class Deaf:
+    """A core whose metadata is lost on the way."""
+
+    def __init__(self, core: NodeCore) -> None:
+        self._core = core
+        self.missed: list[ClusterMetadata] = []
+        self.update_metadata = self.missed.append
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._core, name)
+
+
+@pytest.mark.parametrize("level", [0, LEVEL_MAX])
+def test_sleeping_shards_confirm_a_policy_again_and_again(level: int) -> None:
+    """Also below the feature level at which their logs have epochs."""
+    cluster = planned_by_hand(level=level, splits=("m",))
+    for budget_bytes in (3 * MIB, 3 * MIB, 4 * MIB):
+        cluster.world.run_for(3.0)
+        cluster.ask(SetNamespace("default", budget_bytes))
+        cluster.until(lambda: _all_know(cluster))
+        cluster.until(lambda: confirmations(cluster) == ([], []), 0.1)  # sooner than a regular report
+        assert {cluster.led(g).hosted(g).state.policy.budget_bytes for g in (2, 3)} == {budget_bytes}
+
+
+def test_a_leader_of_an_earlier_release_is_not_waited_for_once_it_knows_the_policy(monkeypatch: Any) -> None:
+    """It would never confirm it."""
+    monkeypatch.setattr(placement_agent, "LEVEL_MAX", 4)
+    cluster = planned_by_hand(level=4)
+    cluster.led()
+    cluster.ask(SetNamespace("default", eviction=Eviction.NOEVICT))
+    assert confirmations(cluster) == ([SOURCE], [])
+
+    cluster.until(lambda: confirmations(cluster) == ([], [SOURCE]))
 
 
 def test_a_new_namespace_is_created_and_deleted_on_its_nodes() -> None:

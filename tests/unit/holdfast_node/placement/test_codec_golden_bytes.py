@@ -132,6 +132,7 @@ MESSAGES = {
     "transfer order, none": m.TransferOrder(0, 0),
     "slice order": m.SliceOrder(1, 2, 3, 4, True, True, 5),
     "slice order, none": m.SliceOrder(0, 0, 0, 0),
+    "policy order": m.PolicyOrder(1, 2),
     "create order": m.CreateOrder("n", TARGET, UNITS),
     "create order, none": m.CreateOrder("", NO_TARGET),
     "level order": m.StoreLevelOrder(4),

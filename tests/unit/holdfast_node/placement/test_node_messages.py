@@ -70,6 +70,7 @@ ORDERS: tuple[Order, ...] = (
     DropCopyOrder(4),
     StoreLevelOrder(1),
     TransferOrder(2, 3),
+    node_messages.PolicyOrder(2, 1 << 40),
     node_messages.SliceOrder(2, 1, 7, 1 << 40, evicts=True, is_full=True, others=9),
     CreateOrder("jobs", TARGET),
     CopyOrder(7, "devices", TARGET, 2, (1, 2), 1 << 33, UNITS),

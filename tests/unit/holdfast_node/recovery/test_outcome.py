@@ -11,7 +11,7 @@ from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
 from holdfast_node.access.table import AccessTable
 from holdfast_node.cache.encoding.commands import policy_message
-from holdfast_node.cache.policy import Eviction, Mirror, Policy, Role
+from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Role
 from holdfast_node.cache.seal import Sealed, Target
 from holdfast_node.namespace_limits import Limits
 from holdfast_node.placement import node_messages
@@ -151,6 +151,18 @@ def test_a_recovered_mirror_stays_one_but_takes_no_more_pages():
     replica = held(shard(9, namespace="new"), policy=policy_message(Policy(epoch=3, mirror=mirror)))
     outcome = outcome_of(survey(1, held(shard(2)), replica))
     assert new_cluster(outcome, ATTEMPT, 1).state.namespaces["new"].mirror == mirror._replace(is_broken=True)
+
+
+@pytest.mark.parametrize("epoch", [4, 6])
+def test_a_recovery_keeps_settings_that_only_a_shard_has_learned(epoch):
+    """The survivor's metadata, of epoch 5, would evict keys and drop a queue. An older policy is ignored."""
+    consumers = (Consumer(3, "db"),)
+    policy = Policy(9000, Eviction.NOEVICT, epoch=epoch, consumers=consumers)
+    outcome = outcome_of(survey(1, held(shard(2), policy=policy_message(policy)), epoch=5))
+    space = new_cluster(outcome, ATTEMPT, 1).state.namespaces["default"]
+
+    expected = (9000, Eviction.NOEVICT, 0, consumers) if epoch > 5 else (1000, Eviction.CLOCK, 1000, ())
+    assert (space.budget_bytes, space.eviction, space.limits.keys, space.consumers) == expected
 
 
 def test_new_revisions_are_above_all_old_ones_if_the_clock_is_behind():

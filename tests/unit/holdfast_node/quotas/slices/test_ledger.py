@@ -23,13 +23,13 @@ class Unreliable(Limited):
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.delays = lambda _: [0.0]
-        deliver = PlacementAgent._slice
+        deliver = PlacementAgent._pass_to_shard
 
         def delayed(agent: PlacementAgent, order: SliceOrder) -> None:
             for delay in self.delays(order):
                 agent._driver.call_later(delay, partial(deliver, agent, order))
 
-        patch.setattr(PlacementAgent, "_slice", delayed)
+        patch.setattr(PlacementAgent, "_pass_to_shard", delayed)
         super().__init__(("b", "c"), eviction="noevict", max_keys=LIMIT)
         self.shard_groups = [row.group for row in self.rows()]
         self.until(lambda: self.slices() == LIMIT)

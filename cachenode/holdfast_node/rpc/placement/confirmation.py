@@ -1,0 +1,56 @@
+"""Lets a call that has changed a namespace wait until the logs of all its shards have the settings.
+
+Once a shard has confirmed an epoch, no settings from before it can return: the state refuses a policy of an
+earlier epoch, and splits, merges and moves pass the epoch on. So it is enough that the shards of any one map
+confirm. That holds also if this node no longer leads the placement group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from holdfast.errors import Reason, error
+from holdfast.types import Outcome
+
+from holdfast_node.feature_levels import EVICTION_LEVEL
+from holdfast_node.placement.cluster import ids
+from holdfast_node.rpc.placement.leader import Leading
+
+POLL_S: Final = 0.025
+NAMED_MAX: Final = 8
+
+
+async def confirm_settings(
+    leading: Leading, namespace: str, now: Callable[[], float], remedy: str = "repeat the call"
+) -> list[str]:
+    """Waits until the call's deadline. Raises HoldfastError with an unknown outcome.
+
+    Returns a warning if the namespace must not evict, and an unfinished upgrade leaves that in doubt.
+    """
+    state, epoch = leading.state, leading.state.epoch
+    while (answers := leading.controller.ask_for_policy(namespace, epoch)).missing:
+        if now() + 2 * POLL_S >= leading.call.deadline:
+            message = (
+                f"the settings of namespace {namespace} are stored, but {_shards(answers.missing)} not"
+                " confirmed them, and may still follow earlier ones, such as evicting keys. See"
+                f" `holdfast cluster health`, then {remedy}"
+            )
+            raise error(Reason.NO_QUORUM, message, outcome=Outcome.UNKNOWN)
+        await asyncio.sleep(POLL_S)
+    space = state.namespaces.get(namespace)
+    if space is None or space.eviction.evicts or (state.level >= EVICTION_LEVEL and not answers.unable):
+        return []
+    warning = (
+        "Warning: until the upgrade is finished, a node that has missed this change could make a shard evict."
+        f" After `holdfast cluster upgrade --finalize`, run `holdfast namespace set {namespace} --noevict`"
+    )
+    return [warning]
+
+
+def _shards(groups: list[int]) -> str:
+    if len(groups) == 1:
+        return f"shard {groups[0]} has"
+    more = f" and {len(groups) - NAMED_MAX} more" if len(groups) > NAMED_MAX else ""
+    return f"shards {ids(groups[:NAMED_MAX])}{more} have"
