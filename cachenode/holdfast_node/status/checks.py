@@ -65,6 +65,27 @@ def spread_problems(overview: Overview) -> Iterable[Problem]:
                 good.add(shard.replicas)
 
 
+def drain_problems(overview: Overview) -> Iterable[Problem]:
+    """Draining nodes with replicas that no other node can take. A slow move is `plan_problems`' matter."""
+    takers = {
+        node.id
+        for node in overview.nodes
+        if problems.takes_replicas(node) and not node.memory_full and node.disk not in ("full", "fault")
+    }
+    for node in (node.id for node in overview.nodes if node.draining):
+        held = ((shard, {replica.node for replica in shard.replicas}) for shard in overview.groups)
+        stuck = [
+            shard
+            for shard, holders in held
+            # The placement group gives up its fourth and fifth replica.
+            if node in holders and takers <= holders and (shard.namespace or len(takers) < REPLICAS_USUAL)
+        ]
+        if stuck:
+            more = f" and {len(stuck) - 1} more" if len(stuck) > 1 else ""
+            what = f"no other node can take its replica of {problems.group_name(stuck[0])}{more}"
+            yield Problem("drain-stuck", f"node {node} is being drained, but {what}", node)
+
+
 def due_replicas(
     spaces: Iterable[Namespace], nodes: Iterable[pb.Node], *, was_recovered: bool
 ) -> DueReplicas:

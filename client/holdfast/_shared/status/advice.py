@@ -90,6 +90,10 @@ _WARNINGS: Final = {
     "replica-lags": "After a restart it catches up. Otherwise check the disk and the CPU of node {node}.",
     "clock": "Repair the time synchronization of its machine.",
     "plan-overdue": "`holdfast plan list` shows what it waits for.",
+    "drain-stuck": (
+        "Add a node, or lower the `--replicas` of the namespace: see `holdfast plan explain`."
+        " `holdfast node uncordon {node}` ends the drain."
+    ),
     "backup-old": "Find out why the scheduled backup fails, and make one now.",
 }
 _NOTICES: Final = {

@@ -117,6 +117,19 @@ def test_problems_of_a_namespace(settings, refused_by, kinds):
 
 
 @pytest.mark.parametrize(
+    ("fourth", "is_stuck"),
+    [({}, False), ({"state": "STATE_DOWN"}, True), ({"memory_full": True}, True), ({"disk": "full"}, True)],
+)
+def test_a_drain_is_stuck_if_no_node_can_take_a_replica(fourth, is_stuck):
+    """Nodes 2 and 3 have one already."""
+    nodes = [pb.Node(id=node, state="STATE_UP", draining=node == 1) for node in NODES]
+    nodes.append(pb.Node(**{"id": 4, "state": "STATE_UP", **fourth}))
+    found = checks.drain_problems(Overview("test", 1, [SHARD], nodes, [], None, {}))
+
+    assert [(each.kind, each.node) for each in found] == [("drain-stuck", 1)] * is_stuck
+
+
+@pytest.mark.parametrize(
     ("members", "holders", "wanted", "was_recovered", "kinds"),
     [
         ((1,), (1,), 3, False, []),
