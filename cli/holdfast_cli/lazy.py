@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 __all__ = [
-    "access_pb2", "admin_failures", "asyncio", "cache_pb2", "cluster_pb2", "connection", "load_on_use",
-    "older_nodes", "on_use", "placement_pb2", "polling", "recovery_pb2", "shard_messages", "survey",
-    "tracing_pb2",
+    "access_pb2", "admin_failures", "asyncio", "backup_pb2", "cache_pb2", "cluster_pb2", "connection",
+    "load_on_use", "older_nodes", "on_use", "placement_pb2", "polling", "recovery_pb2", "shard_messages",
+    "survey", "tracing_pb2",
 ]  # fmt: skip
 
 
@@ -65,7 +65,15 @@ if TYPE_CHECKING:
     from holdfast._admin import connection, older_nodes, polling, survey
     from holdfast._admin import failures as admin_failures
     from holdfast._shared.protocol import shard_messages
-    from holdfast.v1 import access_pb2, cache_pb2, cluster_pb2, placement_pb2, recovery_pb2, tracing_pb2
+    from holdfast.v1 import (
+        access_pb2,
+        backup_pb2,
+        cache_pb2,
+        cluster_pb2,
+        placement_pb2,
+        recovery_pb2,
+        tracing_pb2,
+    )
 else:
     asyncio = on_use("asyncio")
     admin_failures = _SdkModule("_admin.failures")
@@ -75,6 +83,7 @@ else:
     survey = _SdkModule("_admin.survey")
     shard_messages = _SdkModule("_shared.protocol.shard_messages")
     access_pb2 = _SdkModule("v1.access_pb2")
+    backup_pb2 = _SdkModule("v1.backup_pb2")
     cache_pb2 = _SdkModule("v1.cache_pb2")
     cluster_pb2 = _SdkModule("v1.cluster_pb2")
     placement_pb2 = _SdkModule("v1.placement_pb2")

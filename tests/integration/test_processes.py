@@ -121,6 +121,8 @@ def test_auto_keeps_its_processes_and_they_share_a_port(tmp_path):
                 return answering(shared, 20) == {1}
 
         eventually(has_left, "the removed node gets no connections")
+        eventually(lambda: "node.removed: node 2" in (tmp_path / "log").read_text(), "it knows")
+        assert (is_open(base), is_open(base + 1)) == (True, False)
 
 
 @pytest.mark.parametrize(

@@ -9,24 +9,33 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import shutil
+import socket
+import ssl
 import subprocess
 import sys
+import urllib.error
+import urllib.request
 from pathlib import Path
 from types import SimpleNamespace
 
+import grpc
 import holdfast
 import pytest
 from click.testing import CliRunner
 from holdfast._admin.connection import Connection
 from holdfast._shared.network.endpoints import find_credentials
+from holdfast._shared.retry import SILENCE
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import placement_pb2 as pb
+from holdfast.v1.cache_pb2 import GetRequest
+from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast_chaos.cluster.layout import free_ports
 from holdfast_cli.admin import node_replace
 from holdfast_cli.app import root
 from holdfast_cli.commands import CommandError
-from holdfast_cli.setup import host_file, install
+from holdfast_cli.setup import founding, host_file, install
 from holdfast_node.config import ConfigError, from_mapping
 from holdfast_node.node import joining
 from holdfast_node.node.data_directory import DataDirectory
@@ -34,6 +43,7 @@ from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.placement.cluster import Node
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.process import server
+from holdfast_node.process.node_parts import NodeParts
 from holdfast_node.rpc.placement.admin import check_majorities
 
 from tests.certificates import Certificates
@@ -71,6 +81,34 @@ class Hosts:
             with contextlib.suppress(asyncio.CancelledError):
                 await self._running.pop(host)[0]
             self._ready.discard(host)
+
+    async def ready(self, host: int) -> None:
+        while host not in self._ready:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+    async def crashed(self, host: int) -> None:
+        with pytest.raises(server.StartRefusedError):
+            await self._running.pop(host)[0]
+
+    async def refuses_as_removed(self, host: int) -> bool:
+        """Waits until /readyz says so. Returns whether the main port is closed."""
+
+        def page() -> str:
+            context = ssl.create_default_context(cafile=self.admin.ca)
+            try:
+                with urllib.request.urlopen(f"https://127.0.0.1:{self._http[host]}/readyz", context=context):
+                    return ""
+            except urllib.error.HTTPError as refusal:
+                with refusal:
+                    return refusal.read().decode()
+            except OSError:
+                return ""
+
+        async with asyncio.timeout(30):
+            while "holdfast node reset" not in await asyncio.to_thread(page):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        with socket.socket() as probe:
+            return bool(probe.connect_ex(("127.0.0.1", int(self.seeds[host].rpartition(":")[2]))))
 
     def data(self, host: int) -> Path:
         return self.folder / f"host-{host}"
@@ -157,6 +195,8 @@ def test_only_the_administrator_founds_once_and_when_all_are_empty(tmp_path):
         while all(isinstance(answer, HoldfastError) for answer in answers):  # until it has connected again
             answers = await asyncio.gather(hosts.ask(0), hosts.ask(0))
         assert sum(isinstance(answer, pb.InitClusterResponse) for answer in answers) == 1
+        await hosts.stop(1, 2)
+        await hosts.ready(0)  # cancelled while it closes its first port, it would leave a socket open
 
     hosts.play(scenario)
 
@@ -200,6 +240,88 @@ def test_empty_nodes_never_take_the_place_of_a_cluster(tmp_path, caplog, monkeyp
         while (read := await hosts.command("get", "key")).exit_code:
             pass
         assert read.stdout.strip() == "kept"
+
+    hosts.play(scenario)
+
+
+@pytest.mark.slow
+def test_a_replaced_disk_that_returns_serves_nothing_once_it_knows(tmp_path):
+    """It learns it at its start, or after a time alone in which it serves. It knows it when alone again."""
+    hosts, copy = Hosts(tmp_path), tmp_path / "copy"
+
+    async def scenario() -> None:
+        for host in range(3):
+            hosts.start(host)
+        assert (await hosts.command("cluster", "init")).exit_code == 0
+        await hosts.stop(2)
+        shutil.copytree(hosts.data(2), copy)
+        hosts.start(2, data_dir=str(tmp_path / "empty"))
+        await hosts.ready(2)
+        await hosts.stop(2)
+
+        hosts.start(2)
+        assert await hosts.refuses_as_removed(2)
+        assert 2 not in hosts._ready
+
+        await hosts.stop(0, 1, 2)
+        hosts.start(2)
+        assert await hosts.refuses_as_removed(2)
+
+        await hosts.stop(2)
+        hosts.start(2, data_dir=str(copy))
+        await hosts.ready(2)
+        hosts.start(0)  # without a majority
+        assert await hosts.refuses_as_removed(2)
+
+    hosts.play(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "says"), [(["--restore"], "backup restore"), ([], "is not that of a user")]
+)
+def test_a_crash_while_founding_leaves_no_open_cluster(words, says, tmp_path, monkeypatch):
+    """The node ends right after it has made its directory, and the command before it has an answer."""
+    hosts = Hosts(tmp_path)
+    alone, billing = hosts.seeds[0], hosts.certificates.client("billing")
+    files = [Path(file).read_bytes() for file in (billing.ca, billing.key, billing.cert)]
+
+    async def crash(_parts) -> None:
+        raise OSError("the power fails")
+
+    async def scenario() -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(NodeParts, "open_replicas", crash)
+            hosts.start(0, seeds=alone)
+            await hosts.waiting(0)
+            await hosts.ask(0, restore=bool(words))
+            await hosts.crashed(0)
+        hosts.start(0, seeds=alone)
+        again = await hosts.command("cluster", "init", "--context", "test", "--endpoints", alone, *words)
+        assert again.exit_code == 0, again.output
+        async with grpc.aio.secure_channel(alone, grpc.ssl_channel_credentials(*files)) as channel:
+            with pytest.raises(grpc.aio.AioRpcError, match=says):
+                await CacheStub(channel).Get(GetRequest(key={"key_text": "key"}))
+        assert ("backup restore" if words else "rights are on") in again.output
+
+    hosts.play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("level", "restore", "says"),
+    [(5, False, "require_client_cert = true"), (4, False, "this needs 5"), (1, True, "this needs 2")],
+)
+def test_no_cluster_is_founded_that_cannot_be_protected(level, restore, says, tmp_path):
+    """Without certificates no host could join. At a low level the first map could not close the cluster."""
+    hosts = Hosts(tmp_path)
+    tls = {**hosts.files, "require_client_cert": level < 5}
+
+    async def scenario() -> None:
+        hosts.start(0, seeds=hosts.seeds[0], tls=tls, initial_level=level)
+        while getattr(answer := await hosts.ask(0, restore=restore), "reason", None) in SILENCE:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+        assert says in str(answer)
+        assert hosts.with_nodes() == []
 
     hosts.play(scenario)
 
@@ -305,6 +427,27 @@ def test_install_refuses_what_would_cut_a_host_off(words, says, tmp_path, monkey
         ended = runner.invoke(root, f"node install {words}")
 
     assert (ended.exit_code != 0, says in ended.output) == (True, True), ended.output
+
+
+def test_install_refuses_a_program_that_only_root_can_read(tmp_path, monkeypatch):
+    """As after `pip install` with the umask 077. The service would be restarted forever."""
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    tmp_path.chmod(0o700)
+
+    with pytest.raises(CommandError, match=re.escape(f"chmod -R a+rX {tmp_path}")):
+        install._check_readable()
+
+
+def test_init_names_the_port_of_a_node_that_has_joined_and_is_not_up():
+    """Behind a firewall that passes only the first ports, no log says why. It is no seed, but counts."""
+    nodes = [
+        pb.Node(id=1, address="cache-1:7400", state=pb.Node.STATE_UP),
+        pb.Node(id=2, address="cache-1:7401", state=pb.Node.STATE_DOWN),
+    ]
+
+    assert "cache-1:17401" in founding._missing_nodes(["cache-1:7400"], nodes)
+    assert founding._missing_nodes(["cache-1:7400"], nodes[:1]) == ""
+    assert founding._missing_nodes(["cache-1:7400", "cache-2:7400"], nodes) == "cache-2:7400 has not joined"
 
 
 def test_a_join_does_not_count_on_a_node_that_is_down():

@@ -35,6 +35,10 @@ BUILT_IN_ROLES: Final = {
     for name, permissions in {"admin": [ADMIN], "backup": [READ, MONITOR], "monitor": [MONITOR]}.items()
 }
 AWAITING_RESTORE: Final = {RESTORE: backup_pb2.Restore(whole_cluster=True).SerializeToString()}
+FIRST_RIGHTS: Final = {
+    ENABLED: b"1",
+    USER + "admin": pb.User(name="admin", roles=["admin"]).SerializeToString(),
+}
 RECENT_MAX: Final = 64
 _MESSAGES: Final[dict[str, Any]] = {
     USER: pb.User, ROLE: pb.Role, TOKEN: pb.ApiToken, NAMESPACE: pb.NamespaceAccess,

@@ -136,6 +136,7 @@ class Config:
     wal_total_bytes_max: int
     nodes: tuple[NodeEntry, ...]
     namespaces: tuple[NamespaceConfig, ...]
+    founds_with_rights: bool = False  # no setting: process/waiting.py decides it
 
     @property
     def advertised_http(self) -> str:

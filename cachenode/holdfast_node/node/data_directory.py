@@ -2,10 +2,11 @@
 
     LOCK             locked with flock while the process runs; contains its pid
     node.json        cluster, node, incarnation, the initial shards, whether their replicas were created;
-                     the format, which is the stored feature level + 1
+                     the format, which is the stored feature level + 1; how it was to found its cluster
     members.json     the incarnation of each other node, as first met
     access.table     this node's copy of users, roles and tokens
     recovery         the latest recovery in which this node took part, or by which it was given up
+    removed          exists once the node knows that it was removed or replaced
     admin.sock       with TLS: every caller there is an administrator
     restarted        when the node last ended because a replica had stopped
     cluster.news     the cluster metadata that this node received last; a hint
@@ -65,6 +66,7 @@ DIFFERENCES = "differences.json"
 MEMORY_LIMITS = "memory.json"
 DISK_LIMITS = "disk.json"
 RECOVERY = "recovery"
+REMOVED = "removed"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
 _TEMPORARY = ".new"
@@ -105,6 +107,17 @@ class OutdatedError(DirectoryRefusedError):
             f"data directory {path} is an older copy: node {node} at {address} joined the cluster after the"
             " copy was made, and has met this node since. Start this node from its newest data directory. To"
             f" use this copy anyway, stop node {node} first"
+        )
+
+
+class RemovedError(DirectoryRefusedError):
+    """The directory is that of a node which its cluster has removed or replaced."""
+
+    def __init__(self, node: int, path: Path) -> None:
+        super().__init__(
+            f"node {node} was removed from its cluster, or replaced, so its data in {path} is outdated and"
+            " it serves nothing. Stop it. If this host has a newer disk, start it with that one. To join as"
+            f" a new node, run `holdfast node reset --data {path}`, and start it with `seeds`"
         )
 
 
@@ -182,6 +195,19 @@ class DataDirectory:
     def replicas_made(self, wal_id: str) -> None:
         """Records that the creation of all first replicas is on disk. No message may be sent before."""
         self._update(replicas=True, wal=wal_id)
+
+    @property
+    def founding(self) -> str:
+        """What `open` was given when it made the node."""
+        return str(self._document.get("founding", ""))
+
+    def mark_removed(self) -> RemovedError:
+        """Stores durably that the node was removed. If the disk refuses, its peers tell it again."""
+        try:
+            _replace_durably(self._to_change(REMOVED), b"")  # empty, so a full disk has room for it
+        except OSError as problem:
+            log.warning("node.removal_not_stored: %s", problem)
+        return RemovedError(self.identity.node, self.path)
 
     def _update(self, level: int = 0, **changes: Any) -> None:
         """Changes node.json, from any thread. level: the lowest `stored_level` afterwards."""
@@ -338,6 +364,10 @@ class DataDirectory:
         else:
             _replace_durably(self._to_change(name), data)
 
+    def date_record(self, name: str, ms: int) -> None:
+        """Sets the time of such a file, without a sync. Raises OSError. For another thread."""
+        os.utime(self._to_change(name), ns=(ms * 1_000_000,) * 2)
+
     def _replace_hint(self, name: str, data: bytes) -> None:
         """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""
         if name in self._waiting_hints:
@@ -386,7 +416,7 @@ class DataDirectory:
     @classmethod
     def open(
         cls, path: Path, *, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int = 0,
-        level: int = 0,
+        level: int = 0, founding: str = "",
     ) -> DataDirectory:  # fmt: skip
         """Locks the directory and checks that it belongs to this node of this cluster.
 
@@ -398,6 +428,7 @@ class DataDirectory:
             init: turn an empty directory into a new node.
             incarnation: of a new node; 0: a random one is made.
             level: the feature level of a new node.
+            founding: how a new node founds its cluster. A crash may come before it has done so.
 
         Raises:
             DirectoryRefusedError: it cannot be used.
@@ -412,7 +443,7 @@ class DataDirectory:
             ) from None
         try:
             found = _read(path / NODE)
-            document = found or _make(path, cluster_id, node, shape, init, incarnation, level)
+            document = found or _make(path, cluster_id, node, shape, init, incarnation, level, founding)
             _check_identity(path, document, cluster_id, node, shape)
             _keep_private(path)
             members = _read_members(path)
@@ -580,14 +611,21 @@ def check_new(path: Path) -> None:
         )
 
 
+def check_not_removed(path: Path) -> None:
+    """Raises RemovedError after `DataDirectory.mark_removed`."""
+    if os.path.lexists(path / REMOVED) and (known := DataDirectory.peek(path)):
+        raise RemovedError(known.node, path)
+
+
 def new_incarnation() -> int:
     """A random id for a new data directory; never 0."""
     return int.from_bytes(os.urandom(8), "big") | 1
 
 
 def _make(
-    path: Path, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int, level: int
-) -> dict[str, Any]:
+    path: Path, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int, level: int,
+    founding: str,
+) -> dict[str, Any]:  # fmt: skip
     if not init:
         raise DirectoryRefusedError(
             f"data directory {path} contains no node. For a new cluster, use `holdfast cluster prepare`, or"
@@ -602,6 +640,7 @@ def _make(
         "node": node,
         "incarnation": f"{incarnation or new_incarnation():016x}",
         "shape": shape,
+        **({"founding": founding} if founding else {}),
     }
     _write_durably(path / NODE, document)
     for folder in path.resolve().parents:  # their names must survive power loss too; any may be new

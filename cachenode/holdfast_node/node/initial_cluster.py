@@ -12,7 +12,13 @@ from holdfast.shardmap import ShardMap
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import REPLICAS_PER_SHARD, Config, first_map, placement_nodes
 from holdfast_node.eviction.policies import POLICIES
-from holdfast_node.feature_levels import ACCESS_LEVEL, EVICTION_LEVEL, LEASES_LEVEL, VERSIONS_LEVEL
+from holdfast_node.feature_levels import (
+    ACCESS_LEVEL,
+    EVICTION_LEVEL,
+    FIRST_RIGHTS_LEVEL,
+    LEASES_LEVEL,
+    VERSIONS_LEVEL,
+)
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
@@ -46,6 +52,7 @@ def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCl
         level=level,
         incarnation=incarnation if level else 0,
         awaits_restore=config.restore and level >= ACCESS_LEVEL,
+        has_rights=config.founds_with_rights and level >= FIRST_RIGHTS_LEVEL,
     )
     return InitialCluster(metadata, first)
 

@@ -102,6 +102,17 @@ def _check_cluster(config: Config, found: str) -> None:
         )
 
 
+def _kept_address(config: Config, nodes: Iterable[pb.Node], incarnation: int) -> str:
+    """Refuses a node that was removed: it would get a new id, and replace the node at its address."""
+    kept = {node.incarnation: node.address for node in nodes if node.incarnation}
+    if kept and incarnation not in kept:
+        raise JoinRefusedError(
+            f"the node in {config.data_dir} is no member of the cluster of {config.join}. If it was removed,"
+            " run `holdfast node reset` on that directory, and it can join as a new node"
+        )
+    return kept.get(incarnation, config.advertise)
+
+
 def has_news(path: Path) -> bool:
     """Whether the data directory contains the addresses of the other nodes."""
     data = DataDirectory.peek_metadata(path)
@@ -139,12 +150,10 @@ async def _ask(
 
     async def send(*_: object) -> Any:
         try:
-            if is_known:
-                kept = (await ask(pb.ListNodesRequest())).nodes
-                request.address = next((n.address for n in kept if n.incarnation == incarnation), "")
-                request.address = request.address or config.advertise
             if config.cluster_id:
                 _check_cluster(config, (await ask(pb.GetMapRequest())).cluster_id)
+            if is_known:
+                request.address = _kept_address(config, (await ask(pb.ListNodesRequest())).nodes, incarnation)
             return await ask(request)
         except HoldfastError as problem:
             if cause := await channels.diagnose(config.join, problem.message):

@@ -39,6 +39,7 @@ class Bootstrap(NamedTuple):
     level: int = 0
     incarnation: int = 0
     awaits_restore: bool = False
+    has_rights: bool = False
 
 
 class ChangeAccess(NamedTuple):

@@ -15,7 +15,7 @@ from typing import Any
 from holdfast.errors import Reason
 from holdfast.token import FIRST_INCARNATION
 
-from holdfast_node.access.table import AWAITING_RESTORE
+from holdfast_node.access.table import AWAITING_RESTORE, FIRST_RIGHTS
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_USUAL, Refusal, ids
@@ -137,6 +137,8 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     content.placement = content.placement._replace(replicas=c.replicas, epoch=1)
     content.next_node = max(content.nodes) + 1
     content.next_group = max((content.next_group - 1, *content.shards)) + 1
+    if c.has_rights:
+        content.access = content.access.changed(FIRST_RIGHTS)
     if c.awaits_restore:
         content.access = content.access.changed(AWAITING_RESTORE)
         # Above all that clients of the lost cluster have seen, also those that do not know incarnations.

@@ -20,7 +20,6 @@ from holdfast_raft.consensus.election import Timing
 from holdfast_raft.node.disk_supervisor import STALLED_AFTER
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.asyncio_runner import AsyncioRunner
-from holdfast_raft.platform.clock import SystemClock
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.snapshots.files import SnapshotStore
 from holdfast_raft.transport.handshake_codec import Hello
@@ -49,7 +48,7 @@ from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.network.server import Server
 from holdfast_node.node import addresses as address_book
-from holdfast_node.node import initial_cluster, outdated_copy
+from holdfast_node.node import initial_cluster, outdated_copy, removal
 from holdfast_node.node.access_sync import AccessSync, stored_table
 from holdfast_node.node.data_directory import (
     NODE,
@@ -57,6 +56,7 @@ from holdfast_node.node.data_directory import (
     DataDirectory,
     DirectoryRefusedError,
     OutdatedError,
+    RemovedError,
     SecondProcessError,
 )
 from holdfast_node.node.forwarder import Forwarder
@@ -119,6 +119,7 @@ class NodeParts:
         self,
         config: Config,
         directory: DataDirectory,
+        diary: Diary,
         stored: tuple[Disk, Wal, CommittedIndexes],
         http: HttpServer,
         tls: NodeCertificates | None,
@@ -135,9 +136,7 @@ class NodeParts:
         self.restart_reason = ""  # why it shuts down by itself
         self._stopping, self._fatal, self._stack = stopping, fatal, stack
         self._loop = asyncio.get_running_loop()
-        self._clock, self._stages = SystemClock(), Stages()
-        self._diary = Diary(directory, self._clock, installed_version())
-        stack.push(lambda _kind, problem, _trace: self._diary.close(problem or self.restart_reason))
+        self._diary, self._clock, self._stages = diary, diary.clock, Stages()
         self._traffic = Traffic()
         self._wal, self._directory, self._http, self._tls = stored[1], directory, http, tls
         self._forwarder = forwarder_of(tls)
@@ -404,6 +403,15 @@ class NodeParts:
         recovery = self._survivor.latest()
         return recovery.incarnation if node in recovery.lost else 0
 
+    def epoch_without(self, hello: Hello) -> int:
+        return removal.epoch_without(hello, self._core.metadata, self._directory)
+
+    def left_out(self, epoch: int) -> None:
+        """Ends this node for good if it was removed."""
+        if self.displaced is None and removal.is_proven(self.config.node, self._core.metadata, epoch):
+            self.displaced = self._directory.mark_removed()
+            self._stopping.set()
+
     def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
         """Ends this process if it would found a second cluster or was given up. Otherwise reports it."""
         if self._directory.is_blank:
@@ -667,6 +675,12 @@ class NodeParts:
         return health.page(found, found.alive if liveness else found.ready)
 
     # ---- shutdown -----------------------------------------------------------------
+
+    @property
+    def may_retire(self) -> bool:
+        """Otherwise it must send nothing more: it has outdated data, or another process has its identity."""
+        is_drained = isinstance(self.displaced, RemovedError) and not self._driver.groups
+        return self.displaced is None or is_drained
 
     async def retire(self) -> None:
         """Sends clients to other nodes, transfers leaderships and stops the groups.

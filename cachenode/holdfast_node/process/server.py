@@ -7,6 +7,9 @@ which have a thread each. If the node cannot start, `run` raises a `StartRefused
 closes what it has opened. At shutdown the node first refuses new work and transfers its leaderships, so a
 rolling restart delays clients by milliseconds.
 
+A node that was removed closes all ports but that for probes, and waits to be stopped. If it ended, it would
+take the other nodes of its host with it, or be restarted forever.
+
 Invariants (docs/design/replication.md#replicas-and-connections):
 - No message is sent before the creation records of all local replicas are durable.
 - A data directory that once contained replicas is never started without them.
@@ -16,12 +19,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import os
 import signal
 from collections.abc import Callable, Coroutine, Iterator
+from dataclasses import replace
 from typing import Any
 
+from holdfast._shared.distribution import installed_version
+from holdfast_raft.platform.clock import SystemClock
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.disk_errors import explain
 from holdfast_raft.platform.file_disk import FileDisk
@@ -43,11 +50,14 @@ from holdfast_node.node.data_directory import (
     ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
+    RemovedError,
+    check_not_removed,
     shape_of,
 )
 from holdfast_node.placement import node_messages
 from holdfast_node.process import waiting
 from holdfast_node.process.node_parts import NodeParts, forwarder_of
+from holdfast_node.status.events.diary import Diary
 
 log = logging.getLogger(__name__)
 
@@ -86,15 +96,40 @@ async def run(
     """
     if not __debug__:
         raise StartRefusedError("python -O removes checks that this program relies on; start it without -O")
-    stopping = stop or asyncio.Event()
-    signals = () if stop is not None else (signal.SIGTERM, signal.SIGINT)
-    loop = asyncio.get_running_loop()
+    asked, loop = stop or asyncio.Event(), asyncio.get_running_loop()
+    with contextlib.ExitStack() as handlers:
+
+        def obey_signals() -> None:
+            for number in (signal.SIGTERM, signal.SIGINT) if stop is None else ():
+                loop.add_signal_handler(number, asked.set)
+                handlers.callback(loop.remove_signal_handler, number)
+
+        try:
+            await _run_member(config, disk, fatal or _end_process, ready, asked, obey_signals)
+        except StartRefusedError as refusal:
+            if not isinstance(refusal.__cause__, RemovedError):
+                raise
+            why = str(refusal)
+        else:
+            return
+        await _stay_removed(config, why, asked)  # without the exception, which holds the node's data
+
+
+async def _run_member(
+    config: Config,
+    disk: Disk | None,
+    fatal: Callable[[BaseException], None],
+    ready: Callable[[], None] | None,
+    asked: asyncio.Event,
+    started: Callable[[], None],
+) -> None:
+    stopping = asyncio.Event()  # the node also sets it itself
     async with contextlib.AsyncExitStack() as stack:
         with _refusing(config):
-            server = await _started(config, disk, fatal or _end_process, stack, stopping)
-        for number in signals:
-            loop.add_signal_handler(number, stopping.set)
-            stack.callback(loop.remove_signal_handler, number)
+            server = await _started(config, disk, fatal, stack, stopping)
+        started()
+        stack.callback((obeying := asyncio.create_task(asked.wait())).cancel)
+        obeying.add_done_callback(lambda _: stopping.set())
         config = server.config
         if await _is_first(server.caught_up(), stopping):
             with _refusing(config):
@@ -105,13 +140,27 @@ async def run(
             if ready is not None:
                 ready()
         await stopping.wait()
-        if server.displaced is not None:  # send nothing more: peers would take it for the other process
+        if server.may_retire:
+            log.info("node.closing node=%d", config.node)
+            await server.retire()
+        if server.displaced is not None:
             raise StartRefusedError(str(server.displaced)) from server.displaced
-        log.info("node.closing node=%d", config.node)
-        await server.retire()
     log.info("node.closed node=%d", config.node)
     if server.restart_reason:
         raise StartRefusedError(server.restart_reason)
+
+
+async def _stay_removed(config: Config, why: str, asked: asyncio.Event) -> None:
+    """Clients go to other nodes when they find the ports closed. A refusal would keep a bare stub here."""
+    log.error("node.removed: %s", why)
+    gc.enable()  # __main__.py turns it off until the node is ready
+    async with contextlib.AsyncExitStack() as stack:
+        with _refusing(config):
+            tls = NodeCertificates(config) if config.tls is not None else None
+            http = HttpServer(health.starting_pages(lambda: why), tls)
+            stack.push_async_callback(http.close)
+            await http.start(*split_address("http_address", config.http_address))
+        await asked.wait()
 
 
 @contextlib.contextmanager
@@ -133,6 +182,7 @@ async def _started(
     stack: contextlib.AsyncExitStack,
     stopping: asyncio.Event,
 ) -> NodeParts:
+    check_not_removed(config.data_dir)
     if config.seeds:
         config, joined = await waiting.settle(config, _check_usable)
     else:
@@ -151,8 +201,11 @@ async def _started(
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
             level=joined.news.level if joined is not None else config.initial_level,
+            founding="restore" if config.restore else "rights" if config.founds_with_rights else "",
         )
     )
+    restore = config.restore or directory.founding == "restore"
+    config = replace(config, restore=restore, founds_with_rights=directory.founding == "rights")
 
     @stack.push
     def undo_refused_start(_kind: object, problem: BaseException | None, _trace: object) -> None:
@@ -162,6 +215,10 @@ async def _started(
 
     if joined is not None:
         directory.save_metadata(node_messages.encode(joined.news))
+    # Before all else that can fail, so that a node that never gets ready counts its attempts.
+    diary = Diary(directory, SystemClock(), installed_version())
+    server: NodeParts | None = None
+    stack.push(lambda _kind, problem, _trace: diary.close(problem or (server and server.restart_reason)))
     tls = NodeCertificates(config) if config.tls is not None else None
     check_free(config.address)
     http = HttpServer(health.starting_pages(), tls)
@@ -170,13 +227,14 @@ async def _started(
     disk = disk or FileDisk(config.data_dir)
     options = WalOptions(segment_bytes=config.wal_segment_bytes, total_bytes_max=config.wal_total_bytes_max)
     # In threads, so that the event loop keeps answering probes.
+    await asyncio.to_thread(diary.wait_for_start)
     space_bytes = await asyncio.to_thread(disk.free_bytes) + await asyncio.to_thread(disk.used_bytes)
     wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes))
     stack.callback(wal.close)
     committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
     stack.callback(committed.close)
     stack.callback(committed.write)
-    server = NodeParts(config, directory, (disk, wal, committed), http, tls, fatal, stack, stopping)
+    server = NodeParts(config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping)
     await server.open_replicas()
     await server.meet_peers()
     return server

@@ -7,6 +7,7 @@
 
 Invariants (docs/design/setup.md):
 - Only the first seed founds, only when asked, and only after each seed has answered that it is empty.
+- With TLS, the first map turns rights on, unless it closes the cluster for a restore.
 - Every other empty node gets its id from the placement group, which never gives one twice.
 """
 
@@ -28,6 +29,7 @@ from holdfast.v1 import placement_pb2 as pb
 from holdfast_node.access.gate import LOCAL, Gate
 from holdfast_node.config import Config, ConfigError, first_map, split_address
 from holdfast_node.config.node_config import NodeEntry
+from holdfast_node.feature_levels import ACCESS_LEVEL, FIRST_RIGHTS_LEVEL
 from holdfast_node.monitoring import health
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
@@ -90,6 +92,20 @@ async def settle(
 def _as_founder(config: Config) -> Config:
     own = NodeEntry(1, config.advertise, config.advertised_http, config.zone, config.advertised_peer_port)
     return replace(config, node=own.id, nodes=(own,))
+
+
+def _check_can_protect(config: Config, *, has_rights: bool, restore: bool) -> None:
+    """Raises HoldfastError if the cluster would start open to all, or closed even to its own hosts."""
+    level = FIRST_RIGHTS_LEVEL if has_rights else ACCESS_LEVEL if restore else 0
+    if config.initial_level < level:
+        message = f"{config.advertise} has initial_level = {config.initial_level}, and this needs {level}"
+        raise error(Reason.INVALID, f"{message}: remove that setting")
+    if has_rights and config.tls is not None and not config.tls.require_client_cert:
+        raise error(
+            Reason.INVALID,
+            f"{config.advertise} asks for no certificates, and a new cluster has no tokens yet: set"
+            " tls.require_client_cert = true until the cluster is founded and its administrator has one",
+        )
 
 
 class _Waiting:
@@ -231,28 +247,34 @@ class _Waiting:
                 raise error(
                     Reason.INVALID, f"{message}: to give up its data, run `holdfast node reset` on it"
                 )
+        has_rights = config.tls_mode == "require" and not request.restore
+        _check_can_protect(config, has_rights=has_rights, restore=request.restore)
         if not request.dry_run:
             if self._tls is not None and (caller.claim.name not in (FOUNDER, LOCAL) or caller.claim.device):
                 message = f"only the certificate of the user {FOUNDER} may found a cluster, or admin.sock"
                 raise error(Reason.PERMISSION_DENIED, message)
             if config.advertise != config.seeds[0]:
                 raise error(Reason.INVALID, f"only the first seed founds the cluster: ask {config.seeds[0]}")
-            await asyncio.gather(*map(self._check_empty, config.seeds))
+            await asyncio.gather(*(self._check_empty(seed, request.restore) for seed in config.seeds))
         if self._founded.done() or self._server is None:
             raise error(Reason.CONDITION_FAILED, f"cluster {config.cluster_id!r} exists already")
         if not request.dry_run:
             log.info("node.founding cluster=%s restore=%s", config.cluster_id, request.restore)
-            self._founded.set_result(replace(_as_founder(config), init=True, restore=request.restore))
+            founder = replace(_as_founder(config), init=True)
+            self._founded.set_result(replace(founder, restore=request.restore, founds_with_rights=has_rights))
         return self._own
 
-    async def _check_empty(self, seed: str) -> None:
+    async def _check_empty(self, seed: str, restore: bool) -> None:
         """Also of this node's own address: two hosts may have been given the same files."""
+        question = pb.InitClusterRequest(dry_run=True, restore=restore)
         try:
-            found = await self._channels.ask(seed, pb.InitClusterRequest(dry_run=True), ANSWER_S, metadata=())
+            found = await self._channels.ask(seed, question, ANSWER_S, metadata=())
         except HoldfastError as problem:
             if problem.reason in SILENCE:
                 why = await self._channels.diagnose(seed, problem.message) or problem.message
                 raise error(Reason.STOPPED, f"{self._config.advertise} cannot reach {seed}: {why}") from None
+            if problem.reason is Reason.INVALID:  # it names the host. The command would repeat the other one
+                raise
             raise error(Reason.CONDITION_FAILED, f"{seed} is not empty: {problem.message}") from None
         own = self._own
         if (found.cluster_id, list(found.seeds), found.address) != (own.cluster_id, list(own.seeds), seed):

@@ -390,11 +390,14 @@ class PlacementBootstrap(_message.Message):
     LEVEL_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     AWAITS_RESTORE_FIELD_NUMBER: _builtins.int
+    HAS_RIGHTS_FIELD_NUMBER: _builtins.int
     level: _builtins.int
     """Level 1: the feature level and the incarnation with which the cluster starts."""
     incarnation: _builtins.int
     awaits_restore: _builtins.bool
     """Level 2: it serves only after a backup was restored."""
+    has_rights: _builtins.bool
+    """Level 5: rights are on, and admin is the only user."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacementNode]: ...
     @_builtins.property
@@ -415,10 +418,11 @@ class PlacementBootstrap(_message.Message):
         level: _builtins.int = ...,
         incarnation: _builtins.int = ...,
         awaits_restore: _builtins.bool = ...,
+        has_rights: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_restore", b"awaits_restore", "incarnation", b"incarnation", "level", b"level", "namespaces", b"namespaces", "nodes", b"nodes", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_restore", b"awaits_restore", "has_rights", b"has_rights", "incarnation", b"incarnation", "level", b"level", "namespaces", b"namespaces", "nodes", b"nodes", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -19,13 +19,14 @@ from holdfast.types import Outcome
 from holdfast_cli import context_file
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_REFUSED, EXIT_UNKNOWN, CommandError, Options, cluster_options, note
-from holdfast_cli.lazy import access_pb2, admin_failures, asyncio, polling
+from holdfast_cli.lazy import admin_failures, asyncio, backup_pb2, polling
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import print_result, remark, warn
 from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
+    from holdfast.v1.placement_pb2 import Node
 
 EXAMPLES = """
 # Found the cluster of the current context
@@ -36,8 +37,9 @@ $ holdfast cluster init --restore
 """
 
 REPLICAS: Final = 3
+PEER_PORT_ABOVE: Final = 10_000  # as in holdfast_node.limits, which is not installed without the server
 _UNFINISHED: Final = ("begun", "founded", "restoring")
-"""States in the context. begun: the request may have arrived. founded: rights are still to be turned on."""
+"""States in the context. begun: the request may have arrived. founded: replicas may be missing."""
 
 
 class Result(NamedTuple):
@@ -55,7 +57,7 @@ class Result(NamedTuple):
 def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
     """Founds the cluster, once all its hosts answer and are empty.
 
-    It waits until all have joined and hold the replicas, and turns rights on if the nodes have TLS. It needs
+    It waits until all have joined and hold the replicas. With TLS, rights are on from the start. It needs
     the certificate of the user admin, or the admin.sock of the host whose address sorts first.
 
     It is safe to run again: it finishes an interrupted run, and otherwise leaves a cluster as it is.
@@ -65,9 +67,12 @@ def init(options: Options, restore: bool, again: bool, wait_s: float) -> None:
     what = "is founded" if found.founded else "exists already"
     text = f"cluster {found.cluster_id} {what}; rights are {'on' if found.rights else 'off'}"
     print_result(options, found._asdict(), text)
-    if restore and found.founded:
-        remark(options, "Next: holdfast backup restore")
-    elif not found.rights and options.tls:
+    if founding.awaits_restore:
+        remark(options, "It serves no keys yet. Next: holdfast backup restore")
+        return
+    if restore:
+        warn(options, "it serves, and waits for no restore: it has had one, or was founded without --restore")
+    if not found.rights and options.tls:
         warn(options, "every certificate of the CA may do everything until you run `holdfast auth enable`")
 
 
@@ -80,13 +85,11 @@ class _Founding:
         self._state = context_file.init_state(self._context) if self._context else ""
         self._deadline = time.monotonic() + wait_s
         self._restore, self._again = restore, again
-        self._has_founded = False
+        self._has_founded = self.awaits_restore = False
         self._seeds: Sequence[str] = ()
 
     def remedy(self) -> str:
-        """Without a context, the next run cannot know that rights are still to be turned on."""
-        rights = "" if self._context or self._restore else ", and with TLS `holdfast auth enable`"
-        return f"run `holdfast cluster init{' --restore' * self._restore}` again{rights}"
+        return f"run `holdfast cluster init{' --restore' * self._restore}` again"
 
     async def run(self, admin: Connection) -> Result:
         self._seeds = [address for address in admin.endpoints if not address.startswith("unix:")]
@@ -95,11 +98,10 @@ class _Founding:
             self._remember("founded")
         if self._state in _UNFINISHED:
             await self._repeat(partial(self._missing_replicas, admin))
-        if self._state == "founded":
-            await self._repeat(partial(_turn_rights_on, admin))
-        rights = (await admin.get_access(access_pb2.GetAccessRequest())).enabled
+        found = await admin.get_catalog(backup_pb2.GetCatalogRequest())
+        self.awaits_restore = found.restore.whole_cluster
         self._remember("done")
-        return Result((await admin.get_map(pb.GetMapRequest())).cluster_id, self._has_founded, rights)
+        return Result(found.catalog.cluster_id, self._has_founded, found.catalog.access_enabled)
 
     async def _repeat(self, step: Callable[[], Awaitable[str]]) -> None:
         said, quiet_until = "", time.monotonic() + 5
@@ -127,7 +129,7 @@ class _Founding:
         self._state = state
 
     async def _found(self, admin: Connection) -> str:
-        question = pb.InitClusterRequest(dry_run=True)
+        question = pb.InitClusterRequest(dry_run=True, restore=self._restore)
         asked = (admin.at(address).init_cluster(question) for address in admin.endpoints)
         answers = await asyncio.gather(*asked, return_exceptions=True)
         failures = [answer for answer in answers if isinstance(answer, BaseException)]
@@ -157,9 +159,8 @@ class _Founding:
 
     async def _missing_replicas(self, admin: Connection) -> str:
         nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
-        up = {node.address for node in nodes if node.state == pb.Node.STATE_UP}
-        if missing := [seed for seed in self._seeds if seed not in up]:
-            return f"{', '.join(missing)} {'has' if len(missing) == 1 else 'have'} not joined"
+        if missing := _missing_nodes(self._seeds, nodes):
+            return missing
         if len(self._seeds) < REPLICAS:
             return ""
         hosts = min(REPLICAS, len({seed.rpartition(":")[0] for seed in self._seeds}))
@@ -171,20 +172,16 @@ class _Founding:
         return ""
 
 
-async def _turn_rights_on(admin: Connection) -> str:
-    """The administrator has a certificate, so the token that comes with the rights is not needed."""
-    nodes = (await admin.list_nodes(pb.ListNodesRequest())).nodes
-    if any(node.tls not in ("require", "") for node in nodes):
-        return ""
-    if (await admin.get_access(access_pb2.GetAccessRequest())).enabled:
-        return ""
-    try:
-        enabled = await admin.enable_access(access_pb2.EnableAccessRequest())
-    except HoldfastError as problem:
-        if problem.reason is not Reason.CONDITION_FAILED:
-            raise
-        return problem.message  # a further process has only just joined
-    await admin.revoke_token(access_pb2.RevokeTokenRequest(id=enabled.token.id))
+def _missing_nodes(seeds: Sequence[str], nodes: Sequence[Node]) -> str:
+    """A node joins through the main port, and is up once it is connected through the other one."""
+    members = {node.address: node for node in nodes if not (node.expected or node.replaced)}
+    if missing := [seed for seed in seeds if seed not in members]:
+        return f"{', '.join(missing)} {'has' if len(missing) == 1 else 'have'} not joined"
+    for address, node in members.items():
+        if node.state != pb.Node.STATE_UP:
+            host, _, port = address.rpartition(":")
+            peer = f"{host}:{node.peer_port or int(port) + PEER_PORT_ABOVE}"
+            return f"{address} has joined, but is not up: it must run, and the other hosts must reach {peer}"
     return ""
 
 

@@ -85,6 +85,15 @@ def _check_host(file: Path) -> None:
             f"this host has no systemd. Unpack the file with `tar -xf {file} -C {FOLDER}`, and let your"
             f" service manager run `holdfast serve --config {FOLDER / host_file.CONFIG}`"
         )
+    _check_readable()
+
+
+def _check_readable() -> None:
+    """Under a strict umask, venv and pip make files that only their owner can read."""
+    for path in (Path(sys.prefix), Path(__file__)):
+        found = path.stat()
+        if not found.st_mode & 0o004 and (found.st_uid, found.st_gid) == (os.geteuid(), os.getegid()):
+            raise CommandError(f"the user {USER} could not read {path}: run `chmod -R a+rX {sys.prefix}`")
 
 
 def _check_config(file: Path, text: bytes, replace: bool) -> bool:

@@ -184,7 +184,8 @@ class Acceptor:
         if objection:
             self._rules.log_refusal(f"node {hello.node} from {stream.peer}", objection)
             address = self._rules.hello.address if is_foreign else ""
-            raise _RefusedError(Goodbye(objection, lasting=True, other_cluster=address))
+            epoch = self._owner.epoch_without(hello)  # also if its certificate was revoked with it
+            raise _RefusedError(Goodbye(objection, lasting=True, other_cluster=address, epoch_without=epoch))
 
     async def _check_identity(self, stream: PeerStream, hello: Hello) -> None:
         """Raises _RefusedError if this node is connected to another live process with the same identity."""

@@ -73,6 +73,7 @@ class Goodbye(NamedTuple):
         holder_boot: `Hello.boot` of that process.
         other_cluster: the sender's address, if the receiver belongs to another cluster of the same name.
         recovered_as: the incarnation of the sender's cluster, if it was recovered without the receiver.
+        epoch_without: the epoch of a list of members that lacks the receiver, which is of that cluster.
     """
 
     why: str
@@ -83,6 +84,7 @@ class Goodbye(NamedTuple):
     holder_boot: int = 0
     other_cluster: str = ""
     recovered_as: int = 0
+    epoch_without: int = 0
 
 
 def encode_hello(hello: Hello) -> bytes:

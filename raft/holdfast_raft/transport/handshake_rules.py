@@ -84,12 +84,14 @@ class HandshakeRules:
         tls: PeerTls | None = None,
         met_other_cluster: Callable[[str, int, int], None] = lambda *_: None,
         resolve: Resolver = unresolved,
+        left_out: Callable[[int], None] = lambda _: None,
     ) -> None:
         """hello: of this node. peers: addresses by node id; may change later.
 
-        met_other_cluster: see tcp.PeerListener.
+        met_other_cluster, left_out: see tcp.PeerListener.
         """
         self._met_other_cluster = met_other_cluster
+        self._left_out = left_out
         self.hello = hello
         self.tls = tls
         self.resolve = resolve
@@ -163,7 +165,9 @@ class HandshakeRules:
         self._met_other_cluster(hello.address or hello.http, hello.boot, 0)
 
     def take_refusal(self, goodbye: Goodbye, address: str) -> None:
-        """Reports a refusal by the node at `address` that proves another cluster of this name."""
+        """Reports a refusal by the node at `address` that shows a removal, or another cluster."""
+        if goodbye.epoch_without:
+            self._left_out(goodbye.epoch_without)
         if goodbye.other_cluster or goodbye.why.startswith(_not_admitted(self.hello)):
             is_peer = address in self._peers.values()  # otherwise each side has given up the other
             self._met_other_cluster(goodbye.other_cluster or address, 0, goodbye.recovered_as * is_peer)

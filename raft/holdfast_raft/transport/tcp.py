@@ -66,6 +66,14 @@ class PeerListener(Protocol):
         """The cluster's incarnation, if a recovery has given up that node. Otherwise 0."""
         ...
 
+    def epoch_without(self, hello: Hello) -> int:
+        """For the refusal of this hello: see `Goodbye`."""
+        ...
+
+    def left_out(self, epoch: int) -> None:
+        """A peer has refused this node, because the members of this epoch lack it."""
+        ...
+
     def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
         """A node of another cluster of this name was refused, or has refused this one.
 
@@ -112,7 +120,14 @@ class TcpTransport:
         self.former_peers: set[str] = set()
         """Addresses of nodes that a recovery has given up. They may have recovered a cluster of their own."""
         self._rules = HandshakeRules(
-            hello, self._peers, known_nodes, clock, tls, listener.met_other_cluster, resolve
+            hello,
+            self._peers,
+            known_nodes,
+            clock,
+            tls,
+            listener.met_other_cluster,
+            resolve,
+            listener.left_out,
         )
         self.strangers = self._rules.strangers
         self._acceptor = Acceptor(self._rules, self)
@@ -302,6 +317,9 @@ class TcpTransport:
     def recovered_without(self, hello: Hello) -> int:
         is_ours = hello.cluster_id == self._hello.cluster_id
         return self._listener.recovered_without(hello.node) if is_ours else 0
+
+    def epoch_without(self, hello: Hello) -> int:
+        return self._listener.epoch_without(hello)
 
     def met_unknown_node(self, hello: Hello) -> None:
         self._listener.met_unknown_node(hello.node, hello.address)

@@ -169,6 +169,7 @@ class Goodbye(_message.Message):
     HOLDER_BOOT_FIELD_NUMBER: _builtins.int
     OTHER_CLUSTER_FIELD_NUMBER: _builtins.int
     RECOVERED_AS_FIELD_NUMBER: _builtins.int
+    EPOCH_WITHOUT_FIELD_NUMBER: _builtins.int
     why: _builtins.str
     closing: _builtins.bool
     """The sender's process is ending."""
@@ -186,6 +187,10 @@ class Goodbye(_message.Message):
     """The sender's address for clients, if the receiver belongs to another cluster of the same name."""
     recovered_as: _builtins.int
     """The sender's cluster was recovered without the receiver, and has this incarnation since. 0: it was not."""
+    epoch_without: _builtins.int
+    """The members of the map with this epoch lack the receiver, although it is of the sender's cluster. If it was a member
+    at an earlier epoch, it has been removed. 0: the sender does not know.
+    """
     def __init__(
         self,
         *,
@@ -197,10 +202,11 @@ class Goodbye(_message.Message):
         holder_boot: _builtins.int = ...,
         other_cluster: _builtins.str = ...,
         recovered_as: _builtins.int = ...,
+        epoch_without: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closing", b"closing", "holder", b"holder", "holder_boot", b"holder_boot", "lasting", b"lasting", "newest_epoch", b"newest_epoch", "other_cluster", b"other_cluster", "recovered_as", b"recovered_as", "why", b"why"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closing", b"closing", "epoch_without", b"epoch_without", "holder", b"holder", "holder_boot", b"holder_boot", "lasting", b"lasting", "newest_epoch", b"newest_epoch", "other_cluster", b"other_cluster", "recovered_as", b"recovered_as", "why", b"why"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

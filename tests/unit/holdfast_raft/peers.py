@@ -121,6 +121,11 @@ class Node:
     def recovered_without(self, node: int) -> int:
         return 0
 
+    def epoch_without(self, hello: Hello) -> int:
+        return 0
+
+    def left_out(self, epoch: int) -> None: ...
+
     def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
         self.other_clusters.append(address)
 

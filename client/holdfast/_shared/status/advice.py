@@ -38,7 +38,7 @@ _CRITICAL: Final = {
 _WARNINGS: Final = {
     "node-down": (
         "Start it, or repair the network to it, and stop no other node meanwhile. If it is lost for good,"
-        " `holdfast plan explain` shows how its replicas are replaced."
+        " `holdfast plan explain` shows how its replicas are replaced. If its service runs, read its log."
     ),
     "node-crashing": (
         "`holdfast cluster events --node {node}` shows when. Read its log before these times, and the"

@@ -169,6 +169,17 @@ def test_a_directory_of_another_cluster_is_refused(tmp_path: Path) -> None:
         with_cluster(cluster, lambda: settle(config_of(cluster, tmp_path / "d")))
 
 
+def test_a_removed_node_that_has_lost_its_peers_asks_for_no_id(tmp_path: Path) -> None:
+    """It would get a new one that it cannot use, and so replace its own successor."""
+    cluster = Cluster(node=9)
+    cluster.nodes = [pb.Node(id=1, address=cluster.address, incarnation=11)]
+    make_directory(tmp_path / "d", 77)
+
+    with pytest.raises(JoinRefusedError, match=r"is no member of the cluster.*holdfast node reset"):
+        with_cluster(cluster, lambda: settle(config_of(cluster, tmp_path / "d")))
+    assert cluster.asked == []
+
+
 def test_a_directory_with_foreign_files_is_refused_before_an_id_is_assigned(tmp_path: Path) -> None:
     """Files of an interrupted first start are accepted."""
     cluster = Cluster()

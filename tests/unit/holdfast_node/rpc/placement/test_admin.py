@@ -219,6 +219,27 @@ def test_nodes_can_be_added_changed_and_removed(tmp_path: Path) -> None:
     on_node(tmp_path, scenario)
 
 
+def test_a_node_inherits_zone_and_labels_from_the_one_that_it_replaces(tmp_path: Path) -> None:
+    """Unless it names its own."""
+
+    async def scenario(stub: Any) -> None:
+        async def join(incarnation: int, **own: Any) -> tuple[int, str, dict[str, str]]:
+            request = pb.JoinClusterRequest(
+                address="127.0.0.1:7999", incarnation=incarnation, program_level=LEVEL_MAX, **own
+            )
+            await stub.JoinCluster(request)
+            node = (await stub.ListNodes(pb.ListNodesRequest())).nodes[-1]
+            return node.id, node.zone, dict(node.labels)
+
+        await join(5)
+        await stub.SetNode(pb.SetNodeRequest(node=2, zone="a", set_labels={"rack": "r1"}))
+        assert await join(6) == (3, "a", {"rack": "r1"})
+        assert await join(7, zone="b") == (4, "b", {"rack": "r1"})
+        assert await join(8, labels={"disk": "ssd"}) == (5, "b", {"disk": "ssd"})
+
+    on_node(tmp_path, scenario)
+
+
 def test_a_loopback_address_does_not_join_a_cluster_of_several_hosts(tmp_path: Path) -> None:
     """At most one of them could reach it. To a node, 127.1 is the name of another machine."""
 
