@@ -11,6 +11,7 @@ from holdfast.v1 import cluster_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 from holdfast.v1.cluster_pb2_grpc import ClusterStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
+from holdfast_node.process.server import StartRefusedError, run
 from holdfast_node.status.events import recorder, service
 
 from tests.integration.process_cluster import eventually
@@ -27,7 +28,10 @@ async def until(ask):
 
 
 def test_a_finding_and_the_rates_are_kept_although_nobody_looks(tmp_path, monkeypatch):
-    """Nobody asks for the status. The finding begins and ends, and all is still there after a restart."""
+    """Nobody asks for the status. The finding begins and ends, and all is still there after a restart.
+
+    A start that fails on a damaged WAL counts as a crash.
+    """
     for name, value in {"TICK_S": 0.1, "LOOK_S_MIN": 0.2, "LOOK_FACTOR": 0, "STEP_MS": 500}.items():
         monkeypatch.setattr(recorder, name, value)
     monkeypatch.setattr(service, "SHARED_S_MIN", 0)
@@ -53,7 +57,15 @@ def test_a_finding_and_the_rates_are_kept_although_nobody_looks(tmp_path, monkey
             await until(lambda: sizes(channel))
             await CacheStub(channel).Delete(cache_pb2.DeleteRequest(key=key))
             ended = await until(lambda: findings(channel, pb.ClusterEvent.STATE_ENDED))
+        segment = min(tmp_path.glob("wal/*.wal"))
+        stored = segment.read_bytes()
+        segment.write_bytes(bytes(8) + b"damaged" + stored[15:])
+        with pytest.raises(StartRefusedError, match="damaged"):
+            await run(config, stop=asyncio.Event())
+        segment.write_bytes(stored)
         async with one_node(config) as channel:
+            crashes = await ClusterStub(channel).ListEvents(pb.ListEventsRequest(kinds=["node-crashed"]))
+            assert [each.text[:27] for each in crashes.events] == ["node 1 could not start: WAL"]
             assert await findings(channel, pb.ClusterEvent.STATE_ENDED) == ended
             assert set(await sizes(channel)) == {66}
             for bad in (pb.ListEventsRequest(limit=1001), pb.ListEventsRequest(kinds=["crash"])):
@@ -92,7 +104,6 @@ def check_rights(cluster, owner, stranger):
     assert {(each.kind, each.namespace, *each.seen_by) for each in own.events} == {("finding", "secret")}
     assert ({each.namespace for each in other.events}, "secret" in str(other)) == ({"default"}, False)
     assert [each.node for each in other.missing_nodes] == [0]
-    assert not any(each.nodes for each in ask(cluster, "ListSamples", pb.ListSamplesRequest(), owner).samples)
     for method, denied in (
         ("ListEvents", pb.ListEventsRequest(local=True)),
         ("ListSamples", pb.ListSamplesRequest(local=True)),

@@ -1,7 +1,7 @@
 """What a node remembers across its restarts: its events, its samples, and how its earlier runs ended.
 
-A process cannot record its own crash. The next one finds the file `running`, and takes the time of the last
-write as the time of the crash. merging.py corrects that by what the other nodes have seen.
+A process cannot record its own crash. The next one finds the file `running`, and takes its time as that
+of the crash. merging.py corrects that by what the other nodes have seen.
 
 Times are those of the median clock of the cluster, so that one wrong clock does not disorder the events.
 """
@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
 from holdfast._redaction import redact
-from holdfast._shared.text import age_text
+from holdfast._shared.text import age_text, one_line
 from holdfast.v1 import cluster_pb2 as pb
 from holdfast.v1.placement_pb2 import NodeRuns as NodeRuns  # noqa: PLC0414 - node_stats.py imports it here
 from holdfast_raft.platform.clock import Clock
@@ -68,7 +67,7 @@ class Diary:
         self.clock = clock
         self._began = clock.elapsed()
         self._offset_ms: float | None = None  # of the median clock from `Clock.elapsed`
-        self._writer = files.Writer(directory.store_record)
+        self._writer = files.Writer(directory.store_record, directory.date_record)
         self._saved: object = None
         self._uncorrected: list[tuple[Event, str]] = []  # with the field that has this node's own time
         self.events, self.memo, self.ring = EventList(), Memo(), Ring()
@@ -76,10 +75,15 @@ class Diary:
         for subject in list(self.events.ongoing):
             if subject[0] not in (kinds.STOPPED, kinds.CRASHED):
                 self.events.end(subject, ran_until_ms, is_known=False)
-        self._note_last_end(os.path.lexists(directory.path / files.RUNNING), ran_until_ms)
+        if (crashed_ms := files.running_ms(directory.path)) is not None:
+            ran_until_ms = max(ran_until_ms, min(crashed_ms, self.now_ms()))
+        self._note_last_end(crashed_ms is not None, ran_until_ms)
+        self._downtime = self._end_downtime(self.now_ms())
         self._note_start(version, is_first=not (directory.has_replicas or self.memo.starts))
         self._writer.write(files.RUNNING, b"")
         self.save()
+        self.note_running()
+        self._writer.start()
 
     # ---- time ------------------------------------------------------------------------------------------
 
@@ -124,8 +128,18 @@ class Diary:
         runs, recent = self.runs(), self.recent_crashes()
         return {"uptime_seconds": runs.uptime_ms / 1000, "restarts": runs.restarts, "recent_crashes": recent}
 
+    def wait_for_start(self) -> None:
+        """Blocks until the start is on disk, so that a crash counts. It gives up if the disk hangs."""
+        self._writer.wait_for_first()
+
+    def note_running(self) -> None:
+        """A crash is later than this."""
+        self._writer.date(self.now_ms())
+
     def serving(self) -> None:
-        """The node has opened its ports."""
+        """The node has opened its ports. It was down until now, however long it has loaded its data."""
+        for event in self._downtime:
+            event.last_ms = max(event.time_ms, self.now_ms())
         self.memo.phase = _SERVING
         self.save()
 
@@ -136,7 +150,7 @@ class Diary:
             self._note_end(kinds.STOPPED, f"{name} was stopped", now_ms)
         else:
             what = "could not start" if self.memo.phase == _STARTING else "ended by itself"
-            why = redact(str(problem) or type(problem).__name__)
+            why = one_line(redact(str(problem) or type(problem).__name__))  # a path may not be UTF-8
             self._note_end(kinds.CRASHED, f"{name} {what}: {why}", now_ms)
         self.memo.phase = _ENDED
         self._writer.write(files.RUNNING, None)
@@ -155,7 +169,7 @@ class Diary:
             )
 
     def _note_end(self, kind: str, text: str, at_ms: int) -> None:
-        """It lasts until the next start."""
+        """It lasts until the next start, and `serving` extends it."""
         severity = WARNING if kind == kinds.CRASHED else NOTICE
         self.events.begin(Event(time_ms=at_ms, kind=kind, severity=severity, text=text, node=self.node))
         if kind == kinds.CRASHED:
@@ -171,7 +185,7 @@ class Diary:
 
     def _note_start(self, version: str, *, is_first: bool) -> None:
         memo, now_ms, name = self.memo, self.now_ms(), f"node {self.node}"
-        self._uncorrected += [(event, "last_ms") for event in self._end_downtime(now_ms)]
+        self._uncorrected += [(event, "last_ms") for event in self._downtime]
         text = f"{name} started" + (" for the first time" if is_first else "")
         if not (memo.starts or is_first):
             text += ", and has no record of what happened before"

@@ -40,6 +40,11 @@ def subject_of(event: Event) -> Subject:
     return event.kind, event.topic, event.node, event.namespace, event.job, event.home
 
 
+def shortened(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
+    """A cut is marked, because half of an advice can be wrong."""
+    return text if len(text) <= chars_max else f"{text[: chars_max - 3]}..."
+
+
 class EventList:
     """See the module docstring.
 
@@ -62,7 +67,7 @@ class EventList:
 
     def add(self, event: Event, summary: str = "") -> Event:
         """Returns the listed event that counts it. summary: the text if that is an earlier one."""
-        event.text, event.count = event.text[:TEXT_CHARS_MAX], event.count or 1
+        event.text, event.count = shortened(event.text), event.count or 1
         event.last_ms = max(event.last_ms, event.time_ms)
         self.changes += 1
         if (latest := self._repeated_by(event)) is None:
@@ -73,7 +78,7 @@ class EventList:
             min(latest.time_ms, event.time_ms),
             max(latest.last_ms, event.last_ms),
         )
-        latest.state, latest.text = event.state, summary[:TEXT_CHARS_MAX] or event.text
+        latest.state, latest.text = event.state, shortened(summary) or event.text
         latest.group = event.group if event.group == latest.group else 0
         if latest.state == ONGOING:
             self.ongoing[subject_of(latest)] = latest

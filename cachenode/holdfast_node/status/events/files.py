@@ -1,8 +1,8 @@
 """The files of events and samples, and the thread that writes them.
 
     events    a checksum, a line of JSON about the node's runs, and a ListEventsResponse
-    samples   the same with a ListSamplesResponse; it also records until when the node ran
-    running   empty; it exists from the start of a process to its orderly end
+    samples   the same with a ListSamplesResponse
+    running   empty; it exists from the start of a process to its orderly end. Its time is set each second.
 
 Nothing depends on them, and earlier releases ignore them. A write that fails is repeated with the next one,
 and one that hangs holds only this thread. Removing a file needs no space, so a stop on a full disk is not
@@ -11,6 +11,7 @@ taken for a crash.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import threading
@@ -55,23 +56,46 @@ def read(file: Path, body: Message) -> dict[str, Any] | None:
         raise DamagedError(getattr(problem, "strerror", None) or str(problem)) from None
 
 
+def running_ms(folder: Path) -> int | None:
+    """The time of the file RUNNING. None: there is none."""
+    try:
+        return (folder / RUNNING).lstat().st_mtime_ns // 1_000_000
+    except OSError:
+        return None
+
+
 class Writer:
     """Keeps only the latest content of each file waiting, so a disk that hangs costs no memory."""
 
-    def __init__(self, store: Callable[[str, bytes | None], None]) -> None:
-        """store: replaces a file, or removes it for None. It blocks, and raises OSError."""
-        self._store = store
+    def __init__(self, store: Callable[[str, bytes | None], None], date: Callable[[str, int], None]) -> None:
+        """store: replaces a file, or removes it for None. date: sets its time. Both raise OSError."""
+        self._store, self._date = store, date
+        self._running_ms = 0  # waits to be set
+        self._was_written = threading.Event()
         self._waiting: dict[str, bytes | None] = {}
         self._changed = threading.Condition()
         self._is_closing = False
         self._thread = threading.Thread(target=self._run, name="holdfast-events", daemon=True)
-        self._thread.start()
 
     def write(self, name: str, data: bytes | None) -> None:
         """Does not block. Files are written in the order of these calls."""
         with self._changed:
             self._waiting[name] = data
             self._changed.notify()
+
+    def date(self, running_ms: int) -> None:
+        """Sets the time of RUNNING. Does not block."""
+        with self._changed:
+            self._running_ms = running_ms
+            self._changed.notify()
+
+    def start(self) -> None:
+        """Begins to write."""
+        self._thread.start()
+
+    def wait_for_first(self) -> None:
+        """Waits at most CLOSE_S for the writes from before `start`."""
+        self._was_written.wait(CLOSE_S)
 
     def close(self) -> None:
         """Waits at most CLOSE_S for the last writes."""
@@ -85,15 +109,23 @@ class Writer:
         is_last = False
         while not is_last:
             with self._changed:
-                self._changed.wait_for(lambda: self._waiting or self._is_closing)
+                self._changed.wait_for(lambda: self._waiting or self._running_ms or self._is_closing)
                 new, self._waiting, is_last = self._waiting, {}, self._is_closing
-            had_failed, due, failed = bool(failed), failed | new, {}
-            for name, data in due.items():
-                try:
-                    self._store(name, data)
-                except OSError as problem:
-                    if not (had_failed or failed):
-                        log.warning(
-                            "events.not_kept: they stay in memory until it can be written: %s", problem
-                        )
-                    failed[name] = data
+                running_ms, self._running_ms = self._running_ms, 0
+            if new or is_last:
+                failed = self._failures_of(failed | new, is_logged=bool(failed))
+            if running_ms:
+                with contextlib.suppress(OSError):
+                    self._date(RUNNING, running_ms)
+            self._was_written.set()
+
+    def _failures_of(self, due: dict[str, bytes | None], *, is_logged: bool) -> dict[str, bytes | None]:
+        failed: dict[str, bytes | None] = {}
+        for name, data in due.items():
+            try:
+                self._store(name, data)
+            except OSError as problem:
+                if not (is_logged or failed):
+                    log.warning("events.not_kept: they stay in memory until it can be written: %s", problem)
+                failed[name] = data
+        return failed

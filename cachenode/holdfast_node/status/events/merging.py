@@ -21,7 +21,7 @@ from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, ONGOING, 
 SAME_MS: Final = 3000
 """Nodes look once a second, and their clocks differ a little."""
 START_MS: Final = 15_000
-"""A node that has started may first have to load its data. Then it connects."""
+"""A node that is back may take so long to connect."""
 _SAME_MS_BY_KIND: Final = {
     kinds.FINDING: 15_000,
     kinds.UPGRADE: 60_000,

@@ -39,6 +39,8 @@ MEET_S: Final = 10.0
 """After a start or a join, another node may take so long to connect."""
 NEWS_S: Final = 3.0
 """A leader that is seen so soon after a connection may have been elected long ago."""
+PAUSED_S: Final = 2.5
+"""After such a gap between two ticks, what the node learns may have happened at any time in the gap."""
 WATCHERS: Final = 3
 LOOK_S_MIN, LOOK_FACTOR = 15.0, 15
 """The pause between two looks at the findings is at least so long, and so many times `refresh_ms`."""
@@ -68,6 +70,7 @@ class Recorder:
         self._leader_changes = 0, 0  # the groups, and the sum of their changes
         self._step: tuple[int, float, float] | None = None  # its number, and the clock and CPU at its start
         self._saved_at = -math.inf
+        self._ticked: tuple[float, int] | None = None  # by `Clock.elapsed`, and by the diary
 
     async def run(self, stopping: asyncio.Event) -> None:
         """A node that shuts down loses its connections itself, so it records nothing more."""
@@ -79,6 +82,8 @@ class Recorder:
         diary, nodes, now = self._diary, self._nodes(), self._now()
         diary.set_clock(self._core.driver.wall_offsets_ms(), len(nodes))
         now_ms, changes = diary.now_ms(), self._events.changes
+        diary.note_running()
+        self._note_pause(now_ms)
         self._note_nodes(nodes, now, now_ms)
         is_urgent = changes != self._events.changes
         if self._core.epoch:
@@ -91,6 +96,17 @@ class Recorder:
             self._saved_at = now
 
     # ---- nodes -----------------------------------------------------------------------------------------
+
+    def _note_pause(self, now_ms: int) -> None:
+        """A process that was frozen, or a machine that slept, has seen nothing meanwhile."""
+        before, self._ticked = self._ticked, (self._diary.clock.elapsed(), now_ms)
+        if before is None or (gap_s := self._ticked[0] - before[0]) < PAUSED_S:
+            return
+        self._connected_at = {self._core.node: -math.inf}
+        if gap_s > MEET_S:  # as after a restart
+            self._met, self._listed_at, self._versions = set(), {}, {}
+            for subject in list(self._events.ongoing):
+                self._events.end(subject, before[1], is_known=False)
 
     def _note_nodes(self, nodes: Sequence[NodeView], now: float, now_ms: int) -> None:
         others = {node.id: node for node in nodes if node.id != self._core.node}
@@ -258,7 +274,8 @@ def note_findings(
         is_hidden |= (is_unchecked and topic not in _OF_NODES) or counts[topic] > OF_A_KIND_MAX
         events.end(subject, seen_ms if is_hidden else now_ms, is_known=not is_hidden)
     for subject, (first, *more) in grouped.items():
-        text = first.text[: kinds.TEXT_CHARS_MAX - 40] + f" (and {len(more)} more like it)" * bool(more)
+        text = kinds.shortened(first.text, kinds.TEXT_CHARS_MAX - 40)
+        text += f" (and {len(more)} more like it)" * bool(more)
         if subject[2:5] != (first.node, first.namespace, first.job):  # its readers may not see these names
             text = f"further findings of the kind {first.kind}: {1 + len(more)}"
         event = Event(

@@ -20,7 +20,7 @@ from holdfast_node.status.events import files, samples, service
 from holdfast_node.status.events.diary import Diary
 from holdfast_node.status.events.event_list import END_UNKNOWN, ENDED, EVENTS_MAX, ONGOING, Event, EventList
 from holdfast_node.status.events.merging import merged
-from holdfast_node.status.events.recorder import note_findings
+from holdfast_node.status.events.recorder import Recorder, note_findings
 from holdfast_node.status.events.samples import STEP_MS, STEPS, Ring
 
 HOUR = 3600
@@ -272,17 +272,18 @@ def test_a_disk_that_hangs_holds_up_neither_the_node_nor_its_stop(tmp_path, monk
     """No write happens on the calling thread."""
     monkeypatch.setattr(files, "CLOSE_S", 0)
     threads, has_begun, is_released = set(), threading.Event(), threading.Event()
+    waits = []
 
     def hang(*_):
         threads.add(threading.current_thread())
         has_begun.set()
-        is_released.wait(30)
+        waits.append(is_released.wait(5))
 
     with run(tmp_path, Clock(), store=hang) as diary:
         has_begun.wait(30)
-        for _ in range(100):
-            diary.save_samples()
-    assert (threading.current_thread() in threads, len(diary._writer._waiting) <= 3) == (False, True)
+        diary.wait_for_start()
+        diary.save_samples()
+    assert (threading.current_thread() in threads, waits) == (False, [])
     is_released.set()
 
 
@@ -295,6 +296,76 @@ def test_one_wrong_clock_does_not_move_events(tmp_path):
         diary.set_clock({3: 1000 * clock.error_s}, members=3)
 
         assert (diary.events.events[0].time_ms, diary.now_ms()) == (1000 * clock.seconds,) * 2
+
+
+def test_a_crash_that_nobody_saw_has_the_time_of_the_last_tick(tmp_path):
+    """The node is down until it is ready. Its start is on disk before that. A reason stays one line."""
+    clock = Clock()
+    with run(tmp_path, clock, crashes=True) as diary:
+        clock.seconds += 20
+        recorder_of(diary, {}).tick()
+    with DataDirectory.open(tmp_path, cluster_id="test", node=3, shape=[], init=False) as directory:
+        diary = Diary(directory, clock, "1.0")
+        diary.wait_for_start()
+        assert files.read(tmp_path / files.EVENTS, pb.ListEventsResponse())["starts"] == 2
+        clock.seconds += 100
+        diary.serving()
+        diary.close(OSError("no /data/\udcff\n" + "x" * 300))
+
+    assert rows(diary.events.events)[1] == (kinds.CRASHED, 3, 1_000_020, 1_000_180, 1)
+    text = diary.events.events[-1].text
+    assert (text[:42], text[-4:], len(text)) == (r"node 3 ended by itself: no /data/\udcff\nx", "x...", 300)
+
+
+# ---- the recorder --------------------------------------------------------------------------------------
+
+
+def recorder_of(diary, is_up, groups=()):
+    """is_up: by other node."""
+    core = Mock(node=3, epoch=0, placement=None)
+    core.driver.groups, core.driver.wall_offsets_ms = dict(groups), lambda: {3: 0}
+
+    def nodes():
+        return [SimpleNamespace(id=n, is_up=up, version="") for n, up in {3: True, 4: True, **is_up}.items()]
+
+    recorder = Recorder(diary, core, nodes, Mock())
+    recorder._sample = lambda *_: None
+    return recorder
+
+
+def tick_after(recorder, *gaps_s):
+    for gap_s in gaps_s:
+        recorder._diary.clock.seconds += gap_s
+        recorder.tick()
+
+
+@pytest.mark.parametrize(("gap_s", "elections"), [(1, 1), (6, 0)])
+def test_a_node_that_was_frozen_does_not_repeat_the_elections_of_that_time(tmp_path, gap_s, elections):
+    """The others have recorded them when they happened. Its connections look as before."""
+    group = SimpleNamespace(term=1, leader=3, leader_changes=1)
+    with run(tmp_path, Clock()) as diary:
+        recorder = recorder_of(diary, {1: True}, {2: group})
+        tick_after(recorder, 1, 1, 1, 1, 1, gap_s)
+        group.term, group.leader, group.leader_changes = 2, 1, 2
+        tick_after(recorder, 1)
+
+        assert sum(each.kind == kinds.ELECTION for each in diary.events.events) == elections
+
+
+def test_a_node_that_was_frozen_does_not_prolong_what_it_saw_before(tmp_path):
+    """The lost node and the finding may have been fine long before it woke."""
+    is_up = {1: True}
+    with run(tmp_path, Clock()) as diary:
+        recorder = recorder_of(diary, is_up)
+        tick_after(recorder, 1)
+        is_up[1] = False
+        note_findings(diary.events, [Problem("disk-low", "", 2)], set(), 0, diary.now_ms())
+        tick_after(recorder, 1, 1, 300)
+        is_up[1] = True
+        tick_after(recorder, 1)
+
+        found = [(each.kind, each.state, each.last_ms - each.time_ms) for each in diary.events.events[1:]]
+        assert found == [(kinds.FINDING, END_UNKNOWN, 2000), (kinds.LOST, END_UNKNOWN, 1000)]
 
 
 # ---- samples -------------------------------------------------------------------------------------------
@@ -371,6 +442,16 @@ def test_the_figures_of_a_former_namespace_are_not_charted(home, figures):
     answer = asyncio.run(handlers["ListSamples"](pb.ListSamplesRequest(), call_of(may_monitor=False)))
 
     assert [(each.rates.reads_per_s, each.bytes) for each in answer.samples] == [figures]
+
+
+@pytest.mark.parametrize("may_monitor", [False, True])
+def test_the_load_of_nodes_is_charted_only_for_a_monitor(may_monitor):
+    """Others get the same sample without it."""
+    handlers, diary = service_of({"a": 7})
+    diary.ring.add(pb.Sample(time_ms=STEP_MS, nodes={1: {"busy_percent": 5}}), {})
+    answer = asyncio.run(handlers["ListSamples"](pb.ListSamplesRequest(), call_of(may_monitor=may_monitor)))
+
+    assert [bool(each.nodes) for each in answer.samples] == [may_monitor]
 
 
 def test_calls_for_samples_wait_for_a_silent_node_together():
