@@ -89,14 +89,14 @@ def test_plans_have_their_reasons(page, cluster):
 
 
 def test_the_overview_opens_with_the_past(page, cluster):
-    """Later events do not hide a crash. Texts stay text, and a node without events is named."""
+    """Later events do not hide three crashes. Texts stay text, and a node without events is named."""
     crash = {"kind": "node-crashed", "text": f"crash {ODD}", "timeMs": 1000, "lastMs": 13_000, "node": 3}
     later = [{"kind": "election", "text": "e", "timeMs": 20_000 + n, "count": 1} for n in range(9)]
     missing = [{"node": 2, "problem": "runs an earlier release"}]
 
     def events(route):
         asked = route.request.post_data_json
-        found = [*later, {**crash, "state": "STATE_ENDED"}]
+        found = [*later, *({**crash, "node": n, "state": "STATE_ENDED"} for n in (1, 2, 3))]
         found = [each for each in found if each["kind"] in (asked.get("kinds") or [each["kind"]])]
         route.fulfill(json={"events": found[: asked["limit"]], "missingNodes": missing, "nowMs": 3_601_000})
 
@@ -104,7 +104,7 @@ def test_the_overview_opens_with_the_past(page, cluster):
     old = {"timeMs": round(1000 * (time.time() - 1800)), "rates": {"readsPerS": 777}}
     page.route("**/ListSamples", lambda route: route.fulfill(json={"samples": [old], "stepMs": 30_000}))
     page.goto(cluster.url("overview"))
-    row = page.get_by_role("row", name="Crashed")
+    row = page.get_by_role("row", name="Crashed").nth(2)
     expect(row).to_contain_text(
         re.compile(f"1 h ago.*crash {re.escape(ODD_SHOWN)}.*Down for 12 s", re.DOTALL)
     )

@@ -507,6 +507,9 @@ def test_a_search_by_pattern_pauses_and_says_how_far_it_got(page, node):
     wanted = [f"many/{a}{b}{c}" for a in "6789" for b in "67" for c in ("", *range(10))]
     assert sorted(links.all_inner_texts()) == sorted([*wanted, r"many/\xff7"])
 
+    page.goto(node.url("keys?namespace=cache&pattern=many/a[1]"))
+    expect(page.get_by_text("A pattern must match")).to_contain_text(r"Write \[ for a bracket")
+
     endless = {"page": {"items": [{"key": b64(b"other")}] * 1000, "next": b64(b"more")}}
     page.route("**/*.Cache/Scan", lambda route: route.fulfill(json=endless))
     page.goto(node.url("keys?namespace=cache&pattern=none*"))

@@ -85,6 +85,7 @@ def test_narrow_rights_give_clear_pages(page, rights_cluster):
     expect(links).to_have_text(["oslo-note", "turku-17"])
     links.first.click()
     expect(page.locator("pre")).to_have_text("hello")
+    expect(page.get_by_text("To record who makes changes")).to_contain_text("changes, run holdfast auth")
     expect(page.get_by_role("button", name=re.compile("Change|Delete"))).to_have_count(0)
     for view, text in (
         ("keys?namespace=towns&pattern=rome*", "You do not have the right to see this"),

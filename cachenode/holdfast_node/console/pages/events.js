@@ -103,8 +103,8 @@ function Events({ label, answer: { events, nowMs, missingNodes } }) {
 /** Crashes and other trouble get their places first, so that the events of a restart do not hide its cause. */
 async function loadRecent(node, signal) {
   const requests = [
-    { kinds: ["node-crashed"], limit: 2, withinMs: 7 * DAY_MS },
-    { kinds: ["node-cut-off", "node-lost", "finding"], limit: 3, withinMs: DAY_MS },
+    { kinds: ["node-crashed"], limit: 3, withinMs: 7 * DAY_MS },
+    { kinds: ["node-cut-off", "node-lost", "finding"], limit: 2, withinMs: DAY_MS },
     { limit: RECENT_MAX },
   ];
   const answers = await Promise.all(requests.map((each) => call("Cluster/ListEvents", { ...each, node }, { signal })));

@@ -27,6 +27,7 @@ import { ScopedPage, useKeyCount } from "./fleet/scope.js";
 import { peek } from "./fleet/stored.js";
 
 const HEAVY_PAGE_BYTES = 512 * 1024;
+const ESCAPES = String.raw` Write \[ for a bracket, \\ for a backslash, and ? for a byte that is shown as \xff.`;
 const WAYS = [
   { value: "prefix", label: "Beginning" },
   { value: "pattern", label: "Pattern" },
@@ -61,6 +62,7 @@ function Matching({ namespace, pattern }) {
   const total = useKeyCount(namespace);
   const empty = html`<${Empty} icon="search" title="No key matches">
     A pattern must match the whole key, and case counts. The search is complete.
+    ${/[[\\]/.test(pattern) && ESCAPES}
   <//>`;
   const summary = format.plural(scan.items.length, "match", "matches");
   return html`<${Card} flush><${Scanned} scan=${scan} summary=${summary} total=${!start && total} empty=${empty}>

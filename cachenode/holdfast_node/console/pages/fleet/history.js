@@ -1,5 +1,5 @@
 // The end of the page of a device or a key: its changes, and the commands that show the same.
-import { Card, Commands, Empty, format, html, Loaded, Table, Text, Time } from "../../kit.js";
+import { Card, Commands, Empty, format, html, Loaded, Table, Text, Time, useSession } from "../../kit.js";
 import { RolloutName } from "./cells.js";
 
 const PAGE_ROWS = 10;
@@ -17,6 +17,7 @@ function When({ ms }) {
 
 /** `query` is from useChanges. The card adds who and when to `columns`, if that is known. */
 export function HistoryCard({ namespace, query, columns, timeOf, actions }) {
+  const first = useSession().identity?.enabled ? "" : "turn rights on and ";
   const table = ({ changes = [], more }) => {
     const author = { title: "By", cell: (row) => html`<${Author} row=${row} namespace=${namespace} />` };
     const time = { title: "When", cell: (row) => html`<${When} ms=${timeOf(row)} />` };
@@ -25,7 +26,7 @@ export function HistoryCard({ namespace, query, columns, timeOf, actions }) {
       more && "The command line shows older changes. ",
       changes.length > 0 &&
         !changes.some((row) => row.author) &&
-        html`To record who makes changes, turn rights on and run <code>holdfast auth namespace ${namespace} --authors</code>.`,
+        html`To record who makes changes, ${first}run <code>holdfast auth namespace ${namespace} --authors</code>.`,
     ];
     return html`
       <${Table} label="History" columns=${all} rows=${changes} pageRows=${PAGE_ROWS}
