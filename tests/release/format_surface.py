@@ -54,6 +54,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.PolicyOrder": 5,
     "messages holdfast_node.v1.ReplicaReport confirmed_epoch": 5,
     # Earlier releases ignore these, so they are also sent before the level is active.
+    "messages holdfast.v1.ApiToken extended_ms": 5,
     "messages holdfast.v1.DeviceRecord hidden_versions": 5,
     "messages holdfast.v1.DeviceRecord.Mark fallbacks": 5,
     "messages holdfast.v1.DeviceRecord.Mark restored": 5,

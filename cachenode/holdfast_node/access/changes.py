@@ -275,6 +275,7 @@ class Change:
             token.expires_ms = (
                 known.expires_ms and token.expires_ms and max(known.expires_ms, token.expires_ms)
             )
+            token.extended_ms = known.extended_ms if token.expires_ms == known.expires_ms else self._now_ms
         self._put(TOKEN, token.id, token)
         return {"token": listed(token)}
 

@@ -31,7 +31,7 @@ from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
 NODE, JOINING, LOCAL, ANONYMOUS = "(node)", "(joining)", "(local)", "(anonymous)"
 STALE_S: Final = 2.0
 REMEMBERED_MAX: Final = 50_000
-LASTING_MS: Final = 30 * 86_400_000  # a token that was made for less is meant to expire
+LASTING_MS: Final = 30 * 86_400_000  # a token that was made or last extended for less is meant to expire
 JUST_EXPIRED_MS: Final = 86_400_000
 _TOKEN_ID: Final = re.compile(r"holdfast_([0-9a-f]{16})_")
 _USUAL: Final = pb.NamespaceAccess()
@@ -159,7 +159,7 @@ class Gate:
             self._expiries = {
                 ("devices" if token.signs or token.device else "users", token.expires_ms)
                 for token in self.table.each(TOKEN)
-                if token.expires_ms - token.created_ms >= LASTING_MS
+                if token.expires_ms - (token.extended_ms or token.created_ms) >= LASTING_MS
             }
         from_ms = 1000 * time.time() - JUST_EXPIRED_MS
         return {of: at_ms / 1000 for of, at_ms in sorted(self._expiries, reverse=True) if at_ms > from_ms}

@@ -356,8 +356,8 @@ METRICS: tuple[Described, ...] = (
         "holdfast_token_expiry_timestamp_seconds",
         "gauge",
         ("of",),
-        "When the first token of `devices` or of `users` expires, among those made for 30 days or more."
-        " An expired one counts for another day. Absent while rights are off.",
+        "When the first token of `devices` or of `users` expires, among those made or last extended for 30"
+        " days or more. An expired one counts for another day. Absent while rights are off.",
     ),
     Described("holdfast_audit_failing", "gauge", (), "1 while the audit log cannot be written."),
     Described("holdfast_audit_dropped_records", "gauge", (), "Audit records lost since the node started."),

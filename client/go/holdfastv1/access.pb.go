@@ -279,7 +279,9 @@ type ApiToken struct {
 	// The only device that it reaches. Empty: it has all rights of the user, unless it `signs`.
 	Device string `protobuf:"bytes,7,opt,name=device,proto3" json:"device,omitempty"`
 	// It stands for all tokens that a key has signed. Each names one device.
-	Signs         bool `protobuf:"varint,8,opt,name=signs,proto3" json:"signs,omitempty"`
+	Signs bool `protobuf:"varint,8,opt,name=signs,proto3" json:"signs,omitempty"`
+	// When a use of that key last moved `expires_ms`. 0: never, or a node before release 0.4.0 has handled its last use.
+	ExtendedMs    uint64 `protobuf:"varint,9,opt,name=extended_ms,json=extendedMs,proto3" json:"extended_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -368,6 +370,13 @@ func (x *ApiToken) GetSigns() bool {
 		return x.Signs
 	}
 	return false
+}
+
+func (x *ApiToken) GetExtendedMs() uint64 {
+	if x != nil {
+		return x.ExtendedMs
+	}
+	return 0
 }
 
 // A public key whose certificates are refused, with those that it has signed. Signed tokens are listed here too.
@@ -2625,7 +2634,7 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"\x06rights\x18\x02 \x03(\v2\x12.holdfast.v1.RightR\x06rights\"0\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05roles\x18\x02 \x03(\tR\x05roles\"\xd4\x01\n" +
+	"\x05roles\x18\x02 \x03(\tR\x05roles\"\xf5\x01\n" +
 	"\bApiToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12 \n" +
@@ -2636,7 +2645,9 @@ const file_holdfast_v1_access_proto_rawDesc = "" +
 	"expires_ms\x18\x05 \x01(\x04R\texpiresMs\x12\x16\n" +
 	"\x06sha256\x18\x06 \x01(\fR\x06sha256\x12\x16\n" +
 	"\x06device\x18\a \x01(\tR\x06device\x12\x14\n" +
-	"\x05signs\x18\b \x01(\bR\x05signs\"\xaa\x01\n" +
+	"\x05signs\x18\b \x01(\bR\x05signs\x12\x1f\n" +
+	"\vextended_ms\x18\t \x01(\x04R\n" +
+	"extendedMs\"\xaa\x01\n" +
 	"\n" +
 	"Revocation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +

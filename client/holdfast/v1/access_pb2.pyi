@@ -157,6 +157,7 @@ class ApiToken(_message.Message):
     SHA256_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
     SIGNS_FIELD_NUMBER: _builtins.int
+    EXTENDED_MS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """No secret: it is the part of the token between the underscores."""
     user: _builtins.str
@@ -170,6 +171,8 @@ class ApiToken(_message.Message):
     """The only device that it reaches. Empty: it has all rights of the user, unless it `signs`."""
     signs: _builtins.bool
     """It stands for all tokens that a key has signed. Each names one device."""
+    extended_ms: _builtins.int
+    """When a use of that key last moved `expires_ms`. 0: never, or a node before release 0.4.0 has handled its last use."""
     def __init__(
         self,
         *,
@@ -181,10 +184,11 @@ class ApiToken(_message.Message):
         sha256: _builtins.bytes = ...,
         device: _builtins.str = ...,
         signs: _builtins.bool = ...,
+        extended_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "description", b"description", "device", b"device", "expires_ms", b"expires_ms", "id", b"id", "sha256", b"sha256", "signs", b"signs", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "description", b"description", "device", b"device", "expires_ms", b"expires_ms", "extended_ms", b"extended_ms", "id", b"id", "sha256", b"sha256", "signs", b"signs", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

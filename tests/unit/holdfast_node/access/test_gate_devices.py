@@ -190,7 +190,10 @@ def test_a_revoked_name_ends_each_credential_of_the_device_and_no_other(cluster)
 
 
 def test_the_first_expiry_is_that_of_a_lasting_token_that_still_matters():
-    """Not of one that was made for an hour, has expired long ago, or was revoked. An extension counts."""
+    """Not of one that was made for an hour, has expired long ago, or was revoked. An extension counts.
+
+    A key that is extended by a week at a time is not lasting, however old it is.
+    """
     cluster, now_s, day_s, key = Cluster(), int(time.time()), 86_400, Signer(None).public_key
 
     def create(days_ago, days, **fields):
@@ -211,4 +214,9 @@ def test_the_first_expiry_is_that_of_a_lasting_token_that_still_matters():
     expired = create(90.5, 90, device="just-expired")
     assert days_left() == -0.5
     cluster.revoke(expired.id)
+    assert days_left() == 60
+    weekly = Signer(None).public_key
+    for days_ago, days in ((120, 90), (35, 7), (5, 7), (0, 7)):
+        create(days_ago, days, public_key=weekly)
+    create(0, 1, public_key=key)  # it moves no expiry
     assert days_left() == 60
