@@ -218,7 +218,7 @@ async def _started(
     # Before all else that can fail, so that a node that never gets ready counts its attempts.
     diary = Diary(directory, SystemClock(), installed_version())
     server: NodeParts | None = None
-    stack.push(lambda _kind, problem, _trace: diary.close(problem or (server and server.restart_reason)))
+    stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
     tls = NodeCertificates(config) if config.tls is not None else None
     check_free(config.address)
     http = HttpServer(health.starting_pages(), tls)
