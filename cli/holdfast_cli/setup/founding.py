@@ -26,7 +26,6 @@ from holdfast_cli.parameters import SECONDS
 
 if TYPE_CHECKING:
     from holdfast._admin.connection import Connection
-    from holdfast.v1.placement_pb2 import Node
 
 EXAMPLES = """
 # Found the cluster of the current context
@@ -172,7 +171,7 @@ class _Founding:
         return ""
 
 
-def _missing_nodes(seeds: Sequence[str], nodes: Sequence[Node]) -> str:
+def _missing_nodes(seeds: Sequence[str], nodes: Sequence[pb.Node]) -> str:
     """A node joins through the main port, and is up once it is connected through the other one."""
     members = {node.address: node for node in nodes if not (node.expected or node.replaced)}
     if missing := [seed for seed in seeds if seed not in members]:
