@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from holdfast_node.cache.policy import Eviction
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Refusal
-from holdfast_node.placement.commands import AddNode, CancelPlan, JoinNode
+from holdfast_node.placement.commands import AddNode, CancelPlan, JoinNode, SetNamespace
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.plan import Kind, Part, Phase
 
@@ -79,6 +80,20 @@ def test_the_placement_group_moves_to_other_nodes() -> None:
     assert isinstance(cluster.ask(AddNode("127.0.0.1:9")), Answer)
     assert sorted(leader.core.controller.last_reports) == [1, 2, 3, 4]  # type: ignore[union-attr]
     assert not cluster.write(b"b").error
+
+
+def test_a_call_that_waits_for_the_shards_outlasts_a_move() -> None:
+    """The controller with which it has begun gets no more reports. A growing cluster moves the group."""
+    cluster = four()
+    leader = cluster.conducting()
+    cluster.ask(SetNamespace("default", eviction=Eviction.NOEVICT))
+    controller = leader.core.controller
+    assert controller is not None
+    epoch = controller.replica.state.epoch
+
+    moved(cluster, *(number for number in HERE if number != leader.number % 3 + 1), 4)
+
+    cluster.until(lambda: controller.ask_for_policy("default", epoch) == ([], []), 1.0)
 
 
 def test_the_placement_group_moves_again_and_back() -> None:

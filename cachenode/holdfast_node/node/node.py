@@ -230,7 +230,7 @@ class NodeCore:
             if self._has_started:
                 call_later(0.0, self.controller.start)  # the replica has no group yet
         if before is not None:
-            before.stop()
+            before.stop(self.controller)
 
     def start(self) -> None:
         """Starts to report, and starts the controller if there is one."""

@@ -124,6 +124,7 @@ class PlacementController:
         self._send = send
         self.last_reports = dict(last_reports)
         self._has_stopped = False
+        self._successor: PlacementController | None = None
         self.led_since: float | None = None
         self.progress: dict[int, str] = {}
         self.memory = NO_MEMORY
@@ -142,9 +143,9 @@ class PlacementController:
         """Starts the control loop."""
         self._reconcile_regularly()
 
-    def stop(self) -> None:
+    def stop(self, successor: PlacementController | None = None) -> None:
         """Stops the control loop: the replica was removed, or a newer placement group is here."""
-        self._has_stopped = True
+        self._has_stopped, self._successor = True, successor
 
     # ---- when to reconcile -----------------------------------------------------------------------------
 
@@ -449,6 +450,8 @@ class PlacementController:
 
     def ask_for_policy(self, namespace: str, epoch: int) -> Confirmations:
         """Orders the shards of a namespace to confirm its policy of this epoch. Call it until they have."""
+        if self._successor is not None and self._successor.replica.state.epoch >= epoch:
+            return self._successor.ask_for_policy(namespace, epoch)  # it gets the reports now
         now, found = self._clock.monotonic(), Confirmations([], [])
         leaders = {
             replica.group: (node, last.report, replica)

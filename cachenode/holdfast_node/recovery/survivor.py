@@ -17,6 +17,7 @@ import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 
 from google.protobuf.message import DecodeError
 from holdfast._shared.protocol.shard_messages import shard_message, shard_of
@@ -25,11 +26,13 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.reads.leases import PROMISE_S
+from holdfast_raft.node.driver import Driver
 
 from holdfast_node.access.gate import Gate
 from holdfast_node.access.table import RECOVERED
 from holdfast_node.cache.encoding.commands import (
     SEAL,
+    SET_POLICY,
     UnknownEntryError,
     decode_entry,
     policy_message,
@@ -163,7 +166,7 @@ class Survivor:
             metadata=node_messages.encode(core.metadata),
             access_version=gate.table.version if gate.is_known.is_set() else 0,
             access=gate.table.rows,
-            replicas=[self._facts(replica) for replica in core.local_replicas.replicas.values()],
+            replicas=[facts_of(each, self._driver) for each in core.local_replicas.replicas.values()],
             attempt=self.latest(),
             strangers=self._strangers,
             free_bytes=shutil.disk_usage(self._directory.path).free,
@@ -173,42 +176,6 @@ class Survivor:
             if closed.facts.HasField("age_ms"):
                 found.replicas[-1].age_ms += int(1000 * (now - closed.at)) + 1
         return found
-
-    def _facts(self, replica: LocalReplica) -> pb.SurvivingReplica:
-        group = self._driver.groups[replica.entry.group]
-        facts = pb.SurvivingReplica(
-            shard=shard_message(replica.entry),
-            last_term=group.journal.last_term,
-            last_index=group.journal.last_index,
-            stopped=group.stopped,
-        )
-        rest = () if group.stopped else group.entries_after(group.applied_index)
-        try:
-            if isinstance(replica, PlacementReplica):
-                state = PlacementState()
-                replica.state.copy_into(state)
-                for index, term, data in rest:
-                    state.apply_entry(data, (index, term))
-                facts.chunks.extend(state.freeze().chunks() if state.epoch else ())
-                return facts
-            seals = [decode_entry(data).seal for _, _, data in rest if data[0] == SEAL]
-        except UnknownEntryError as problem:
-            facts.stopped = f"its log has an entry that cannot be applied: {problem}"
-            return facts
-        assert isinstance(replica, Shard), "a replica is of a shard or of the placement group"
-        sealed = replica.state.sealed
-        for seal in filter(None, seals if sealed is None else [*seals, sealed.seal()]):
-            facts.targets.extend(seal_message(seal).targets)
-        facts.revision = replica.state.revision
-        facts.snapshot_bytes = replica.state.byte_count - RECORD_OVERHEAD * replica.state.key_count
-        facts.policy.CopyFrom(policy_message(replica.state.policy))
-        # A sealed group keeps proving its age, while other groups take the writes.
-        age_ms = group.age_ms() if sealed is None else None
-        if age_ms is None and replica.state.stamp_ms:  # all earlier writes precede the last applied entry
-            age_ms = self._driver.clock.wall_ms() - replica.state.stamp_ms
-        if age_ms is not None and age_ms >= 0:
-            facts.age_ms = age_ms
-        return facts
 
     # ---- steps -----------------------------------------------------------------------------------------
 
@@ -286,7 +253,7 @@ class Survivor:
                 replicas.drop_copy(group)
         for group in filter(replicas.replicas.__contains__, attempt.closed):
             replica, now = replicas.replicas[group], self._driver.clock.monotonic()
-            replica_facts, applied = self._facts(replica), replica.group.applied_index
+            replica_facts, applied = facts_of(replica, self._driver), replica.group.applied_index
             replica_facts.closed = True
             self._closed[group] = _Closed(replica, replicas.close(group), replica_facts, now, applied)
         self._lost_changed()
@@ -373,3 +340,42 @@ class Survivor:
         self._driver.files(job, ends.put_nowait)
         if problem := await ends.get():
             raise problem
+
+
+def facts_of(replica: LocalReplica, driver: Driver) -> pb.SurvivingReplica:
+    """Describes a replica, including the rest of its log, which a rebuild applies."""
+    group = driver.groups[replica.entry.group]
+    facts = pb.SurvivingReplica(
+        shard=shard_message(replica.entry),
+        last_term=group.journal.last_term,
+        last_index=group.journal.last_index,
+        stopped=group.stopped,
+    )
+    rest = () if group.stopped else group.entries_after(group.applied_index)
+    try:
+        if isinstance(replica, PlacementReplica):
+            state = PlacementState()
+            replica.state.copy_into(state)
+            for index, term, data in rest:
+                state.apply_entry(data, (index, term))
+            facts.chunks.extend(state.freeze().chunks() if state.epoch else ())
+            return facts
+        entries = [decode_entry(data) for _, _, data in rest if data[0] in (SEAL, SET_POLICY)]
+    except UnknownEntryError as problem:
+        facts.stopped = f"its log has an entry that cannot be applied: {problem}"
+        return facts
+    assert isinstance(replica, Shard), "a replica is of a shard or of the placement group"
+    sealed, seals = replica.state.sealed, [entry.seal for entry in entries]
+    for seal in filter(None, seals if sealed is None else [*seals, sealed.seal()]):
+        facts.targets.extend(seal_message(seal).targets)
+    facts.revision = replica.state.revision
+    facts.snapshot_bytes = replica.state.byte_count - RECORD_OVERHEAD * replica.state.key_count
+    policies = [replica.state.policy, *filter(None, (entry.policy for entry in entries))]
+    facts.policy.CopyFrom(policy_message(max(reversed(policies), key=attrgetter("epoch"))))
+    # A sealed group keeps proving its age, while other groups take the writes.
+    age_ms = group.age_ms() if sealed is None else None
+    if age_ms is None and replica.state.stamp_ms:  # all earlier writes precede the last applied entry
+        age_ms = driver.clock.wall_ms() - replica.state.stamp_ms
+    if age_ms is not None and age_ms >= 0:
+        facts.age_ms = age_ms
+    return facts

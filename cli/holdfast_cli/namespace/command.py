@@ -242,6 +242,9 @@ def _one_byte(_ctx: click.Context, _parameter: click.Parameter, value: str | Non
     return separator
 
 
+SHARD_START_S = 0.03
+"""Added to the default timeout for each new shard: with --noevict, the node waits for all of them."""
+
 BUDGET = click.option(
     "--budget",
     "budget_bytes",
@@ -334,7 +337,11 @@ def create(
             raise CommandError(f"the cluster {ignored}, because it runs an older release: give a number")
     request.dry_run = dry_run
     text = f"namespace {name} is created"
-    _change(options, lambda admin: admin.create_namespace(request), text, wanted, dry_run=dry_run)
+    timeout_s = options.timeout_s + (0 if "timeout_s" in options.given else count * SHARD_START_S)
+    _change(
+        options, lambda admin: admin.create_namespace(request, timeout_s=timeout_s), text, wanted,
+        dry_run=dry_run,
+    )  # fmt: skip
 
 
 @click.argument("name")

@@ -19,19 +19,24 @@ from holdfast_node.placement.cluster import ids
 from holdfast_node.rpc.placement.leader import Leading
 
 POLL_S: Final = 0.025
+MARGIN_MAX_S: Final = 0.5
+"""The error needs time to reach the caller: a node that starts a thousand shards is busy."""
 NAMED_MAX: Final = 8
 
 
 async def confirm_settings(
     leading: Leading, namespace: str, now: Callable[[], float], remedy: str = "repeat the call"
 ) -> list[str]:
-    """Waits until the call's deadline. Raises HoldfastError with an unknown outcome.
+    """Waits until shortly before the deadline. Raises HoldfastError with an unknown outcome.
 
     Returns a warning if the namespace must not evict, and an unfinished upgrade leaves that in doubt.
     """
     state, epoch = leading.state, leading.state.epoch
+    has_epochs = state.level >= EVICTION_LEVEL  # a shard may confirm before it learns of a later level
+    call = leading.call
+    until = call.deadline - min(MARGIN_MAX_S, (call.deadline - call.began) / 10)
     while (answers := leading.controller.ask_for_policy(namespace, epoch)).missing:
-        if now() + 2 * POLL_S >= leading.call.deadline:
+        if now() + 2 * POLL_S >= until:
             message = (
                 f"the settings of namespace {namespace} are stored, but {_shards(answers.missing)} not"
                 " confirmed them, and may still follow earlier ones, such as evicting keys. See"
@@ -40,7 +45,7 @@ async def confirm_settings(
             raise error(Reason.NO_QUORUM, message, outcome=Outcome.UNKNOWN)
         await asyncio.sleep(POLL_S)
     space = state.namespaces.get(namespace)
-    if space is None or space.eviction.evicts or (state.level >= EVICTION_LEVEL and not answers.unable):
+    if space is None or space.eviction.evicts or (has_epochs and not answers.unable):
         return []
     warning = (
         "Warning: until the upgrade is finished, a node that has missed this change could make a shard evict."

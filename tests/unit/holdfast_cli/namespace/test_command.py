@@ -214,3 +214,17 @@ def test_a_dry_run_of_delete_needs_no_confirmation():
 
     assert ask(scripted, "delete", "fleet", "--dry-run").exit_code == 0
     assert scripted.requests("DeleteNamespace")[0].dry_run
+
+
+@pytest.mark.parametrize(("words", "is_longer"), [((), True), (("--timeout", "20s"), False)])
+def test_the_creation_of_many_shards_gets_more_time_unless_a_timeout_is_given(words, is_longer):
+    """With --noevict the node waits for all of them, which can take more than the default of 5 s."""
+    scripted, allowed_s = service(), []
+
+    def answer(method, request, context):
+        allowed_s.append(context.time_remaining())
+        return ScriptedAdmin.answer(scripted, method, request, context)
+
+    scripted.answer = answer
+    assert ask(scripted, "create", "a", "--noevict", "--hashed", "--shards", "1000", *words).exit_code == 0
+    assert (allowed_s[-1] > 25) == is_longer

@@ -12,6 +12,7 @@ from typing import Any
 
 import grpc
 import holdfast
+import holdfast.admin
 import pytest
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -567,3 +568,23 @@ def test_a_namespace_keeps_its_eviction_policy_while_it_does_not_evict(tmp_path:
             assert (changed.eviction, changed.eviction_policy) == expected
 
     on_node(tmp_path, scenario)
+
+
+def test_a_repeated_creation_is_accepted_only_once_the_shards_have_confirmed(tmp_path, monkeypatch) -> None:
+    """`exist_ok` must not turn an unknown outcome into a success."""
+    config = config_of(tmp_path)
+
+    async def main() -> None:
+        async with one_node(config) as channel:
+            await led(channel)
+            async with holdfast.admin.connect(config.nodes[0].address, timeout_s=30) as admin:
+                monkeypatch.setattr("holdfast_node.shard.shard.Shard.confirm_policy", lambda *_: None)
+                monkeypatch.setattr("holdfast_node.rpc.placement.confirmation.POLL_S", 60)  # one round
+                for _ in range(2):
+                    with pytest.raises(holdfast.UnknownOutcomeError, match="has not confirmed"):
+                        await admin.create_namespace("locks", eviction="noevict", exist_ok=True)
+                monkeypatch.undo()
+                found = await admin.create_namespace("locks", eviction="noevict", exist_ok=True)
+                assert found.eviction == "noevict"
+
+    asyncio.run(main())
