@@ -118,9 +118,6 @@ class AdminClient:
             if (existing := await self.get_namespace(name)) is None:
                 raise  # it was deleted concurrently
             check_serves(found := existing, wanted)
-            if wanted.eviction == wanted.EVICTION_NOEVICT:  # an earlier call may have ended without a result
-                again = pb.SetNamespaceRequest(name=name, eviction=wanted.eviction)
-                await self._call(Admin.set_namespace, again)
         await self._wait_for_nodes(name, exists=True)
         return found
 

@@ -570,8 +570,8 @@ def test_a_namespace_keeps_its_eviction_policy_while_it_does_not_evict(tmp_path:
     on_node(tmp_path, scenario)
 
 
-def test_a_repeated_creation_is_accepted_only_once_the_shards_have_confirmed(tmp_path, monkeypatch) -> None:
-    """`exist_ok` must not turn an unknown outcome into a success."""
+def test_only_a_creation_waits_for_the_shards_and_not_exist_ok(tmp_path, monkeypatch) -> None:
+    """A service that calls it at every start must start while a shard is down."""
     config = config_of(tmp_path)
 
     async def main() -> None:
@@ -580,10 +580,8 @@ def test_a_repeated_creation_is_accepted_only_once_the_shards_have_confirmed(tmp
             async with holdfast.admin.connect(config.nodes[0].address, timeout_s=30) as admin:
                 monkeypatch.setattr("holdfast_node.shard.shard.Shard.confirm_policy", lambda *_: None)
                 monkeypatch.setattr("holdfast_node.rpc.placement.confirmation.POLL_S", 60)  # one round
-                for _ in range(2):
-                    with pytest.raises(holdfast.UnknownOutcomeError, match="has not confirmed"):
-                        await admin.create_namespace("locks", eviction="noevict", exist_ok=True)
-                monkeypatch.undo()
+                with pytest.raises(holdfast.UnknownOutcomeError, match="has not confirmed"):
+                    await admin.create_namespace("locks", eviction="noevict", exist_ok=True)
                 found = await admin.create_namespace("locks", eviction="noevict", exist_ok=True)
                 assert found.eviction == "noevict"
 
