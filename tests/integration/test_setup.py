@@ -28,6 +28,7 @@ from holdfast._admin.connection import Connection
 from holdfast._shared.network.endpoints import find_credentials
 from holdfast._shared.retry import SILENCE
 from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import access_pb2, backup_pb2
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.cache_pb2 import GetRequest
 from holdfast.v1.cache_pb2_grpc import CacheStub
@@ -302,14 +303,66 @@ def test_a_crash_while_founding_leaves_no_open_cluster(words, says, tmp_path, mo
         async with grpc.aio.secure_channel(alone, grpc.ssl_channel_credentials(*files)) as channel:
             with pytest.raises(grpc.aio.AioRpcError, match=says):
                 await CacheStub(channel).Get(GetRequest(key={"key_text": "key"}))
-        assert ("backup restore" if words else "rights are on") in again.output
+        assert ("rights are on" in again.output, "backup restore" in again.output) == (True, bool(words))
+
+    hosts.play(scenario)
+
+
+@pytest.mark.slow
+def test_only_the_founder_acts_until_the_restore_has_ended(tmp_path):
+    """Others are told to wait, also after an abort. Then the backup's rights count, unless --no-users."""
+    hosts = Hosts(tmp_path)
+    alone, ann = hosts.seeds[0], hosts.certificates.client("ann")
+
+    async def run(line: str, tls: holdfast.Tls = hosts.admin):
+        flags = ("--endpoints", alone, "--tls-ca", tls.ca, "--tls-cert", tls.cert, "--tls-key", tls.key)
+        ended = await hosts.command(*line.split(), *flags, "-o", "json")
+        return json.loads(ended.stdout or ended.stderr)
+
+    async def restored(name: str, words: str):
+        await hosts.stop(0)
+        hosts.start(0, seeds=alone, data_dir=str(tmp_path / f"new-{name}"))
+        await run("cluster init --restore")
+        async with Connection.to(alone, 30, hosts.admin) as admin:
+            await admin.begin_restore(backup_pb2.BeginRestoreRequest(id=1, namespaces=["default"]))
+        assert await run("backup restore --abort") == {"namespaces": ["default"]}
+        async with Connection.to(alone, 0.2, ann) as other:
+            with pytest.raises(HoldfastError, match="only admin") as refusal:
+                await other.set_user(access_pb2.SetUserRequest(name="ann", create=True, grant=["admin"]))
+        assert refusal.value.reason is Reason.STOPPED
+        return await run(f"backup restore {tmp_path}/{words}")
+
+    async def scenario() -> None:
+        hosts.start(0, seeds=alone)
+        for line in ("cluster init", "put key kept", "user create ann --role admin"):
+            assert "error" not in await run(line)
+        for line in ("user delete admin", f"backup create {tmp_path}/on", "auth disable"):
+            assert "error" not in await run(line, ann)
+        await run(f"backup create {tmp_path}/off")
+
+        found = await restored("on", "on")
+        assert (found["rights_enabled"], "no user admin" in found["notes"][0]) == (True, True)
+        assert (await run("get key", ann))["value"] == "kept"
+        assert (await run("get key"))["reason"] == "UNAUTHENTICATED"
+
+        assert not (await restored("off", "off"))["rights_enabled"]
+        assert not (await run("auth whoami", ann))["enabled"]
+
+        assert (await restored("keys", "off --no-users"))["rights_enabled"]
+        assert (await run("get key"))["value"] == "kept"
+        assert (await run("get key", ann))["reason"] == "UNAUTHENTICATED"
 
     hosts.play(scenario)
 
 
 @pytest.mark.parametrize(
     ("level", "restore", "says"),
-    [(5, False, "require_client_cert = true"), (4, False, "this needs 5"), (1, True, "this needs 2")],
+    [
+        (5, False, "require_client_cert = true"),
+        (5, True, "until the restore has ended"),
+        (4, False, "this needs 5"),
+        (1, True, "this needs 5"),
+    ],
 )
 def test_no_cluster_is_founded_that_cannot_be_protected(level, restore, says, tmp_path):
     """Without certificates no host could join. At a low level the first map could not close the cluster."""

@@ -43,6 +43,7 @@ ADDED: Final[dict[str, int]] = {
     "messages holdfast_node.v1.PlacementNamespace leases": 5,
     "messages holdfast_node.v1.PlacementSetNamespace leases": 5,
     "messages holdfast_node.v1.PlacementBootstrap has_rights": 5,
+    "messages holdfast.v1.Restore founder_only": 5,
     "messages holdfast_raft.v1.Heartbeats leased": 5,
     "messages holdfast_raft.v1.HeartbeatReplies promise_ms": 5,
     # These go to each peer whose program knows the level.

@@ -34,7 +34,6 @@ BUILT_IN_ROLES: Final = {
     name: pb.Role(name=name, rights=[pb.Right(permission=each, namespace=ALL) for each in permissions])
     for name, permissions in {"admin": [ADMIN], "backup": [READ, MONITOR], "monitor": [MONITOR]}.items()
 }
-AWAITING_RESTORE: Final = {RESTORE: backup_pb2.Restore(whole_cluster=True).SerializeToString()}
 FIRST_RIGHTS: Final = {
     ENABLED: b"1",
     USER + "admin": pb.User(name="admin", roles=["admin"]).SerializeToString(),
@@ -47,6 +46,11 @@ _MESSAGES: Final[dict[str, Any]] = {
 
 Rows = Mapping[str, bytes]
 """In a change, an empty value deletes its row."""
+
+
+def awaiting_restore(*, founder_only: bool) -> Rows:
+    """Closes a new cluster until a backup is restored. founder_only: it has FIRST_RIGHTS meanwhile."""
+    return {RESTORE: backup_pb2.Restore(whole_cluster=True, founder_only=founder_only).SerializeToString()}
 
 
 class AccessTable(NamedTuple):

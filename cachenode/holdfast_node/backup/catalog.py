@@ -69,6 +69,17 @@ def _saved_rows(table: AccessTable) -> dict[str, bytes]:
     return {key: row for key, row in table.rows.items() if key.startswith(_SAVED)}
 
 
+def _check_readable(rows: Rows) -> None:
+    if max(map(len, rows.values()), default=0) > ROW_BYTES_MAX:
+        raise invalid("catalog.access", f"is damaged: a row may have {ROW_BYTES_MAX} bytes")
+    try:
+        for kind in _SAVED:
+            for _ in AccessTable(1, rows).each(kind):
+                pass
+    except WireError:
+        raise invalid("catalog.access", "is damaged") from None
+
+
 class CatalogCalls:
     """Handlers of these methods."""
 
@@ -216,10 +227,9 @@ class CatalogCalls:
                 await self._old_shards_removed(leading, restore)
             last: Rows = {RESTORE: b""}
             if restore.whole_cluster and request.abort:
-                last = t.AWAITING_RESTORE
+                last = t.awaiting_restore(founder_only=restore.founder_only)
             elif restore.whole_cluster or (request.replace_users and not request.abort):
-                await self._restore_settings(leading, request.catalog, is_new=restore.whole_cluster)
-                last = {**last, ENABLED: b"1"} if request.catalog.access_enabled else last
+                last = {**last, **await self._restore_settings(leading, request, restore)}
             version = await self._writer.commit(leading, {**last, RESTORED: ended})
         await self._writer.sync.spread(version, SPREAD_S)
         return pb.EndRestoreResponse()
@@ -248,35 +258,39 @@ class CatalogCalls:
                 raise error(Reason.BUSY, f"nodes {ids(behind)} do not know the new shards of {names} yet")
             await asyncio.sleep(0.05)
 
-    async def _restore_settings(self, leading: Leading, catalog: pb.Catalog, *, is_new: bool) -> None:
-        """Commits the users. A cluster that has served keeps the settings of its planner and namespaces."""
+    async def _restore_settings(
+        self, leading: Leading, request: pb.EndRestoreRequest, restore: pb.Restore
+    ) -> Rows:
+        """Commits the users, and returns the last rows, which belong in the entry that ends the restore.
+
+        A cluster that has served keeps the settings of its planner and namespaces.
+        """
+        catalog, is_new = request.catalog, restore.whole_cluster
         kinds = tuple(kind for kind in _SAVED if is_new or kind != t.NAMESPACE)
         change = Change(leading.state.access, (), leading.now_ms)
         change.rows = {key: row for key, row in catalog.access.items() if key.startswith(kinds)}
-        if max(map(len, change.rows.values()), default=0) > ROW_BYTES_MAX:
-            raise invalid("catalog.access", f"is damaged: a row may have {ROW_BYTES_MAX} bytes")
-        try:
-            for kind in _SAVED:
-                for _ in AccessTable(1, change.rows).each(kind):
-                    pass
-        except WireError:
-            raise invalid("catalog.access", "is damaged") from None
+        _check_readable(change.rows)
         self._writer.check_unused(AccessTable(1, change.rows).revoked())
         if catalog.access_enabled:  # until now, anybody could make a user
             others = leading.state.access.rows.keys() - change.rows.keys()
             others = {key for key in others if not key.startswith(t.REVOKED)}  # newer revocations stay
             change.rows |= {key: b"" for key in sorted(others) if key.startswith(kinds)}
+        elif restore.founder_only and request.replace_users:
+            change.rows[ENABLED] = b""
         change.check(by_token=False)
         if catalog.access_enabled:
+            change.rows[ENABLED] = b"1"
             self._writer.check_nodes(need_tls=True)
         if is_new:
             paused = convert.policies(catalog.planning.paused, "catalog.planning")
             command = SetPlanning(paused, (), convert.limits_asked(catalog.planning))
             await self._writer.leader.propose(leading, command, dry_run=False)
+        # After an interruption the founder can still repeat it, and no user has come before a revocation.
+        last = {key: change.rows.pop(key) for key in t.FIRST_RIGHTS if key in change.rows}
         rows, size = {}, 0
-        for key, row in change.rows.items():
+        for key, row in sorted(change.rows.items()):
             rows[key], size = row, size + len(key) + len(row)
             if size > ENTRY_BYTES:
                 await self._writer.commit(leading, rows)
                 rows, size = {}, 0
-        await self._writer.commit(leading, rows)
+        return rows | last

@@ -15,7 +15,7 @@ from typing import Any
 from holdfast.errors import Reason
 from holdfast.token import FIRST_INCARNATION
 
-from holdfast_node.access.table import AWAITING_RESTORE, FIRST_RIGHTS
+from holdfast_node.access.table import FIRST_RIGHTS, awaiting_restore
 from holdfast_node.cache.seal import Abort, Seal
 from holdfast_node.placement import group_handover, namespaces, nodes, plans
 from holdfast_node.placement.cluster import REPLICAS_USUAL, Refusal, ids
@@ -140,7 +140,7 @@ def _bootstrap(content: Content, c: Bootstrap) -> Result:
     if c.has_rights:
         content.access = content.access.changed(FIRST_RIGHTS)
     if c.awaits_restore:
-        content.access = content.access.changed(AWAITING_RESTORE)
+        content.access = content.access.changed(awaiting_restore(founder_only=c.has_rights))
         # Above all that clients of the lost cluster have seen, also those that do not know incarnations.
         content.epoch = content.next_plan = c.incarnation // 1_000_000
         content.next_group += content.epoch

@@ -201,11 +201,11 @@ async def _started(
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
             level=joined.news.level if joined is not None else config.initial_level,
-            founding="restore" if config.restore else "rights" if config.founds_with_rights else "",
+            founding=" ".join(["restore"] * config.restore + ["rights"] * config.founds_with_rights),
         )
     )
-    restore = config.restore or directory.founding == "restore"
-    config = replace(config, restore=restore, founds_with_rights=directory.founding == "rights")
+    restore = config.restore or "restore" in directory.founding
+    config = replace(config, restore=restore, founds_with_rights="rights" in directory.founding)
 
     @stack.push
     def undo_refused_start(_kind: object, problem: BaseException | None, _trace: object) -> None:

@@ -7,7 +7,7 @@
 
 Invariants (docs/design/setup.md):
 - Only the first seed founds, only when asked, and only after each seed has answered that it is empty.
-- With TLS, the first map turns rights on, unless it closes the cluster for a restore.
+- With TLS, the first map turns rights on, also if it closes the cluster for a restore.
 - Every other empty node gets its id from the placement group, which never gives one twice.
 """
 
@@ -101,10 +101,11 @@ def _check_can_protect(config: Config, *, has_rights: bool, restore: bool) -> No
         message = f"{config.advertise} has initial_level = {config.initial_level}, and this needs {level}"
         raise error(Reason.INVALID, f"{message}: remove that setting")
     if has_rights and config.tls is not None and not config.tls.require_client_cert:
+        until = "the restore has ended" if restore else "the cluster is founded and its administrator has one"
         raise error(
             Reason.INVALID,
             f"{config.advertise} asks for no certificates, and a new cluster has no tokens yet: set"
-            " tls.require_client_cert = true until the cluster is founded and its administrator has one",
+            f" tls.require_client_cert = true until {until}",
         )
 
 
@@ -247,7 +248,7 @@ class _Waiting:
                 raise error(
                     Reason.INVALID, f"{message}: to give up its data, run `holdfast node reset` on it"
                 )
-        has_rights = config.tls_mode == "require" and not request.restore
+        has_rights = config.tls_mode == "require"
         _check_can_protect(config, has_rights=has_rights, restore=request.restore)
         if not request.dry_run:
             if self._tls is not None and (caller.claim.name not in (FOUNDER, LOCAL) or caller.claim.device):

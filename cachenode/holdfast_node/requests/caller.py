@@ -34,6 +34,10 @@ _CLEARED: Final = ":cleared"
 _VERSION_DIGITS_MAX: Final = 20
 _NOBODY: Final = Claim()
 _BEFORE_JOINING: Final = ("Placement/GetMap", "read the map")  # for the id of the cluster; it sees no shard
+_BEFORE_RESTORE: Final = (
+    "the cluster serves when `holdfast backup restore` has finished: until then only admin may call, by its"
+    " certificate or through admin.sock"
+)
 
 
 class Credentials(NamedTuple):
@@ -236,6 +240,8 @@ class Caller:
             is_by_certificate = not (self.claim.token_id or self.is_node)
             if is_by_certificate and found.name == ANONYMOUS and self._credentials.holder.problem:
                 raise self.refused_certificate({"act": act})
+            if self._gate.awaits_restore and self._gate.restore.founder_only:
+                raise self._refused(Reason.STOPPED, _BEFORE_RESTORE, {"act": act})  # its user may come
             raise self._refused(Reason.UNAUTHENTICATED, found.problem, {"act": act})
         if found.name == JOINING and self._gate.enabled and act not in _BEFORE_JOINING:
             raise self.refused_certificate({"act": act})

@@ -51,6 +51,17 @@ def brings_users(
     )
 
 
+def afterwards(saved: pb.Catalog, known: pb.GetCatalogResponse, *, users: bool) -> tuple[bool, list[str]]:
+    """Whether rights are on after the restore, and notes for the operator. users: see `brings_users`."""
+    if not known.restore.founder_only:
+        return (users and saved.access_enabled) or known.catalog.access_enabled, []
+    if not users:
+        return known.catalog.access_enabled, ["the backup's users are left out: see `holdfast user create`"]
+    if saved.access_enabled and "user/admin" not in saved.access:
+        return True, ["the backup has no user admin: afterwards use one of its administrators, or admin.sock"]
+    return saved.access_enabled, []
+
+
 def namespace_settings(
     saved: pb.Catalog, present: pb.Catalog, names: Mapping[str, str]
 ) -> list[access_pb2.NamespaceAccess]:

@@ -183,7 +183,9 @@ type Restore struct {
 	// The cluster was started with --restore, and has not served yet.
 	WholeCluster bool `protobuf:"varint,4,opt,name=whole_cluster,json=wholeCluster,proto3" json:"whole_cluster,omitempty"`
 	// Those that this restore has replaced. A late copy of StageNamespace does not replace them again.
-	Replaced      []string `protobuf:"bytes,5,rep,name=replaced,proto3" json:"replaced,omitempty"`
+	Replaced []string `protobuf:"bytes,5,rep,name=replaced,proto3" json:"replaced,omitempty"`
+	// With whole_cluster: rights are on only to protect the restore. With replace_users, the backup's setting follows.
+	FounderOnly   bool `protobuf:"varint,6,opt,name=founder_only,json=founderOnly,proto3" json:"founder_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,6 +253,13 @@ func (x *Restore) GetReplaced() []string {
 		return x.Replaced
 	}
 	return nil
+}
+
+func (x *Restore) GetFounderOnly() bool {
+	if x != nil {
+		return x.FounderOnly
+	}
+	return false
 }
 
 type GetCatalogRequest struct {
@@ -1096,7 +1105,7 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\";\n" +
 	"\aRecords\x12\x16\n" +
 	"\x06places\x18\x01 \x03(\fR\x06places\x12\x18\n" +
-	"\arecords\x18\x02 \x03(\fR\arecords\"\x92\x01\n" +
+	"\arecords\x18\x02 \x03(\fR\arecords\"\xb5\x01\n" +
 	"\aRestore\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1e\n" +
 	"\n" +
@@ -1104,7 +1113,8 @@ const file_holdfast_v1_backup_proto_rawDesc = "" +
 	"namespaces\x12\x16\n" +
 	"\x06staged\x18\x03 \x03(\tR\x06staged\x12#\n" +
 	"\rwhole_cluster\x18\x04 \x01(\bR\fwholeCluster\x12\x1a\n" +
-	"\breplaced\x18\x05 \x03(\tR\breplaced\".\n" +
+	"\breplaced\x18\x05 \x03(\tR\breplaced\x12!\n" +
+	"\ffounder_only\x18\x06 \x01(\bR\vfounderOnly\".\n" +
 	"\x11GetCatalogRequest\x12\x19\n" +
 	"\bown_copy\x18\x01 \x01(\bR\aownCopy\"\xe7\x01\n" +
 	"\x12GetCatalogResponse\x12.\n" +

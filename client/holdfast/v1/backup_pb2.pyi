@@ -125,10 +125,13 @@ class Restore(_message.Message):
     STAGED_FIELD_NUMBER: _builtins.int
     WHOLE_CLUSTER_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
+    FOUNDER_ONLY_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """0: none has begun."""
     whole_cluster: _builtins.bool
     """The cluster was started with --restore, and has not served yet."""
+    founder_only: _builtins.bool
+    """With whole_cluster: rights are on only to protect the restore. With replace_users, the backup's setting follows."""
     @_builtins.property
     def namespaces(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -147,10 +150,11 @@ class Restore(_message.Message):
         staged: _abc.Iterable[_builtins.str] | None = ...,
         whole_cluster: _builtins.bool = ...,
         replaced: _abc.Iterable[_builtins.str] | None = ...,
+        founder_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "namespaces", b"namespaces", "replaced", b"replaced", "staged", b"staged", "whole_cluster", b"whole_cluster"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["founder_only", b"founder_only", "id", b"id", "namespaces", b"namespaces", "replaced", b"replaced", "staged", b"staged", "whole_cluster", b"whole_cluster"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
