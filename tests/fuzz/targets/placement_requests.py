@@ -72,6 +72,7 @@ _CONTROLLER = SimpleNamespace(
     progress={},
     memory=NO_MEMORY,
     last_reports={},
+    ask_for_policy=lambda *_: SimpleNamespace(missing=[], unable=[]),
     loads=lambda: SimpleNamespace(shards={}),
     metadata=lambda: ClusterMetadata(MAP, (), ()),
 )
@@ -92,7 +93,7 @@ async def check(world: World, data: bytes) -> bool:
     kind = _KINDS[sum(parts[0]) % len(_KINDS)]
     world.state.copy_into(state)
     leading = SimpleNamespace(state=state, loads=world.loads, now_ms=world.now_ms, controller=_CONTROLLER)
-    leading.call = SimpleNamespace(deadline=0)
+    leading.call = SimpleNamespace(began=0, deadline=0)
     try:
         request = kind.FromString(parts[-1])
         take_text(request)
