@@ -113,6 +113,7 @@ def test_a_namespace_with_keys_is_not_overwritten(cluster):
     assert (beside["max_bytes"], beside["max_operations_per_s"]) == (1 << 30, 1_000_000)
 
 
+@pytest.mark.slow
 def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):
     """The later of two images counts for a range, so a key that was deleted in between stays deleted."""
     command(cluster, f"backup restore {cluster.backup} -n default --as moving")
@@ -150,6 +151,7 @@ def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch)
 
 
 @pytest.mark.parametrize("end", ["repeat", "abort"])
+@pytest.mark.slow
 def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
     """Other namespaces serve."""
     read, line, reads = store.Folder.read, f"backup restore {cluster.backup} -n default --as {end}", []

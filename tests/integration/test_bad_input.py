@@ -310,6 +310,7 @@ def changed(node: NodeProcess, place: Path, *changes: tuple[str, str]) -> Path:
     return config
 
 
+@pytest.mark.slow
 def test_an_invalid_configuration_is_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
     """An unknown setting gets a suggestion, and a value outside its bounds gets the bounds."""
     node = cluster.nodes[1]
@@ -324,6 +325,7 @@ def test_an_invalid_configuration_is_refused(cluster: ProcessCluster, tmp_path: 
     assert str(tmp_path / "absent.toml") in start_refused(tmp_path / "absent.toml")
 
 
+@pytest.mark.slow
 def test_a_port_in_use_prevents_the_start(cluster: ProcessCluster, tmp_path: Path) -> None:
     """The node prints the address, for its gRPC and its HTTP port."""
     node = cluster.nodes[1]

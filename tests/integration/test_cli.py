@@ -298,6 +298,7 @@ AWKWARD = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_scan_and_load_copy_a_namespace_exactly(holdfast: Holdfast, cluster: ProcessCluster) -> None:
     """With binary and empty values and times to live, through a pipe and through a named pipe."""
     random = Random(23)

@@ -153,6 +153,7 @@ def test_the_guides_work(cluster, stubs):
             call(stub, "Update", "lamp-17", desired='{"brightness":120}')
 
 
+@pytest.mark.slow
 def test_the_command_line_keeps_text_as_text(cluster, devices):
     """In names, values and labels. It guesses no number, and unset creates nothing."""
     odd = "<b>[red]\x1b[2J\x9b\u202e灯"

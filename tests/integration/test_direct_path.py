@@ -168,6 +168,7 @@ def test_a_single_blocking_caller_needs_no_other_thread(client, monkeypatch):
 
 @pytest.mark.filterwarnings("ignore:coroutine .* never awaited")  # a signal can come before its first step
 @pytest.mark.parametrize("raised", [KeyboardInterrupt, TimeoutError])
+@pytest.mark.slow
 def test_signal_handlers_may_raise_and_may_use_the_client(client, raised):
     """The exception reaches the caller, and no later call gets the answer of an earlier one."""
     client.put_many({f"a{n}": str(n) for n in range(7)})

@@ -46,6 +46,7 @@ def browser(cluster, tmp_path_factory):
         server.wait(60)
 
 
+@pytest.mark.slow
 def test_forked_workers_share_the_cache(browser):
     """Each reads its own writes, also with a near cache. A page of 1.6 MB is cached."""
     answers = [browser.get("/count").json() for _ in range(12)]

@@ -185,6 +185,7 @@ def test_every_scenario_of_a_client_holds_for_a_node(cluster, scenario):
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.slow
 def test_random_calls_get_the_same_answers(cluster, seed):
     """At the end both have the same keys."""
     namespace, calls = new_namespace(cluster), RandomCalls(seed)

@@ -127,6 +127,7 @@ def refusal(call, *arguments, **fields):
     return wire.failure(Error.FromString(dict(raised.value.trailing_metadata())[wire.ERROR_METADATA]))
 
 
+@pytest.mark.slow
 def test_a_mirror_with_other_shards_follows_and_is_promoted(cluster, pair_of):
     """It refuses writers, tells readers its age, ignores a late page, and renumbers its keys."""
     pair = pair_of("all", "--hashed --shards 2", "--hashed --shards 3")

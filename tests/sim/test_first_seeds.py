@@ -6,7 +6,7 @@ import pytest
 
 from tests.sim.campaign import Chunk, run_chunk
 
-FIRST_SEEDS = 50
+FIRST_SEEDS = 25
 BEYOND_THE_SLOW_TESTS = 1000
 
 

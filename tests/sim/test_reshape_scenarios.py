@@ -231,6 +231,7 @@ def test_a_briefly_led_group_still_gets_its_missing_replica() -> None:
     assert leader is not None
 
 
+@pytest.mark.slow
 def test_a_seal_and_a_cancellation_of_a_placement_move_race_and_the_first_wins() -> None:
     """The plan and the decision are in the same log. The group is either sealed or stays."""
     ended = set()
