@@ -22,6 +22,8 @@ from holdfast.v1.placement_pb2_grpc import PlacementStub
 from tests.integration.process_cluster import ProcessCluster, eventually, running
 from tests.integration.secured_cluster import command
 
+pytestmark = pytest.mark.slow
+
 WAITING = {"timeout": 60, "wait_for_ready": True}
 PUT, DELETED = cache_pb2.Event.KIND_PUT, cache_pb2.Event.KIND_DELETED
 
@@ -367,7 +369,6 @@ def test_many_ranges_get_smaller_pages(cluster):
     assert [len(page.changes) for page in pages] == [2, 2]
 
 
-@pytest.mark.slow
 def test_a_reader_begins_while_the_first_shard_is_down(cluster):
     """It would get its first lease there."""
     command(cluster, "namespace create headless --replicas 1 --cut b --cut c")

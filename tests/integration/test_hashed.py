@@ -25,6 +25,8 @@ from tests.integration.direct import TIMEOUT_S, Node, error_of, text_key
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import ProcessCluster, eventually, running, verified
 
+pytestmark = pytest.mark.slow
+
 DEVICES = 1500
 SHARDS = 4
 SPACE = "devices"
@@ -399,7 +401,6 @@ def test_splits_and_merges_lose_no_key(
     eventually(placement.everywhere_the_same, "all nodes have the same map and its replicas")
 
 
-@pytest.mark.slow
 def test_restarted_and_new_nodes_know_how_keys_are_hashed(
     cluster: ProcessCluster, placement: Placement
 ) -> None:
@@ -426,7 +427,6 @@ def test_restarted_and_new_nodes_know_how_keys_are_hashed(
     verified(cluster)
 
 
-@pytest.mark.slow
 def test_a_client_follows_a_namespace_that_is_recreated(cluster: ProcessCluster, command: Holdfast) -> None:
     """Deleted and created again, first hashed, then ordered."""
 

@@ -30,6 +30,8 @@ from holdfast_cli.app import root
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
+pytestmark = pytest.mark.slow
+
 WAITING = {"timeout": 60, "wait_for_ready": True}
 PRIMARY = "eu at eu-1:7400"
 PUT, DELETED = cache_pb2.Event.KIND_PUT, cache_pb2.Event.KIND_DELETED
@@ -127,7 +129,6 @@ def refusal(call, *arguments, **fields):
     return wire.failure(Error.FromString(dict(raised.value.trailing_metadata())[wire.ERROR_METADATA]))
 
 
-@pytest.mark.slow
 def test_a_mirror_with_other_shards_follows_and_is_promoted(cluster, pair_of):
     """It refuses writers, tells readers its age, ignores a late page, and renumbers its keys."""
     pair = pair_of("all", "--hashed --shards 2", "--hashed --shards 3")

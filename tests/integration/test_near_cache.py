@@ -11,6 +11,8 @@ from holdfast import NearCache, Step
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 
 

@@ -21,6 +21,8 @@ from tests.integration.secured_cluster import command
 from tests.one_node import error_of, opened_stream, results_of
 from tests.repo.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 NAMESPACES = {
     "slow": "--max-rate 200",
     "burst": "--max-rate 15",

@@ -22,6 +22,8 @@ from tests.integration.prefix_client import PrefixClient
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import SecuredCluster, all_connected
 
+pytestmark = pytest.mark.slow
+
 PUT = pb.PutRequest(key=pb.Key(key_text="k"))
 
 

@@ -23,6 +23,8 @@ from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured, variables
 from tests.repo.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 NAMES = [f"lamp-{number}" for number in range(8)]
 
 

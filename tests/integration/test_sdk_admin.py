@@ -19,6 +19,8 @@ from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured, variables
 from tests.repo.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 FORKING = """
 import os, holdfast, holdfast.admin
 with holdfast.admin.connect_blocking(timeout_s=30) as parents:

@@ -21,6 +21,8 @@ from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 from tests.repo.sources import ROOT
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "plain-words"
 JOBS = "holdfast.jobs"
 CONFIG = """

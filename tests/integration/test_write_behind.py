@@ -25,6 +25,8 @@ from tests import warm
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
+pytestmark = pytest.mark.slow
+
 ERROR, USAGE, REFUSED = 1, 2, 3
 # Otherwise each start of a job waits 1.5 s: for the next look, and for other workers to go first.
 EAGER_WORKER = """
@@ -249,7 +251,6 @@ def reasons_of(client, job):
     return [each.refusal for each in client.changes.take(f"write-behind.{job}", refused=True).changes]
 
 
-@pytest.mark.slow
 def test_rows_wait_for_the_jobs_that_they_need_while_those_exist(site):
     """A child for its parent, and a removal for the earlier writes of children."""
     site.sql("CREATE TABLE teams (key TEXT PRIMARY KEY, value TEXT)")
@@ -291,7 +292,6 @@ def family(site, name):
     return f"write-behind create {{0}} -n {name} --table {name}_{{0}} --prefix {{0}}/ --accept late-removals"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("jobs", ["pc", "cp"])
 def test_jobs_are_refused_if_a_child_could_escape_a_cascade(site, jobs):
     """It would keep `is_admin`. The second job is refused, until it accepts that or the first is deleted."""
@@ -309,7 +309,6 @@ def test_jobs_are_refused_if_a_child_could_escape_a_cascade(site, jobs):
         site.run(second)
 
 
-@pytest.mark.slow
 def test_a_child_that_its_job_fills_whole_is_as_in_sql_after_a_late_removal(site):
     """So such tables are not refused."""
     site.sql("CREATE TABLE whole_p (key TEXT PRIMARY KEY, value TEXT)")
@@ -327,7 +326,6 @@ def test_a_child_that_its_job_fills_whole_is_as_in_sql_after_a_late_removal(site
     assert site.sql("SELECT * FROM whole_p, whole_c") == [("b", "", "child", "b")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["merged", "awaited"])
 def test_a_new_parent_gets_no_child_of_a_removed_one_that_was_never_stored(site, name):
     """In the same job and in another. In SQL the cascade takes them. A later write of the child is stored."""
@@ -352,7 +350,6 @@ def test_a_new_parent_gets_no_child_of_a_removed_one_that_was_never_stored(site,
             stored(client, key, "a")
 
 
-@pytest.mark.slow
 def test_the_removal_of_a_parent_that_never_existed_costs_no_child(site):
     """As in a program that cleans up before it begins."""
     create = family(site, "tidy")
@@ -363,7 +360,6 @@ def test_the_removal_of_a_parent_that_never_existed_costs_no_child(site):
     assert site.sql("SELECT * FROM tidy_p ORDER BY key") == [("a", "a"), ("child", "a")]
 
 
-@pytest.mark.slow
 def test_a_removal_waits_for_a_job_that_has_never_run_or_is_of_another_cluster(site):
     """The first has no position yet, but its queue has the move of a child. Each wait names its way out."""
     create = family(site, "early")

@@ -25,6 +25,8 @@ from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.test_write_behind import EAGER_WORKER
 from tests.release.working import other_cluster, sql
 
+pytestmark = pytest.mark.slow
+
 WORKER = f"from holdfast_worker.write_behind.copies import claim; claim.STILL_S = 0.1{EAGER_WORKER}"
 
 
@@ -176,7 +178,6 @@ def test_a_destination_that_no_worker_has_leaves_no_queue(regions, monkeypatch):
         assert client.changes.list() == []
 
 
-@pytest.mark.slow
 def test_no_row_goes_back_and_no_mirrored_write_is_missing_on_the_way_there_and_back(regions):
     """The steps of `make example-regions`."""
     (eu, us), seen = regions, Observed()
@@ -204,7 +205,6 @@ def test_no_row_goes_back_and_no_mirrored_write_is_missing_on_the_way_there_and_
     assert list(seen.differences.values()) == [[]] * 4
 
 
-@pytest.mark.slow
 def test_a_copy_beside_its_paused_source_does_not_take_the_table_and_knows_of_a_removal(regions):
     """Removals came after the promotion, and before the job. New rows must not inherit a column."""
     eu, us = regions
@@ -225,7 +225,6 @@ def test_a_copy_beside_its_paused_source_does_not_take_the_table_and_knows_of_a_
     assert "1 key (d)" in us("write-behind resolve apart", fails=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("winner", ["cache", "database"])
 def test_without_notes_a_key_that_is_like_its_row_may_have_been_removed(regions, winner):
     """A worker of 0.3.0 leaves none. Either side keeps the other column; the message says what resets it."""
@@ -251,7 +250,6 @@ def test_without_notes_a_key_that_is_like_its_row_may_have_been_removed(regions,
     assert eu.keys(name) == {"kept": "v1", "renewed": "v1"}
 
 
-@pytest.mark.slow
 def test_a_planned_promotion_leaves_no_key_unclear(regions):
     """Keys have left the cache after the job's last look. One is older than the job, and one discarded."""
     eu, us = regions
@@ -272,7 +270,6 @@ def test_a_planned_promotion_leaves_no_key_unclear(regions):
     assert us.keys("level") == {"early": "v1", "discarded": "bad", "kept": "v1"}
 
 
-@pytest.mark.slow
 def test_a_restored_database_gets_the_later_writes(regions):
     """A row that another program has changed stays, because its key has no later write."""
     eu, _ = regions
@@ -298,7 +295,6 @@ def test_a_restored_database_gets_the_later_writes(regions):
     assert eu.rows("older") == {"edited": "by hand", "changed": "v2"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "line", ["mirror delete {name} --force", "consumer drop {queue} -n {name} --discard"]
 )
@@ -318,7 +314,6 @@ def test_a_source_that_ends_its_mirror_accepts_writes_and_the_advice_to_the_copy
     us(f"mirror delete {name}")
 
 
-@pytest.mark.slow
 def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path, url):
     """One table is ahead of the backup, and one behind it. The original may only be paused."""
     with ExitStack() as stack:
@@ -356,7 +351,6 @@ def test_after_a_restore_each_table_keeps_what_is_newer(tmp_path, url):
         assert new.rows("behind") == {"changed": "v2", "other": "v1", "added": "v2", "later": "v3"}
 
 
-@pytest.mark.slow
 def test_after_a_recovery_an_old_queue_does_not_cover_newer_rows(tmp_path, url):
     """The survivor has the disk of a moment at which a write was queued. The table has a later one."""
     with closing(ProcessCluster(tmp_path / "nodes", nodes=3)) as cluster, ExitStack() as stack:
