@@ -28,6 +28,8 @@ READER_TURN_S: Final = 0.05
 # answering gets the maximum immediately: the others name it as leader until they have elected a new one.
 SUSPECT_S_MIN: Final = 0.1
 SUSPECT_S_MAX: Final = 2.0
+# A node that has missed a ping may only be busy. It has this long to accept a new stream.
+SILENT_S: Final = 0.5
 # While no node answers, one that has failed this often in a row is dialled only after this pause.
 RECONNECT_FAILURES: Final = 3
 RECONNECT_PAUSE_S: Final = 0.15
@@ -53,6 +55,7 @@ class Router:
         self._leaders: dict[int, int] = {}  # group -> node
         self._suspect: dict[int, tuple[float, int]] = {}  # node -> until when, failures in a row
         self._lost_at: dict[int, float] = {}  # node -> when its latest stream ended
+        self._failed_from: dict[int, float] = {}  # node -> from when that counts as a failure
         self._unresponsive: set[int] = set()  # ready nodes that owe answers and send none
         self._readers: dict[int, tuple[int, ...]] = {}  # group -> ready replicas, cached
         self._new_until: dict[int, float] = {}  # group -> until when it counts as new
@@ -265,6 +268,7 @@ class Router:
 
     def mark_lost(self, node: int, now: float, *, was_unresponsive: bool = False) -> None:
         """The node's stream has ended. Other replicas are preferred until it accepts a new one."""
+        self._failed_from[node] = now + SILENT_S if was_unresponsive and node in self.ready else now
         self.ready.discard(node)
         self._unresponsive.discard(node)
         self._readers.clear()
@@ -280,13 +284,14 @@ class Router:
         found = self._suspect.get(node)
         return found is not None and now < found[0]
 
-    def has_failed(self, node: int, since: float) -> bool:
-        """Whether the node owes answers, or has lost its stream since then.
+    def has_failed(self, node: int, since: float, now: float) -> bool:
+        """Whether the node has lost its stream since then, and has no new one.
 
-        A node that failed earlier may be back: nothing connects to it until a call needs it.
+        A node that failed earlier may be back: nothing connects to it until a call needs it. One that answers
+        only pings has not failed: during an election, all followers hold their calls.
         """
-        is_lost = node in self._suspect and node not in self.ready and self._lost_at[node] >= since
-        return is_lost or node in self._unresponsive
+        is_lost = node in self._suspect and node not in self.ready
+        return is_lost and since <= self._failed_from[node] <= now
 
     def reconnect_pause_s(self, node: int, now: float) -> float:
         """How long to wait before connecting. The retries of all calls then share one attempt."""

@@ -485,8 +485,8 @@ class Session:
         shard = self.map.group(group)
         if shard is None:
             return not self.streams.ready() and bool(self._failures.latest)
-        since = self._loop.time() - within_s
-        failed = sum(self.router.has_failed(replica.node, since) for replica in shard.replicas)
+        now = self._loop.time()
+        failed = sum(self.router.has_failed(replica.node, now - within_s, now) for replica in shard.replicas)
         return 2 * failed > len(shard.replicas)
 
     def stored_prefixes(self, namespace: str) -> tuple[bytes, ...] | None:

@@ -311,6 +311,29 @@ def test_a_node_that_failed_before_the_outage_may_have_returned():
     assert asyncio.run(run()) == (True, False)
 
 
+@pytest.mark.parametrize(
+    ("missed_pongs_s_ago", "may_return"), [([], True), ([0], True), ([200], False), ([0, 0], False)]
+)
+def test_a_follower_that_waits_for_the_election_is_not_gone(monkeypatch, missed_pongs_s_ago, may_return):
+    """It holds calls until there is a leader, and may be too busy for one ping. Sessions keep waiting."""
+    monkeypatch.setattr("holdfast.patterns._outages.shards.NOTICED_S", 600)
+    monkeypatch.setattr("holdfast._session.router.SILENT_S", 100)
+
+    async def run():
+        async with ScriptedCluster(3) as nodes, holdfast.connect(nodes.endpoints, timeout_s=300) as client:
+            known, router = Cluster.of(client).shards, client._backend.router
+            known.lost(b"k", "no answer")
+            now = asyncio.get_running_loop().time()
+            router.mark_lost(1, now)
+            router.mark_ready(2)
+            router.mark_unresponsive(2)
+            for ago_s in missed_pongs_s_ago:
+                router.mark_lost(2, now - ago_s, was_unresponsive=True)
+            return known.may_return_soon(b"k")
+
+    assert asyncio.run(run()) == may_return
+
+
 @in_loop
 async def test_a_throttled_namespace_is_not_taken_for_a_dead_one(caplog):
     """However long it is bypassed, its deletes are confirmed, and the log names the limit."""
