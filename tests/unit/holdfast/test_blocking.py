@@ -22,7 +22,8 @@ from tests.unit.holdfast.scripted_node import ScriptedCluster
 @contextmanager
 def served(nodes: int = 1) -> Iterator[ScriptedCluster]:
     """A cluster on a loop of its own, since the test's thread will block."""
-    loop, up, done = asyncio.new_event_loop(), threading.Event(), asyncio.Event()
+    runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+    loop, up, done = runner.get_loop(), threading.Event(), asyncio.Event()
     cluster = ScriptedCluster(nodes)
 
     async def serve():
@@ -30,7 +31,11 @@ def served(nodes: int = 1) -> Iterator[ScriptedCluster]:
             up.set()
             await done.wait()
 
-    thread = threading.Thread(target=lambda: loop.run_until_complete(serve()))
+    def run():
+        with runner:  # it ends the handlers of calls, which a server that stops does not wait for
+            runner.run(serve())
+
+    thread = threading.Thread(target=run)
     thread.start()
     up.wait()
     try:
@@ -38,7 +43,6 @@ def served(nodes: int = 1) -> Iterator[ScriptedCluster]:
     finally:
         loop.call_soon_threadsafe(done.set)
         thread.join()
-        loop.close()
 
 
 def test_every_method_of_the_client_is_there():
