@@ -12,7 +12,7 @@ from holdfast_node.rpc.placement import upgrade
 
 from tests.integration.process_cluster import eventually
 
-replace_durably = data_directory._replace_durably
+replace_durably = data_directory.replace_durably
 
 
 def replace_when_released(file, data):
@@ -25,5 +25,5 @@ def replace_when_released(file, data):
 
 if __name__ == "__main__":
     upgrade.STORE_S = 60.0
-    data_directory._replace_durably = replace_when_released
+    data_directory.replace_durably = replace_when_released
     runpy.run_module("holdfast_node", run_name="__main__")

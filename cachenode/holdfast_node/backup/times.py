@@ -10,6 +10,7 @@ import contextlib
 import logging
 
 from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.node.hints import BACKUP_TIMES
 
 log = logging.getLogger(__name__)
 
@@ -21,12 +22,12 @@ class BackupTimes:
         self._directory = directory
         self.whole = self.partial = 0
         with contextlib.suppress(OSError, ValueError):
-            self.whole, self.partial = map(int, directory.saved_backup_times().split())
+            self.whole, self.partial = map(int, (directory.hints.read(BACKUP_TIMES) or b"").split())
 
     def record(self, now_s: int, *, is_partial: bool) -> None:
         """Notes a backup that has finished now."""
         self.whole, self.partial = (self.whole, now_s) if is_partial else (now_s, self.partial)
         try:
-            self._directory.save_backup_times(b"%d %d\n" % (self.whole, self.partial))
+            self._directory.hints.write(BACKUP_TIMES, b"%d %d\n" % (self.whole, self.partial))
         except OSError as problem:
             log.warning("backup.time_not_stored: a restart will forget it: %s", problem)

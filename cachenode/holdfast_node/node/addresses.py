@@ -24,6 +24,7 @@ from holdfast.shardmap import Replica, ShardMap
 
 from holdfast_node.config import Config, ConfigError, check_grpc_address, peer_address, split_address
 from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.node.hints import CONFIGURED, METADATA
 from holdfast_node.placement import node_messages
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
 
@@ -166,7 +167,7 @@ def load_metadata(directory: DataDirectory, config: Config) -> tuple[ClusterMeta
 
     An unreadable file counts as absent.
     """
-    data = directory.saved_metadata()
+    data = directory.hints.read(METADATA)
     try:
         metadata = node_messages.decode(data) if data is not None else None
     except node_messages.UnreadableMessage as problem:
@@ -174,7 +175,7 @@ def load_metadata(directory: DataDirectory, config: Config) -> tuple[ClusterMeta
         metadata = None
     if not isinstance(metadata, ClusterMetadata):
         return None, {entry.id: Move("", entry.address) for entry in config.nodes}
-    moves = configured_moves(metadata, config, directory.published_addresses())
+    moves = configured_moves(metadata, config, directory.hints.read_by_node(CONFIGURED, str))
     book = AddressBook(metadata.nodes, ())
     book.correct(moves)
     return metadata._replace(nodes=tuple(book.nodes()), map=book.corrected(metadata.map)), moves

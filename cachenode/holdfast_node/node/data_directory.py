@@ -9,14 +9,10 @@
     removed          exists once the node knows that it was removed or replaced
     admin.sock       with TLS: every caller there is an administrator
     restarted        when the node last ended because a replica had stopped
-    cluster.news     the cluster metadata that this node received last; a hint
-    cluster.nodes    with `seeds`: a synced copy of it, from when the nodes last changed
-    configured.json  the configured node addresses that the cluster already knew; a hint
-    backup.times     when the latest backups have finished; a hint
-    differences.json the replicas that this node has found to differ; a hint
-    memory.json      the memory limits that the other nodes have reported last; a hint
-    disk.json        the same for the room that keys have on the disk of each node
-    events, samples, running    what this node remembers; hints, see status/events/files.py
+    cluster.nodes    with `seeds`: a synced copy of the cluster metadata, from when the nodes last changed
+    events, samples, running    what this node remembers: see status/events/files.py
+
+hints.py lists the other files.
 
 Invariants:
 - An empty directory becomes a node only with `init`. So a lost disk or a mistyped path never starts as an
@@ -27,7 +23,7 @@ Invariants:
 
 Only the owner can read the directory. Writes go file, fsync, rename, directory fsync, on the calling thread.
 They happen only at the first start, at the first contact with a node, in a recovery, and when an upgrade is
-finalized. While the disk lags, hints are written on the file thread, so that they do not block the loop.
+finalized.
 """
 
 from __future__ import annotations
@@ -39,37 +35,29 @@ import logging
 import os
 import shutil
 import threading
-from collections.abc import Mapping
-from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
-from holdfast_raft.node.disk_supervisor import DiskSupervisor
 from holdfast_raft.platform.file_disk import SameDirectory
 
 from holdfast_node.feature_levels import LEVEL_MAX
+from holdfast_node.node.durable_files import TEMPORARY, replace_durably, sync_folder
+from holdfast_node.node.hints import METADATA, Hints
 
 log = logging.getLogger(__name__)
 
 LOCK = "LOCK"
 NODE = "node.json"
 MEMBERS = "members.json"
-METADATA = "cluster.news"
 METADATA_COPY = "cluster.nodes"
-CONFIGURED = "configured.json"
 ACCESS = "access.table"
-BACKUP_TIMES = "backup.times"
-DIFFERENCES = "differences.json"
-MEMORY_LIMITS = "memory.json"
-DISK_LIMITS = "disk.json"
 RECOVERY = "recovery"
 REMOVED = "removed"
 FORMAT = 1
 """Of members.json, and of node.json at feature level 0."""
-_TEMPORARY = ".new"
 RESTORE_OR_RESET = (
     "restore it from a backup of this directory. If there is none, `holdfast node reset` sets the directory"
     " aside, and the node can join again as a new one"
@@ -79,7 +67,7 @@ _AFTER_RESET = (
     " `seeds`, `address` and `advertise`"
 )
 # What an interrupted first start may leave behind.
-_HARMLESS = frozenset({LOCK, NODE + _TEMPORARY, "lost+found", "admin.sock"})
+_HARMLESS = frozenset({LOCK, NODE + TEMPORARY, "lost+found", "admin.sock"})
 
 
 class DirectoryRefusedError(Exception):
@@ -145,6 +133,13 @@ class Identity(NamedTuple):
     incarnation: int
 
 
+class Founding(NamedTuple):
+    """How a new node founds its cluster. It is stored, because a crash may come before it has done so."""
+
+    for_restore: bool = False
+    with_rights: bool = False
+
+
 class DataDirectory:
     """An open, locked data directory. Close it when the process ends."""
 
@@ -157,9 +152,7 @@ class DataDirectory:
         self._updating = threading.Lock()
         self._members = members
         self._unwritten: set[int] = set()  # peers whose incarnation could not be written
-        self._waiting_hints: dict[str, bytes] = {}
-        self.disk: DiskSupervisor | None = None
-        """Set once the node runs."""
+        self.hints = Hints(path, self._to_change)
         self.is_new = False
         """Whether this process has created the node."""
 
@@ -167,7 +160,7 @@ class DataDirectory:
     def is_blank(self) -> bool:
         """Whether it is one of several first nodes and has met none of the others. Then it has no data."""
         has_peers = any(len(nodes) > 1 for *_, nodes in self._document["shape"])
-        return has_peers and not self._members and self.saved_metadata() is None
+        return has_peers and not self._members and self.hints.read(METADATA) is None
 
     def undo_creation(self) -> None:
         """Removes a blank node that this process has created, so that it does not start without `init`."""
@@ -197,14 +190,14 @@ class DataDirectory:
         self._update(replicas=True, wal=wal_id)
 
     @property
-    def founding(self) -> str:
+    def founding(self) -> Founding:
         """What `open` was given when it made the node."""
-        return str(self._document.get("founding", ""))
+        return Founding(**self._document.get("founding", {}))
 
     def mark_removed(self) -> RemovedError:
         """Stores durably that the node was removed. If the disk refuses, its peers tell it again."""
         try:
-            _replace_durably(self._to_change(REMOVED), b"")  # empty, so a full disk has room for it
+            replace_durably(self._to_change(REMOVED), b"")  # empty, so a full disk has room for it
         except OSError as problem:
             log.warning("node.removal_not_stored: %s", problem)
         return RemovedError(self.identity.node, self.path)
@@ -261,7 +254,7 @@ class DataDirectory:
 
     @staticmethod
     def peek_metadata(path: Path) -> bytes | None:
-        """The metadata that `save_metadata` wrote last; None: nothing yet."""
+        """The cluster metadata that the node received last; None: none yet."""
         try:
             return (path / METADATA).read_bytes()
         except FileNotFoundError:
@@ -276,22 +269,14 @@ class DataDirectory:
     def restore_metadata(path: Path) -> bool:
         """Replaces metadata that a power failure has damaged by its copy. False: there is none."""
         try:
-            _replace_durably(path / METADATA, (path / METADATA_COPY).read_bytes())
+            replace_durably(path / METADATA, (path / METADATA_COPY).read_bytes())
         except FileNotFoundError:
             return False
         return True
 
     def copy_metadata(self, metadata: bytes) -> None:
         """Stores it durably, for a node whose configuration lists no ids. Raises OSError. For a thread."""
-        _replace_durably(self._to_change(METADATA_COPY), metadata)
-
-    def saved_metadata(self) -> bytes | None:
-        """See peek_metadata."""
-        return self.peek_metadata(self.path)
-
-    def save_metadata(self, metadata: bytes) -> None:
-        """Stores the cluster metadata. Not synced, as it is a hint."""
-        self._replace_hint(METADATA, metadata)
+        replace_durably(self._to_change(METADATA_COPY), metadata)
 
     def saved_access(self) -> bytes | None:
         """What `save_access` wrote last; None: nothing yet."""
@@ -302,48 +287,7 @@ class DataDirectory:
 
     def save_access(self, table: bytes) -> None:
         """Stores the access table durably. Raises OSError. May run in a thread."""
-        _replace_durably(self._to_change(ACCESS), table)
-
-    def saved_backup_times(self) -> bytes:
-        """What `save_backup_times` wrote last. Raises OSError."""
-        return (self.path / BACKUP_TIMES).read_bytes()
-
-    def save_backup_times(self, times: bytes) -> None:
-        """Not synced, as it is a hint. Raises OSError."""
-        self._replace_hint(BACKUP_TIMES, times)
-
-    def saved_differences(self) -> bytes | None:
-        """What `save_differences` wrote last; None: nothing yet."""
-        try:
-            return (self.path / DIFFERENCES).read_bytes()
-        except FileNotFoundError:
-            return None
-
-    def save_differences(self, differences: bytes) -> None:
-        """Stores the results of comparisons. Not synced, as it is a hint. Raises OSError."""
-        self._replace_hint(DIFFERENCES, differences)
-
-    def saved_memory_limits(self) -> dict[int, int]:
-        """What `save_memory_limits` wrote last."""
-        return self._saved_limits(MEMORY_LIMITS)
-
-    def saved_disk_limits(self) -> dict[int, int]:
-        """What `save_disk_limits` wrote last."""
-        return self._saved_limits(DISK_LIMITS)
-
-    def _saved_limits(self, name: str) -> dict[int, int]:
-        with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
-            document = json.loads((self.path / name).read_bytes())
-            return {int(node): int(limit) for node, limit in document.items()}
-        return {}
-
-    def save_memory_limits(self, limits: Mapping[int, int]) -> None:
-        """Stores the memory limit of each other node. Not synced, as it is a hint. Raises OSError."""
-        self._replace_hint(MEMORY_LIMITS, json.dumps(limits).encode() + b"\n")
-
-    def save_disk_limits(self, limits: Mapping[int, int]) -> None:
-        """As `save_memory_limits`, for disks."""
-        self._replace_hint(DISK_LIMITS, json.dumps(limits).encode() + b"\n")
+        replace_durably(self._to_change(ACCESS), table)
 
     def saved_recovery(self) -> bytes:
         """What `save_recovery` wrote last; empty: nothing yet."""
@@ -355,68 +299,23 @@ class DataDirectory:
     def save_recovery(self, attempt: bytes, level: int) -> None:
         """Stores a recovery durably. Programs below `level` then refuse the directory. Raises OSError."""
         self._update(level)
-        _replace_durably(self._to_change(RECOVERY), attempt)
+        replace_durably(self._to_change(RECOVERY), attempt)
 
     def store_record(self, name: str, data: bytes | None) -> None:
         """Replaces a file of status/events durably, or removes it. Raises OSError. For another thread."""
         if data is None:
             self._to_change(name).unlink(missing_ok=True)
         else:
-            _replace_durably(self._to_change(name), data)
+            replace_durably(self._to_change(name), data)
 
     def date_record(self, name: str, ms: int) -> None:
         """Sets the time of such a file, without a sync. Raises OSError. For another thread."""
         os.utime(self._to_change(name), ns=(ms * 1_000_000,) * 2)
 
-    def _replace_hint(self, name: str, data: bytes) -> None:
-        """Replaces a file that nothing depends on. Raises OSError, and then leaves no temporary file."""
-        if name in self._waiting_hints:
-            self._waiting_hints[name] = data
-        elif self.disk is not None and self.disk.is_lagging:
-            self._write_hint_later(self.disk, name, data)
-        else:
-            self._write_hint(name, data)
-
-    def _write_hint_later(self, disk: DiskSupervisor, name: str, data: bytes) -> None:
-        def ended(error: BaseException | None) -> None:
-            if error is not None:
-                log.warning("node.hint_not_kept: %s", error)
-            if (latest := self._waiting_hints.pop(name)) is not data:
-                self._write_hint_later(disk, name, latest)
-
-        self._waiting_hints[name] = data
-        disk.on_file_thread(partial(self._write_hint, name, data), ended)
-
-    def _write_hint(self, name: str, data: bytes) -> None:
-        temporary = self._to_change(name + _TEMPORARY)
-        try:
-            temporary.touch(mode=0o600)
-            temporary.write_bytes(data)
-        except OSError:
-            temporary.unlink(missing_ok=True)
-            raise
-        temporary.replace(self.path / name)
-
-    def published_addresses(self) -> dict[int, str]:
-        """What `save_published_addresses` wrote last.
-
-        If the configuration now has another address, it is newer than any saved metadata.
-        """
-        with contextlib.suppress(OSError, ValueError, AttributeError):
-            document = json.loads((self.path / CONFIGURED).read_text(encoding="utf-8"))
-            return {int(node): str(address) for node, address in document.items()}
-        return {}
-
-    def save_published_addresses(self, addresses: Mapping[int, str]) -> None:
-        """Stores the configured addresses that the cluster already knows. Not synced, as it is a hint."""
-        if addresses == self.published_addresses():
-            return
-        self._replace_hint(CONFIGURED, json.dumps(addresses).encode() + b"\n")
-
     @classmethod
     def open(
         cls, path: Path, *, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int = 0,
-        level: int = 0, founding: str = "",
+        level: int = 0, founding: Founding | None = None,
     ) -> DataDirectory:  # fmt: skip
         """Locks the directory and checks that it belongs to this node of this cluster.
 
@@ -428,7 +327,7 @@ class DataDirectory:
             init: turn an empty directory into a new node.
             incarnation: of a new node; 0: a random one is made.
             level: the feature level of a new node.
-            founding: how a new node founds its cluster. A crash may come before it has done so.
+            founding: of a new node.
 
         Raises:
             DirectoryRefusedError: it cannot be used.
@@ -624,7 +523,7 @@ def new_incarnation() -> int:
 
 def _make(
     path: Path, cluster_id: str, node: int, shape: list[Any], init: bool, incarnation: int, level: int,
-    founding: str,
+    founding: Founding | None,
 ) -> dict[str, Any]:  # fmt: skip
     if not init:
         raise DirectoryRefusedError(
@@ -640,12 +539,12 @@ def _make(
         "node": node,
         "incarnation": f"{incarnation or new_incarnation():016x}",
         "shape": shape,
-        **({"founding": founding} if founding else {}),
+        **({"founding": founding._asdict()} if founding and any(founding) else {}),
     }
     _write_durably(path / NODE, document)
     for folder in path.resolve().parents:  # their names must survive power loss too; any may be new
         if os.access(folder, os.R_OK | os.W_OK):
-            _sync_folder(folder)
+            sync_folder(folder)
     return document
 
 
@@ -678,28 +577,4 @@ def _read(file: Path) -> dict[str, Any] | None:
 
 
 def _write_durably(file: Path, document: dict[str, Any]) -> None:
-    _replace_durably(file, json.dumps(document, indent=1).encode() + b"\n")
-
-
-def _replace_durably(file: Path, data: bytes) -> None:
-    temporary = file.with_name(file.name + _TEMPORARY)
-    try:
-        temporary.touch(mode=0o600)
-        with temporary.open("wb") as out:
-            out.write(data)
-            out.flush()
-            os.fsync(out.fileno())
-    except OSError:
-        temporary.unlink(missing_ok=True)
-        raise
-    temporary.replace(file)
-    _sync_folder(file.parent)
-
-
-def _sync_folder(folder: Path) -> None:
-    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        with contextlib.suppress(PermissionError):
-            os.fsync(handle)
-    finally:
-        os.close(handle)
+    replace_durably(file, json.dumps(document, indent=1).encode() + b"\n")

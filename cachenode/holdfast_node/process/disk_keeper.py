@@ -13,13 +13,14 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from typing import Final, Protocol
+from collections.abc import Sequence
+from typing import Final
 
 from holdfast_raft.platform.disk import describe_path
 from holdfast_raft.wal.wal import WalOptions
 
 from holdfast_node.cache.state import State
+from holdfast_node.node.hints import DISK_LIMITS, HintsByNode
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.node_messages import DiskReport
@@ -33,23 +34,16 @@ TOLERANCE: Final = 0.1
 """The room for keys varies with other files. A smaller change is not stored, and puts no node out."""
 
 
-class CeilingStore(Protocol):
-    """Keeps the room for keys of each node: data_directory.DataDirectory."""
-
-    def saved_disk_limits(self) -> dict[int, int]: ...
-    def save_disk_limits(self, limits: Mapping[int, int]) -> None: ...
-
-
 class DiskKeeper:
     """See the module docstring. reports: of this node and those that share a shard with it."""
 
-    def __init__(self, core: NodeCore, store: CeilingStore, wal: WalOptions) -> None:
+    def __init__(self, core: NodeCore, store: HintsByNode, wal: WalOptions) -> None:
         self.reports: dict[int, DiskReport] = {}
         self._core = core
         self._room = core.driver.room
         self._store = store
         self._wal = wal
-        self._stored = store.saved_disk_limits()
+        self._stored = store.read_by_node(DISK_LIMITS, int)
         self._heard = {node: _of_silent(most) for node, most in self._stored.items()}
         self._room.image_bytes = self._image_bytes
         self._room.is_ending = self._is_sealed
@@ -78,7 +72,7 @@ class DiskKeeper:
         if abs(report.keys_bytes_max - stored) > TOLERANCE * stored:
             self._stored[node] = report.keys_bytes_max
             with contextlib.suppress(OSError):  # the disk may be full, and the older figure will do
-                self._store.save_disk_limits(self._stored)
+                self._store.write_by_node(DISK_LIMITS, self._stored)
 
     def check(self, shards: Sequence[Shard], silent: set[int], elapsed_s: float) -> DiskReport:
         """Does one round, and returns this node's report. silent: the nodes that count as down."""

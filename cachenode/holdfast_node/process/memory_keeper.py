@@ -18,9 +18,9 @@ import asyncio
 import gc
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import Final, Protocol
+from typing import Final
 
 from holdfast_raft.consensus.log import LogLimits
 
@@ -28,6 +28,7 @@ from holdfast_node import limits
 from holdfast_node.cache.policy import UNBOUNDED, MemoryBound
 from holdfast_node.cache.state import State
 from holdfast_node.monitoring import heap_trim, memory
+from holdfast_node.node.hints import MEMORY_LIMITS, HintsByNode
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.node_messages import DiskReport, MemoryReport
@@ -64,20 +65,13 @@ _LOG_LIMITS: Final = LogLimits(entry_bytes=160)
 _Reports = list[tuple[int, MemoryReport | DiskReport]]
 
 
-class LimitStore(Protocol):
-    """Keeps the limits of other nodes, by node: data_directory.DataDirectory."""
-
-    def saved_memory_limits(self) -> dict[int, int]: ...
-    def save_memory_limits(self, limits: Mapping[int, int]) -> None: ...
-
-
 class MemoryKeeper:
     """See the module docstring."""
 
     def __init__(
         self,
         core: NodeCore,
-        store: LimitStore,
+        store: HintsByNode,
         measure: Callable[[int], memory.Use | None],
         understands: Callable[[int], bool],
         fit_buffers: Callable[[int], None],
@@ -87,7 +81,7 @@ class MemoryKeeper:
 
         Args:
             core: the node.
-            store: its data directory.
+            store: keeps the limits of other nodes.
             measure: returns the use and the limit of this process; None: they are unknown. It is given the
                 least limit that other processes may leave.
             understands: whether a node's program knows reports of memory.
@@ -103,7 +97,7 @@ class MemoryKeeper:
         self._disk = disk
         self._silent: set[int] = set()  # the nodes that counted as down at the last check
         self._ceiling = division.Ceiling()
-        self._stored = store.saved_memory_limits()
+        self._stored = store.read_by_node(MEMORY_LIMITS, int)
         self._heard = {node: (float("-inf"), MemoryReport(limit)) for node, limit in self._stored.items()}
         self._reports: dict[int, MemoryReport] = {}  # of the nodes that bound a shard here, at the last check
         self._checked_at = self._driver.clock.monotonic()
@@ -285,7 +279,7 @@ class MemoryKeeper:
         if abs(report.limit_bytes - stored) > STORED_TOLERANCE * stored:
             self._stored[node] = report.limit_bytes
             try:
-                self._store.save_memory_limits(self._stored)
+                self._store.write_by_node(MEMORY_LIMITS, self._stored)
             except OSError as problem:
                 log.warning("node.memory_limits_not_kept: %s", problem)
 

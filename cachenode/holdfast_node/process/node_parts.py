@@ -60,6 +60,7 @@ from holdfast_node.node.data_directory import (
     SecondProcessError,
 )
 from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.hints import CONFIGURED, METADATA
 from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
@@ -339,7 +340,7 @@ class NodeParts:
                 self.config.heartbeat_ms / 1000,
             ),
         )
-        self._directory.disk = driver.disk
+        self._directory.hints.disk = driver.disk
         driver.on_sync = self._traffic.wal_sync_seconds.add
         driver.on_silence = self._probe_main_ports
         driver.on_stall = self._traffic.loop_stall_seconds.add
@@ -484,13 +485,13 @@ class NodeParts:
             elif metadata.level > directory.active_level:  # not on the loop: all nodes would stall together
                 store = partial(directory.store_level, metadata.level, is_active=True)
                 self._driver.files(store, lambda _: None)
-            directory.save_metadata(encoded := node_messages.encode(metadata))
+            directory.hints.write(METADATA, encoded := node_messages.encode(metadata))
             if self.config.seeds and metadata.nodes != self._copied_nodes:
                 self._copied_nodes = metadata.nodes
                 self._driver.files(partial(directory.copy_metadata, encoded), lambda _: None)
-            directory.save_published_addresses(
-                {n.id: n.address for n in self.config.nodes if not self._core.addresses.has_moved(n.id)}
-            )
+            known = {n.id: n.address for n in self.config.nodes if not self._core.addresses.has_moved(n.id)}
+            if known != directory.hints.read_by_node(CONFIGURED, str):
+                directory.hints.write_by_node(CONFIGURED, known)
         except OSError as problem:  # not needed: the next start asks the cluster
             log.warning("node.news_not_kept: %s", problem)
 
@@ -514,10 +515,10 @@ class NodeParts:
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
-        disk = DiskKeeper(self._core, self._directory, self._wal.options)
+        disk = DiskKeeper(self._core, self._directory.hints, self._wal.options)
         keeper = MemoryKeeper(
             self._core,
-            self._directory,
+            self._directory.hints,
             self._measure_memory,
             self._reads_memory_reports,
             self._fit_buffers,

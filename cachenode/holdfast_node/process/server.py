@@ -50,10 +50,12 @@ from holdfast_node.node.data_directory import (
     ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
+    Founding,
     RemovedError,
     check_not_removed,
     shape_of,
 )
+from holdfast_node.node.hints import METADATA
 from holdfast_node.placement import node_messages
 from holdfast_node.process import waiting
 from holdfast_node.process.node_parts import NodeParts, forwarder_of
@@ -201,11 +203,11 @@ async def _started(
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
             level=joined.news.level if joined is not None else config.initial_level,
-            founding=" ".join(["restore"] * config.restore + ["rights"] * config.founds_with_rights),
+            founding=Founding(config.restore, config.founds_with_rights),
         )
     )
-    restore = config.restore or "restore" in directory.founding
-    config = replace(config, restore=restore, founds_with_rights="rights" in directory.founding)
+    restore = config.restore or directory.founding.for_restore
+    config = replace(config, restore=restore, founds_with_rights=directory.founding.with_rights)
 
     @stack.push
     def undo_refused_start(_kind: object, problem: BaseException | None, _trace: object) -> None:
@@ -214,7 +216,7 @@ async def _started(
                 directory.undo_creation()
 
     if joined is not None:
-        directory.save_metadata(node_messages.encode(joined.news))
+        directory.hints.write(METADATA, node_messages.encode(joined.news))
     # Before all else that can fail, so that a node that never gets ready counts its attempts.
     diary = Diary(directory, SystemClock(), installed_version())
     server: NodeParts | None = None

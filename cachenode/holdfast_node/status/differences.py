@@ -17,6 +17,7 @@ from typing import NamedTuple
 from holdfast.shardmap import Shard as MapEntry
 
 from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.node.hints import DIFFERENCES
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +56,7 @@ class Differences:
         self.compared_at: dict[int, float] = {}
         self.found: dict[int, Difference] = {}
         try:
-            saved = json.loads(directory.saved_differences() or b"[]")
+            saved = json.loads(directory.hints.read(DIFFERENCES) or b"[]")
             self.found = {group: Difference(*fields) for group, fields in saved}
         except (OSError, ValueError, TypeError) as problem:  # the next comparison finds them again
             log.warning("replica.differences_unreadable: %s", problem)
@@ -86,7 +87,7 @@ class Differences:
     def _replace(self, found: dict[int, Difference]) -> None:
         self.found = found
         try:
-            self._directory.save_differences(json.dumps(list(found.items())).encode())
+            self._directory.hints.write(DIFFERENCES, json.dumps(list(found.items())).encode())
         except OSError as problem:
             log.warning("replica.differences_not_kept: %s", problem)
 

@@ -18,8 +18,7 @@ class KeptCore(Core):
     """A node with a keeper. It is its own data directory."""
 
     limit_bytes = 1 << 40
-    limits: Mapping[int, int] = {}
-    disk_limits: Mapping[int, int] = {}
+    hints: Mapping[str, Mapping[int, int]] = {}
 
     def start(self) -> None:
         super().start()
@@ -36,17 +35,11 @@ class KeptCore(Core):
     def measure(self, _least_bytes: int) -> Use:
         return Use(0, self.limit_bytes)
 
-    def saved_memory_limits(self) -> dict[int, int]:
-        return dict(self.limits)
+    def read_by_node(self, name, _kind):
+        return dict(self.hints.get(name, {}))
 
-    def save_memory_limits(self, limits: Mapping[int, int]) -> None:
-        self.limits = dict(limits)
-
-    def saved_disk_limits(self) -> dict[int, int]:
-        return dict(self.disk_limits)
-
-    def save_disk_limits(self, limits: Mapping[int, int]) -> None:
-        self.disk_limits = dict(limits)
+    def write_by_node(self, name, values):
+        self.hints = {**self.hints, name: dict(values)}
 
 
 class KeptCores(Cores):

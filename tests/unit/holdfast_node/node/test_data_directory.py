@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 from holdfast_node.config import first_map, from_mapping
 from holdfast_node.node.data_directory import (
-    CONFIGURED,
     MEMBERS,
     NODE,
     DataDirectory,
@@ -20,6 +19,7 @@ from holdfast_node.node.data_directory import (
     check_new,
     shape_of,
 )
+from holdfast_node.node.hints import CONFIGURED, METADATA
 
 SHAPE: list[Any] = [["default", "", "", 2, [1]]]
 
@@ -175,11 +175,11 @@ def test_saved_metadata_survives_a_restart(tmp_path: Path) -> None:
     """Only the latest is kept."""
     assert DataDirectory.peek_metadata(tmp_path) is None
     with opened(tmp_path / "d", init=True) as directory:
-        assert directory.saved_metadata() is None
-        directory.save_metadata(b"one")
-        directory.save_metadata(b"two")
+        assert directory.hints.read(METADATA) is None
+        directory.hints.write(METADATA, b"one")
+        directory.hints.write(METADATA, b"two")
     with opened(tmp_path / "d") as directory:
-        assert directory.saved_metadata() == DataDirectory.peek_metadata(tmp_path / "d") == b"two"
+        assert directory.hints.read(METADATA) == DataDirectory.peek_metadata(tmp_path / "d") == b"two"
 
 
 def test_the_directory_stores_the_id_of_its_wal(tmp_path: Path) -> None:
@@ -206,12 +206,12 @@ def test_published_configured_addresses_are_stored(tmp_path: Path) -> None:
     A damaged file counts as empty.
     """
     with opened(tmp_path, init=True) as directory:
-        assert directory.published_addresses() == {}
-        directory.save_published_addresses({1: "127.0.0.1:1", 2: "127.0.0.1:2"})
+        assert directory.hints.read_by_node(CONFIGURED, str) == {}
+        directory.hints.write_by_node(CONFIGURED, {1: "127.0.0.1:1", 2: "127.0.0.1:2"})
     with opened(tmp_path) as directory:
-        assert directory.published_addresses() == {1: "127.0.0.1:1", 2: "127.0.0.1:2"}
+        assert directory.hints.read_by_node(CONFIGURED, str) == {1: "127.0.0.1:1", 2: "127.0.0.1:2"}
         (tmp_path / CONFIGURED).write_text("[")
-        assert directory.published_addresses() == {}
+        assert directory.hints.read_by_node(CONFIGURED, str) == {}
 
 
 @pytest.mark.parametrize(
@@ -275,14 +275,14 @@ def test_hints_wait_for_the_file_thread_while_the_disk_lags(tmp_path: Path) -> N
     jobs: list[Any] = []
     disk: Any = SimpleNamespace(is_lagging=True, on_file_thread=lambda *job: jobs.append(job))
     with opened(tmp_path, init=True) as directory:
-        directory.disk = disk
-        directory.save_metadata(b"first")
+        directory.hints.disk = disk
+        directory.hints.write(METADATA, b"first")
         disk.is_lagging = False
-        directory.save_metadata(b"second")
-        assert (directory.saved_metadata(), len(jobs)) == (None, 1)
+        directory.hints.write(METADATA, b"second")
+        assert (directory.hints.read(METADATA), len(jobs)) == (None, 1)
 
         for job, done in jobs:
             job()
             done(None)
 
-        assert directory.saved_metadata() == b"second"
+        assert directory.hints.read(METADATA) == b"second"

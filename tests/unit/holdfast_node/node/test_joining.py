@@ -14,6 +14,7 @@ from holdfast_node.config import Config, from_mapping
 from holdfast_node.node import joining
 from holdfast_node.node.data_directory import LOCK, DataDirectory, DirectoryRefusedError
 from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.node.hints import METADATA
 from holdfast_node.node.joining import JoinRefusedError
 from holdfast_node.placement import node_messages
 
@@ -52,7 +53,7 @@ def make_directory(folder: Path, incarnation: int, news: bytes | None = None) ->
         folder, cluster_id="prod", node=4, shape=[], init=True, incarnation=incarnation
     ) as directory:
         if news is not None:
-            directory.save_metadata(news)
+            directory.hints.write(METADATA, news)
 
 
 def test_a_configured_node_does_not_ask_the_cluster(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import pytest
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
 from holdfast_node.node.data_directory import DataDirectory
+from holdfast_node.node.hints import DIFFERENCES
 from holdfast_node.status.differences import Differences
 
 EQUAL, ODD = {1: "a", 2: "a", 3: "a"}, {1: "a", 2: "b", 3: "a"}
@@ -55,5 +56,5 @@ def test_a_difference_outlasts_a_restart_and_a_split(directory):
 
 def test_an_unreadable_file_does_not_prevent_a_start(directory):
     """The next comparison finds the difference again."""
-    directory.save_differences(b"[[2, [")
+    directory.hints.write(DIFFERENCES, b"[[2, [")
     assert Differences(directory).problems() == []

@@ -1,0 +1,36 @@
+"""Replaces a small file so that a crash leaves the old content or the new one. Blocks the calling thread."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+from typing import Final
+
+TEMPORARY: Final = ".new"
+
+
+def replace_durably(file: Path, data: bytes) -> None:
+    """Raises OSError, and then leaves no temporary file."""
+    temporary = file.with_name(file.name + TEMPORARY)
+    try:
+        temporary.touch(mode=0o600)
+        with temporary.open("wb") as out:
+            out.write(data)
+            out.flush()
+            os.fsync(out.fileno())
+    except OSError:
+        temporary.unlink(missing_ok=True)
+        raise
+    temporary.replace(file)
+    sync_folder(file.parent)
+
+
+def sync_folder(folder: Path) -> None:
+    """Makes the names in a folder durable."""
+    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        with contextlib.suppress(PermissionError):
+            os.fsync(handle)
+    finally:
+        os.close(handle)

@@ -1,0 +1,101 @@
+"""The files of a data directory that nothing depends on. A node that lacks one learns its content again.
+
+    cluster.news     the cluster metadata that this node received last
+    configured.json  the configured node addresses that the cluster already knew; any other is newer
+    backup.times     when the latest backups have finished
+    differences.json the replicas that this node has found to differ
+    memory.json      the memory limits that the other nodes have reported last
+    disk.json        the same for the room that keys have on the disk of each node
+
+They are not synced, so a power failure may damage them. While the disk lags, they are written on the file
+thread, so that they do not block the event loop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Protocol, TypeVar
+
+from holdfast_raft.node.disk_supervisor import DiskSupervisor
+
+from holdfast_node.node.durable_files import TEMPORARY
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+METADATA: Final = "cluster.news"
+CONFIGURED: Final = "configured.json"
+BACKUP_TIMES: Final = "backup.times"
+DIFFERENCES: Final = "differences.json"
+MEMORY_LIMITS: Final = "memory.json"
+DISK_LIMITS: Final = "disk.json"
+
+
+class HintsByNode(Protocol):
+    """The part of `Hints` that a simulated node needs too."""
+
+    def read_by_node(self, name: str, kind: Callable[[Any], T]) -> dict[int, T]: ...
+    def write_by_node(self, name: str, values: Mapping[int, object]) -> None: ...
+
+
+class Hints:
+    """The hints in the directory `path`. to_change: gives the path at which a file may be written."""
+
+    def __init__(self, path: Path, to_change: Callable[[str], Path]) -> None:
+        self._path = path
+        self._to_change = to_change
+        self._waiting: dict[str, bytes] = {}
+        self.disk: DiskSupervisor | None = None
+        """Set once the node runs."""
+
+    def read(self, name: str) -> bytes | None:
+        """None: nothing was written yet. Raises OSError."""
+        try:
+            return (self._path / name).read_bytes()
+        except FileNotFoundError:
+            return None
+
+    def read_by_node(self, name: str, kind: Callable[[Any], T]) -> dict[int, T]:
+        """What `write_by_node` wrote last. A file that cannot be read counts as empty."""
+        with contextlib.suppress(OSError, ValueError, TypeError, AttributeError):
+            return {int(node): kind(value) for node, value in json.loads(self.read(name) or b"{}").items()}
+        return {}
+
+    def write_by_node(self, name: str, values: Mapping[int, object]) -> None:
+        """As `write`, for one JSON value for each node."""
+        self.write(name, json.dumps(values).encode() + b"\n")
+
+    def write(self, name: str, data: bytes) -> None:
+        """Replaces a file. Raises OSError, and then leaves no temporary file."""
+        if name in self._waiting:
+            self._waiting[name] = data
+        elif self.disk is not None and self.disk.is_lagging:
+            self._write_later(self.disk, name, data)
+        else:
+            self._write_now(name, data)
+
+    def _write_later(self, disk: DiskSupervisor, name: str, data: bytes) -> None:
+        def ended(error: BaseException | None) -> None:
+            if error is not None:
+                log.warning("node.hint_not_kept: %s", error)
+            if (latest := self._waiting.pop(name)) is not data:
+                self._write_later(disk, name, latest)
+
+        self._waiting[name] = data
+        disk.on_file_thread(partial(self._write_now, name, data), ended)
+
+    def _write_now(self, name: str, data: bytes) -> None:
+        temporary = self._to_change(name + TEMPORARY)
+        try:
+            temporary.touch(mode=0o600)
+            temporary.write_bytes(data)
+        except OSError:
+            temporary.unlink(missing_ok=True)
+            raise
+        temporary.replace(self._path / name)
