@@ -1,10 +1,12 @@
 """How a node finds out that it was removed or replaced, although nobody sends it the metadata any more.
 
-A node that refuses it names the epoch of its own list of members. Ids are never reused, so a later list that
-lacks a former member proves its removal, whoever has that list. It takes no leader and no majority.
+1. A member refuses the node's connection, because its list of members lacks the node. It answers with the
+   epoch of that list (`epoch_without`).
+2. The node compares it with the epoch of its own list, which still has the node (`is_proven`). Ids are never
+   reused, so a later list without the node proves its removal. That takes no leader and no majority.
 
-Invariant: a member is never told so. Its peer may have an older list, an outdated copy of a data directory,
-or another cluster of the same name.
+Invariant: a member is never told that it was removed. So a list proves nothing if it may be older, from an
+outdated copy of a data directory, or of another cluster with the same name.
 """
 
 from __future__ import annotations
@@ -18,15 +20,20 @@ from holdfast_node.placement.node_messages import ClusterMetadata
 
 def epoch_without(hello: Hello, own: ClusterMetadata, directory: DataDirectory) -> int:
     """The epoch of this node's members, if they lack the sender of the hello. 0: it proves nothing."""
-    identity = directory.identity
-    if hello.cluster_id != identity.cluster_id or _names(own, hello.node):
+    if hello.cluster_id != directory.identity.cluster_id or _names(own, hello.node):
         return 0
+    return own.map.epoch if _was_member(hello, own, directory) else 0
+
+
+def _was_member(hello: Hello, own: ClusterMetadata, directory: DataDirectory) -> bool:
+    """Whether the sender is certain to have been in an earlier list of this node's cluster."""
     if met := directory.incarnation_of(hello.node):
-        return own.map.epoch if met == hello.incarnation else 0
-    # All clusters that began at level 0 share the first incarnation. And an outdated copy, whose epochs may
-    # have run ahead, never knew the nodes that joined after it was made.
+        return met == hello.incarnation
+    # All clusters that began at level 0 share the first incarnation, so it identifies none.
     is_same_cluster = hello.cluster_incarnation == own.incarnation > FIRST_INCARNATION
-    return own.map.epoch if is_same_cluster and hello.node < identity.node else 0
+    # A node that joined later may only be unknown here, if this directory is an outdated copy.
+    has_joined_earlier = hello.node < directory.identity.node
+    return is_same_cluster and has_joined_earlier
 
 
 def is_proven(node: int, own: ClusterMetadata, epoch: int) -> bool:
