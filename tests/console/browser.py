@@ -17,6 +17,15 @@ PHONE = {"width": 390, "height": 844}
 WAIT_MS = 40_000
 # Hinting would space the letters unevenly in pictures.
 FLAGS = ["--disable-gpu", "--font-render-hinting=none"]
+TIGHT_WIDTHS = (701, 861, 1200)  # just beyond those at which a layout with more columns begins
+# Charts follow a new width in the next frame.
+CUT_OFF = """async () => {
+    for (const _ of [1, 2]) await new Promise(requestAnimationFrame);
+    const cuts = (box) => /hidden|clip/.test(getComputedStyle(box).overflowX);
+    return [document.documentElement, ...[...document.querySelectorAll(".card, .card-body")].filter(cuts)]
+        .filter((box) => box.scrollWidth > box.clientWidth)
+        .map((box) => `${box.scrollWidth - box.clientWidth} too wide: ${box.innerText.slice(0, 60)}`);
+}"""
 RULES_OF_LOOKS = ["color-contrast", "link-in-text-block", "scrollable-region-focusable", "target-size"]
 RUN_AXE = """async (options) => {
     const { violations } = await axe.run({ resultTypes: ["violations"], ...options });
@@ -79,19 +88,28 @@ def unlock(page: Page) -> None:
 
 
 def barriers(page: Page, screen: dict[str, int]) -> list[str]:
-    """What axe-core finds on the page as it is, and whether the page is wider than the screen.
+    """What axe-core finds on the page as it is, and what does not fit on the screen.
 
     The markup is the same on all screens, so a phone gets only the rules that depend on the looks.
     """
     if not page.evaluate("'axe' in window"):
         page.evaluate(Axe().axe_script)
     found = page.evaluate(RUN_AXE, {"runOnly": RULES_OF_LOOKS} if screen == PHONE else {})
-    width = page.evaluate("document.documentElement.scrollWidth")
-    return [*found, f"the page is {width} pixels wide"] if width > screen["width"] else found
+    return [*found, *page.evaluate(CUT_OFF)]
+
+
+def cut_off_in_between(page: Page) -> list[str]:
+    """What does not fit at the widths between a phone and a desktop."""
+    found = []
+    for width in TIGHT_WIDTHS:
+        page.set_viewport_size({**DESKTOP, "width": width})
+        found += [f"{width} pixels: {each}" for each in page.evaluate(CUT_OFF)]
+    return found
 
 
 def check_accessibility(page: Page) -> None:
-    """There are no barriers, dark on a phone and light on a desktop."""
+    """There are no barriers, dark on a phone and light on a desktop. All fits at other widths too."""
+    assert not cut_off_in_between(page)
     for theme, screen in (("dark", PHONE), ("light", DESKTOP)):
         page.set_viewport_size(screen)
         set_theme(page, theme)

@@ -15,7 +15,17 @@ from pathlib import Path
 from PIL import Image
 from playwright.sync_api import Browser, Page
 
-from tests.console.browser import DESKTOP, PHONE, barriers, launched, log_in, new_page, set_theme, unlock
+from tests.console.browser import (
+    DESKTOP,
+    PHONE,
+    barriers,
+    cut_off_in_between,
+    launched,
+    log_in,
+    new_page,
+    set_theme,
+    unlock,
+)
 from tests.console.cluster import RightsCluster, WebCluster, started
 from tests.integration.process_cluster import eventually
 
@@ -74,7 +84,7 @@ STATES = {
 
 def photograph(page: Page, folder: Path, name: str) -> list[str]:
     """Writes the four pictures of what the page shows, and their contact sheet. Returns its barriers."""
-    pictures, found = [], []
+    pictures, found = [], [f"{name}: {each}" for each in cut_off_in_between(page)]
     for screen in (PHONE, DESKTOP):
         page.set_viewport_size(screen)
         for theme in ("dark", "light"):

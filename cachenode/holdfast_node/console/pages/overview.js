@@ -89,7 +89,9 @@ function Nodes({ status }) {
   const works = (node) => isUp(node) && !hasBadDisk(node);
   const shown = nodes.length > NODES_MAX ? nodes.toSorted((a, b) => works(a) - works(b)).slice(0, NODES_MAX) : nodes;
   return html`<${Card} title="Nodes and their load" flush actions=${html`<a href=${href("nodes")}>All nodes</a>`}>
-    <ul class="items">${shown.map((node) => html`<${Node} key=${node.id} node=${node} status=${status} />`)}</ul>
+    <ul class="items node-lines">
+      ${shown.map((node) => html`<${Node} key=${node.id} node=${node} status=${status} />`)}
+    </ul>
   <//>`;
 }
 
