@@ -14,6 +14,7 @@ from holdfast_cli.tools.dev import command as dev_command
 from holdfast_cli.tools.dev import mosquitto
 
 from tests.integration.dev_cluster import CLI, HTTP_ABOVE, START_WITHIN_S, dev, free_base_port
+from tests.integration.process_cluster import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -35,6 +36,19 @@ def test_a_cluster_keeps_its_data_over_a_restart(tmp_path):
     with dev(tmp_path, base) as cluster:
         found = cluster.json("get", "zone/1")
         assert (found["value"], cluster.facts["shards"]) == ("on", 3)
+
+
+def test_a_cluster_starts_again_without_its_removed_node(tmp_path):
+    """That node would never be ready. Another one serves the console."""
+    base = free_base_port()
+    with dev(tmp_path, base, "--nodes", "4") as cluster:
+        others = ("--endpoints", cluster.facts["nodes"][1]["address"])
+        assert cluster.run("node", "drain", "1", "--wait", *others).returncode == 0
+        assert cluster.run("node", "remove", "1", *others).returncode == 0
+        eventually((tmp_path / "node-1/data/removed").exists, "node 1 learns of its removal")
+    with dev(tmp_path, base) as cluster:
+        assert [node["id"] for node in cluster.facts["nodes"]] == [2, 3, 4]
+        assert httpx.get(cluster.facts["console"], trust_env=False).status_code == 200
 
 
 def test_a_killed_node_is_reported_and_restarted(tmp_path):

@@ -125,7 +125,7 @@ def dev(
         dev_worker.write_config(folder)
         if shape.secure:
             dev_security.make_certificates(folder)
-        note(f"starting {count_text(shape.nodes, 'node')}, data in {folder} ...")
+        note(f"starting {count_text(len(shape.node_ids()), 'node')}, data in {folder} ...")
         run(_supervise(options, folder, shape, devices, broker))
     note("stopped")
 
@@ -196,7 +196,7 @@ def _print_json(shape: Shape, secrets: dict[str, str | None]) -> None:
 
 
 def _console(shape: Shape) -> str:
-    return f"{'https' if shape.secure else 'http'}://{shape.address(1)}/"
+    return f"{'https' if shape.secure else 'http'}://{shape.address(shape.first)}/"
 
 
 def _print_welcome(folder: Path, shape: Shape, secrets: dict[str, str | None]) -> None:
@@ -219,16 +219,16 @@ def _print_welcome(folder: Path, shape: Shape, secrets: dict[str, str | None]) -
     if shape.base_port != 7400:
         click.echo(f"  export HOLDFAST_ENDPOINTS={endpoints}")
     if secrets:
-        socket = shlex.quote(f"unix:{dev_layout.node_home(folder, 1) / 'data/admin.sock'}")
+        socket = shlex.quote(f"unix:{dev_layout.node_home(folder, shape.first) / 'data/admin.sock'}")
         another = f"$(holdfast token create admin --endpoints {socket})"
         click.echo(f"  export HOLDFAST_TLS_CA={shlex.quote(str(secrets['tls_ca']))}")
         click.echo(f"  export HOLDFAST_TOKEN={secrets['token'] or another}")
-    last = shape.address(shape.nodes)
+    last = shape.address(shape.node_ids()[-1])
     click.echo("  holdfast put greeting hello")
     click.echo(f"  holdfast get greeting --endpoints {last}")
     click.echo("  holdfast cluster status")
-    if shape.nodes >= 3:  # the others are a majority
-        lock = shlex.quote(str(dev_layout.node_home(folder.absolute(), 2) / "data/LOCK"))
+    if len(shape.node_ids()) >= 3:  # the others are a majority
+        lock = shlex.quote(str(dev_layout.node_home(folder.absolute(), shape.node_ids()[1]) / "data/LOCK"))
         click.echo("to see leaders move, kill a node that the page Shards names as one; it is restarted:")
         click.echo(f"  kill -9 $(cat {lock})")
     click.echo("Ctrl-C stops the cluster and keeps its data.")

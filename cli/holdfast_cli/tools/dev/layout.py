@@ -37,6 +37,7 @@ ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 SHAPE_FILE = "cluster.json"
 LOCK_FILE = "LOCK"
+REMOVED_FILE = "data/removed"  # as in holdfast_node.node.data_directory
 
 
 class Shape(NamedTuple):
@@ -48,10 +49,16 @@ class Shape(NamedTuple):
     base_port: int
     made: bool
     secure: bool = False  # with TLS and rights
+    removed: frozenset[int] = frozenset()  # nodes that have left the cluster; their directories tell
 
-    def node_ids(self) -> range:
-        """Node ids, from 1."""
-        return range(1, self.nodes + 1)
+    def node_ids(self) -> list[int]:
+        """The nodes that are started, from 1."""
+        return [node for node in range(1, self.nodes + 1) if node not in self.removed]
+
+    @property
+    def first(self) -> int:
+        """The node that is asked if any would do."""
+        return self.node_ids()[0]
 
     def address(self, node: int) -> str:
         """The gRPC address of a node."""
@@ -106,7 +113,9 @@ def resolve_shape(folder: Path, requested: RequestedShape) -> Shape:
             f" are fixed at the first start{_ADVICE}"
         )
     return stored._replace(
-        base_port=requested.base_port or stored.base_port, secure=requested.secure or stored.secure
+        base_port=requested.base_port or stored.base_port,
+        secure=requested.secure or stored.secure,
+        removed=frozenset(n for n in stored.node_ids() if (node_home(folder, n) / REMOVED_FILE).exists()),
     )
 
 
@@ -206,7 +215,7 @@ def config_text(shape: Shape, node: int, data: Path) -> str:
         certs = certs_home(data.parents[1])
         lines += ["[tls]", *(f"{key} = {_quoted(str(certs / name))}" for key, name in files.items())]
         lines += ["require_client_cert = false", ""]
-    for other in shape.node_ids():
+    for other in range(1, shape.nodes + 1):  # a node refuses another list than that of its first start
         lines += [
             "[[nodes]]",
             f"id = {other}",

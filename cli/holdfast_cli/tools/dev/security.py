@@ -34,7 +34,8 @@ def make_certificates(folder: Path) -> None:
 async def enable_rights(folder: Path, shape: Shape) -> str | None:
     """Returns the administrator's token; None if rights were on. Raises HoldfastError."""
     attempts = ATTEMPTS
-    async with Connection.to(shape.address(1), TIMEOUT_S, Tls(certs_home(folder) / "ca.crt")) as admin:
+    tls = Tls(certs_home(folder) / "ca.crt")
+    async with Connection.to(shape.address(shape.first), TIMEOUT_S, tls) as admin:
         while True:
             try:
                 return (await admin.enable_access(EnableAccessRequest())).secret
@@ -46,9 +47,9 @@ async def enable_rights(folder: Path, shape: Shape) -> str | None:
             await asyncio.sleep(0.2)
 
 
-async def token_for_worker(folder: Path) -> str | None:
-    """A new one of the administrator, by the socket of node 1. None: there has never been a job."""
-    data = os.open(node_home(folder, 1) / "data", os.O_PATH)
+async def token_for_worker(folder: Path, shape: Shape) -> str | None:
+    """A new one of the administrator, by the socket of a node. None: there has never been a job."""
+    data = os.open(node_home(folder, shape.first) / "data", os.O_PATH)
     socket = f"unix:/proc/self/fd/{data}/admin.sock"  # its real path may be too long for a socket
     try:
         async with Connection.to(socket, TIMEOUT_S) as admin:

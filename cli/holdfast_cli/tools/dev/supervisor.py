@@ -176,7 +176,7 @@ class Supervisor:
         if self._not_ready or self._shape.secure:  # the map would need a token
             return not self._not_ready
         try:
-            async with Connection.to(self._shape.address(1), PROBE_TIMEOUT_S) as admin:
+            async with Connection.to(self._shape.address(self._shape.first), PROBE_TIMEOUT_S) as admin:
                 shards = (await admin.get_map(GetMapRequest())).map
         except HoldfastError:
             return False

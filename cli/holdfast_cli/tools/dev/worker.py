@@ -129,7 +129,7 @@ async def until_a_job_exists(folder: Path, shape: Shape) -> None:
     while True:
         with contextlib.suppress(HoldfastError, CommandError, OSError):  # as while nodes restart
             if shape.secure and not token_file.exists():
-                if token := await dev_security.token_for_worker(folder):
+                if token := await dev_security.token_for_worker(folder, shape):
                     safe_files.replace_file(token_file, token.encode())
             else:
                 try:
