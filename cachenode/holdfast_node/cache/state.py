@@ -565,6 +565,11 @@ class State:
         record = self._space.buckets.get(key)
         return 0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
 
+    def value_bytes(self, key: bytes) -> int:
+        """The length of a key's value; 0: it does not exist."""
+        record = self._space.buckets.get(key)
+        return 0 if record is None else len(record) - HEADER_BYTES
+
     def sizes_of(self, keys: Collection[bytes]) -> list[int]:
         """`size_of` each key."""
         return [

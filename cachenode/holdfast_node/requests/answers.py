@@ -5,7 +5,8 @@ Invariants:
 - Values are copied from the state only when a response is encoded. A slow reader therefore costs the memory
   of its keys, not of its values.
 - A response above RESPONSE_FREE_BYTES needs a memory reservation (unsent.py). While large results wait for
-  it, small ones pass them. A read that has waited for most of its time is refused with BUSY.
+  it, small ones pass them, and then the two take turns. A read that has waited for most of its time is
+  refused with BUSY.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ from holdfast_node.shard.writes import Outcomes
 # Interval of checks for stalled clients while this stream waits.
 CHECK_S = 1.0
 CHECK_S_MIN = 0.02
+# So many results may turn out to be large before the event loop has its turn. Each may have cost a copy.
+SORTED_MAX = 256
 
 
 class Answers:
@@ -63,6 +66,8 @@ class Answers:
         # Replies that wait for memory, each with the time at which it is refused.
         self._large: deque[tuple[Reply, float]] = deque()
         self._ticket: Ticket | None = None
+        self._has_many_callers = for_gateway  # then small results also pass large ones that need not wait
+        self._is_turn_of_small = False
         self._check: asyncio.TimerHandle | None = None
         self._check_at = math.inf
 
@@ -92,9 +97,16 @@ class Answers:
 
         If it has parts, call `hold` at once, and `release` when it has been sent.
         """
+        if self._is_turn_of_small and self._replies:
+            response, answered, size_bytes = self._take(has_room=False)
+            if answered:
+                return response, answered, size_bytes
+        return self._take(has_room=self._unsent.has_room if self._ticket is None else self._ticket.granted)
+
+    def _take(self, *, has_room: bool) -> tuple[pb.StreamResponse, list[tuple[Reply, int]], int]:
         response = pb.StreamResponse()
         answered: list[tuple[Reply, int]] = []
-        has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
+        had_large, sorted_out = bool(self._large), 0
         full = limits.SHARED_RESPONSE_BYTES if self._context.tenants.is_shared else limits.RESPONSE_BYTES
         size = room = full if has_room else self._free_bytes
         while room > 0 and (self._replies or (has_room and self._large)):
@@ -109,12 +121,16 @@ class Answers:
                     break
                 if not _put_last(reply):
                     self._wait_for_memory(self._replies.popleft())
-                continue
+                if (sorted_out := sorted_out + 1) < SORTED_MAX:
+                    continue
+                asyncio.get_running_loop().call_soon(self._wake)
+                break
             answered.append((reply, reply.at - before))
             if reply.at == len(reply.ops):
                 (self._large if has_waited else self._replies).popleft()
                 if reply.owed:
                     self._unsent.settle(reply.owed)
+        self._is_turn_of_small = has_room and (had_large or (self._has_many_callers and room <= 0))
         if not answered:
             self._renew_ticket()
         return response, answered, size - room

@@ -396,6 +396,8 @@ class Reads:
         results: Results = []
         found = 0
         for op in ops:
+            if within and op.kind == GET and self._shard.state.value_bytes(op.key) > bytes_max:
+                break  # without a copy of the value
             result = look(op, hide_at, now_ms)
             results.append(result)
             value = result[VALUE_AT]

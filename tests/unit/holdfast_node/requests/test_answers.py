@@ -119,6 +119,47 @@ def test_small_results_never_wait_for_other_readers() -> None:
     in_a_loop(scenario)
 
 
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        (b"small", [[LARGE] * 6, [1], [LARGE] * 6, None]),
+        (b"large", [[LARGE] * 6, [LARGE] * 6, [LARGE], None]),
+    ],
+)
+def test_small_results_take_turns_with_large_ones_that_have_waited(later, expected) -> None:
+    """All unary calls share one queue. It may have thousands of large results when memory becomes free."""
+
+    def scenario() -> None:
+        replica, unsent = holder(), Unsent(8 * LARGE)
+        unsent.hold("another", 8 * LARGE, replica.clock.now)
+        stream = Stream(replica, unsent)
+        stream.read(*[b"large"] * 12)
+        assert stream.sends() is None
+        unsent.release("another")
+        stream.read(later)
+
+        assert [sizes(stream.sends()) for _ in expected] == expected
+
+    in_a_loop(scenario)
+
+
+def test_only_a_few_results_at_a_time_are_found_to_be_large() -> None:
+    """A scan is carried out to find its size. Thousands of them would stall the event loop."""
+
+    async def scenario() -> None:
+        stream = Stream(holder(), Unsent(0))
+        for _ in range(module.SORTED_MAX):
+            stream.read(b"large")
+        stream.read(b"small")
+        stream.wakes.clear()
+
+        assert stream.sends() is None
+        await stream.wakes.wait()
+        assert sizes(stream.sends()) == [1]
+
+    asyncio.run(scenario())
+
+
 def test_a_read_that_waits_too_long_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

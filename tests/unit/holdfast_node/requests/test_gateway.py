@@ -532,6 +532,18 @@ def test_a_small_value_does_not_wait_for_a_large_one_of_its_batch(is_first: bool
     counted_time.run(main())
 
 
+def test_a_small_value_passes_large_ones_that_need_not_wait() -> None:
+    """Their callers may be gone, so that each frees its memory at once. There may be thousands of them."""
+
+    async def main() -> list[int]:
+        node = holder()
+        node.context.unsent.bytes_max = 1 << 40
+        reads = [asyncio.create_task(read(node, key)) for key in (*[b"large"] * 100, b"small")]
+        return [len(await each) for each in asyncio.as_completed(reads)]
+
+    assert counted_time.run(main()).index(1) < 50
+
+
 def test_a_call_that_waits_too_long_is_refused() -> None:
     """It gets BUSY and leaves the queue."""
 
