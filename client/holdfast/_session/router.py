@@ -268,7 +268,8 @@ class Router:
 
     def mark_lost(self, node: int, now: float, *, was_unresponsive: bool = False) -> None:
         """The node's stream has ended. Other replicas are preferred until it accepts a new one."""
-        self._failed_from[node] = now + SILENT_S if was_unresponsive and node in self.ready else now
+        silent_until = now + SILENT_S if node in self.ready else self._failed_from.get(node, now)
+        self._failed_from[node] = max(now, silent_until) if was_unresponsive else now
         self.ready.discard(node)
         self._unresponsive.discard(node)
         self._readers.clear()

@@ -312,7 +312,8 @@ def test_a_node_that_failed_before_the_outage_may_have_returned():
 
 
 @pytest.mark.parametrize(
-    ("missed_pongs_s_ago", "may_return"), [([], True), ([0], True), ([200], False), ([0, 0], False)]
+    ("missed_pongs_s_ago", "may_return"),
+    [([], True), ([0], True), ([200], False), ([0, 0], True), ([200, 0], False)],
 )
 def test_a_follower_that_waits_for_the_election_is_not_gone(monkeypatch, missed_pongs_s_ago, may_return):
     """It holds calls until there is a leader, and may be too busy for one ping. Sessions keep waiting."""
