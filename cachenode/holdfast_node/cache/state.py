@@ -536,6 +536,14 @@ class State:
             return consuming.take(self._space, op, now_ms)
         return operations.read(self._space, op, hide_expired_at, now_ms)
 
+    def read_bytes(self, op: Op, hide_expired_at: int) -> int:
+        """The size of the values that a Get or GetMany asks for, without a copy of them. 0 for a page."""
+        return sum(
+            len(record) - HEADER_BYTES
+            for record in (() if op.kind == TAKE else self._space.buckets.get_all(op.keys()))
+            if record is not None and not 0 < HEADER.unpack_from(record)[2] <= hide_expired_at
+        )
+
     def is_due(self, ops: Sequence[Op], due_ms: int) -> bool:
         """Whether these reads may return a key whose deadline is at or before `due_ms`."""
         space = self._space
@@ -564,11 +572,6 @@ class State:
         """What a key counts for against the budget; 0: it does not exist."""
         record = self._space.buckets.get(key)
         return 0 if record is None else len(key) + len(record) + RECORD_OVERHEAD
-
-    def value_bytes(self, key: bytes) -> int:
-        """The length of a key's value; 0: it does not exist."""
-        record = self._space.buckets.get(key)
-        return 0 if record is None else len(record) - HEADER_BYTES
 
     def sizes_of(self, keys: Collection[bytes]) -> list[int]:
         """`size_of` each key."""

@@ -21,7 +21,7 @@ from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.estimates import too_large
-from holdfast_node.cache.op import KIND_AT, PUT, SEQUENCE_AT, TXN, Op, row_count
+from holdfast_node.cache.op import KIND_AT, PUT, SCAN, SEQUENCE_AT, TAKE, TXN, Op, row_count
 from holdfast_node.cache.results import ERROR_AT, REVISION_AT, TTL_AT, VALUE_AT, OpResult
 from holdfast_node.cache.sessions import value_bytes
 from holdfast_node.monitoring.namespace_traffic import ANSWERS
@@ -37,7 +37,7 @@ from holdfast_node.shard.writes import Outcomes
 # Interval of checks for stalled clients while this stream waits.
 CHECK_S = 1.0
 CHECK_S_MIN = 0.02
-# So many results may turn out to be large before the event loop has its turn. Each may have cost a copy.
+# So many results may turn out to be large before the event loop has its turn. Each may have been read.
 SORTED_MAX = 256
 
 
@@ -68,6 +68,7 @@ class Answers:
         self._ticket: Ticket | None = None
         self._has_many_callers = for_gateway  # then small results also pass large ones that need not wait
         self._is_turn_of_small = False
+        self._has_used_room = False  # for the last response
         self._check: asyncio.TimerHandle | None = None
         self._check_at = math.inf
 
@@ -97,13 +98,18 @@ class Answers:
 
         If it has parts, call `hold` at once, and `release` when it has been sent.
         """
-        if self._is_turn_of_small and self._replies:
-            response, answered, size_bytes = self._take(has_room=False)
+        has_room = self._unsent.has_room if self._ticket is None else self._ticket.granted
+        if has_room and self._is_turn_of_small and self._replies:
+            response, answered, size_bytes = self._take(has_room=False, tries_pages=False)
             if answered:
                 return response, answered, size_bytes
-        return self._take(has_room=self._unsent.has_room if self._ticket is None else self._ticket.granted)
+            has_room = self._ticket is None or self._ticket.granted
+        return self._take(has_room=has_room, tries_pages=True)
 
-    def _take(self, *, has_room: bool) -> tuple[pb.StreamResponse, list[tuple[Reply, int]], int]:
+    def _take(
+        self, *, has_room: bool, tries_pages: bool
+    ) -> tuple[pb.StreamResponse, list[tuple[Reply, int]], int]:
+        """Without `tries_pages` a page counts as large, as it would have to be read to find its size."""
         response = pb.StreamResponse()
         answered: list[tuple[Reply, int]] = []
         had_large, sorted_out = bool(self._large), 0
@@ -112,9 +118,10 @@ class Answers:
         while room > 0 and (self._replies or (has_room and self._large)):
             has_waited = has_room and bool(self._large)
             reply = self._large[0][0] if has_waited else self._replies[0]
-            before = reply.at
-            # A result larger than the remaining room is sent in a response of its own.
-            room -= self._encode(reply, response.answers.add(), room, within=not has_room, alone=not answered)
+            before, answers = reply.at, response.answers.add()
+            if tries_pages or not _is_at_page(reply):
+                # A result larger than the remaining room is sent in a response of its own.
+                room -= self._encode(reply, answers, room, within=not has_room, alone=not answered)
             if reply.at == before:
                 del response.answers[-1]
                 if answered:
@@ -131,6 +138,7 @@ class Answers:
                 if reply.owed:
                     self._unsent.settle(reply.owed)
         self._is_turn_of_small = has_room and (had_large or (self._has_many_callers and room <= 0))
+        self._has_used_room = has_room
         if not answered:
             self._renew_ticket()
         return response, answered, size - room
@@ -139,7 +147,7 @@ class Answers:
         """Counts the memory of the response that was just taken."""
         if size_bytes > limits.RESPONSE_FREE_BYTES:
             self._unsent.hold(self, size_bytes, self._context.now())
-        if self._ticket is not None and self._ticket.granted:
+        if self._has_used_room and self._ticket is not None:
             self._leave_queue()
         if self._large or self._ticket is not None:
             self._renew_ticket()
@@ -289,13 +297,18 @@ class Answers:
     def _check_queue(self) -> None:
         now, waiting, self._large = self._context.now(), self._large, deque()
         self._unsent.skip_stalled(now)
+        has_room = self._ticket is not None and self._ticket.granted
         for reply, refuse_at in waiting:
-            if now < refuse_at:
+            if has_room or now < refuse_at:
                 self._large.append((reply, refuse_at))
             else:
                 reply.outcome = self._unsent.refusal()
                 self.add(reply)
         self._check_later(min((refuse_at for _, refuse_at in self._large), default=math.inf))
+
+
+def _is_at_page(reply: Reply) -> bool:
+    return isinstance(reply.outcome, Read) and reply.ops[reply.at].kind in (SCAN, TAKE)
 
 
 def _put_last(reply: Reply) -> bool:

@@ -396,8 +396,8 @@ class Reads:
         results: Results = []
         found = 0
         for op in ops:
-            if within and op.kind == GET and self._shard.state.value_bytes(op.key) > bytes_max:
-                break  # without a copy of the value
+            if within and self._shard.state.read_bytes(op, hide_at) > bytes_max:
+                break
             result = look(op, hide_at, now_ms)
             results.append(result)
             value = result[VALUE_AT]

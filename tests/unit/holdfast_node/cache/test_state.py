@@ -23,6 +23,15 @@ def test_the_stamp_never_decreases() -> None:
     assert state.next_deadline() == STAMP + 150
 
 
+def test_the_size_of_a_read_leaves_out_hidden_keys() -> None:
+    """Otherwise the miss of an expired large value would wait for memory."""
+    state = State()
+    put(state, b"a", b"12345", ttl_ms=50)
+    get = decode_operation(operation("get", b"a"))
+
+    assert [state.read_bytes(get, STAMP + ms) for ms in (49, 50)] == [5, 0]
+
+
 def test_a_write_past_its_not_after_is_refused() -> None:
     """It can take effect up to its not_after; one ms later it is TOO_LATE."""
     state = State()

@@ -87,6 +87,17 @@ def holder() -> Replica1:
     return replica
 
 
+def with_a_large_response_sent(unsent: Unsent) -> Stream:
+    """A stream whose twelve large results have waited for memory. Six are left."""
+    stream = Stream(holder(), unsent)
+    unsent.hold("another", unsent.bytes_max, stream.replica.clock.now)
+    stream.read(*[b"large"] * 12)
+    assert stream.sends() is None
+    unsent.release("another")
+    assert sizes(stream.sends()) == [LARGE] * 6
+    return stream
+
+
 def test_large_results_are_split_over_responses() -> None:
     """A response is built only after the previous one has been sent."""
     stream = Stream(holder(), Unsent())
@@ -120,22 +131,13 @@ def test_small_results_never_wait_for_other_readers() -> None:
 
 
 @pytest.mark.parametrize(
-    ("later", "expected"),
-    [
-        (b"small", [[LARGE] * 6, [1], [LARGE] * 6, None]),
-        (b"large", [[LARGE] * 6, [LARGE] * 6, [LARGE], None]),
-    ],
+    ("later", "expected"), [(b"small", [[1], [LARGE] * 6, None]), (b"large", [[LARGE] * 6, [LARGE], None])]
 )
 def test_small_results_take_turns_with_large_ones_that_have_waited(later, expected) -> None:
     """All unary calls share one queue. It may have thousands of large results when memory becomes free."""
 
     def scenario() -> None:
-        replica, unsent = holder(), Unsent(8 * LARGE)
-        unsent.hold("another", 8 * LARGE, replica.clock.now)
-        stream = Stream(replica, unsent)
-        stream.read(*[b"large"] * 12)
-        assert stream.sends() is None
-        unsent.release("another")
+        stream = with_a_large_response_sent(Unsent())
         stream.read(later)
 
         assert [sizes(stream.sends()) for _ in expected] == expected
@@ -158,6 +160,35 @@ def test_only_a_few_results_at_a_time_are_found_to_be_large() -> None:
         assert sizes(stream.sends()) == [1]
 
     asyncio.run(scenario())
+
+
+def test_a_small_response_does_not_use_up_the_turn_in_the_queue() -> None:
+    """Otherwise a reader of both sizes would get only half of its share."""
+
+    def scenario() -> None:
+        first = with_a_large_response_sent(unsent := Unsent(LARGE))
+        first.answers.release()
+        second = Stream(first.replica, unsent)
+        second.read(b"large")
+        assert second.sends() is None
+        first.read(b"small")
+
+        assert [sizes(each.sends()) for each in (first, second, first)] == [[1], None, [LARGE] * 6]
+
+    in_a_loop(scenario)
+
+
+def test_a_read_is_not_refused_once_it_has_memory() -> None:
+    """It only waits for its turn to be encoded."""
+
+    def scenario() -> None:
+        stream = with_a_large_response_sent(Unsent())
+        stream.replica.clock.now += 4.9
+        stream.answers._check_queue()
+
+        assert sizes(stream.sends()) == [LARGE] * 6
+
+    in_a_loop(scenario)
 
 
 def test_a_read_that_waits_too_long_is_refused(

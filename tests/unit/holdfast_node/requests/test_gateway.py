@@ -16,6 +16,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 from holdfast_node.access.gate import Claim
+from holdfast_node.cache import operations
 from holdfast_node.cache.encoding.operations import decode_operation, restamped
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
@@ -542,6 +543,22 @@ def test_a_small_value_passes_large_ones_that_need_not_wait() -> None:
         return [len(await each) for each in asyncio.as_completed(reads)]
 
     assert counted_time.run(main()).index(1) < 50
+
+
+def test_a_scan_is_carried_out_once_while_there_is_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only its result shows its size, so it counts as large when small results have their turn."""
+    scans: list[object] = []
+    scan = operations.scan
+    monkeypatch.setattr(operations, "scan", lambda *arguments: scans.append(None) or scan(*arguments))
+
+    async def main() -> None:
+        node = holder()
+        node.context.unsent.bytes_max = 1 << 40
+        request = pb.ScanRequest(scan={"level": types.LEVEL_ANY, "range": {"prefix": b"l"}})
+        await asyncio.gather(*(node.ask(request) for _ in range(30)))
+
+    counted_time.run(main())
+    assert len(scans) == 30
 
 
 def test_a_call_that_waits_too_long_is_refused() -> None:
