@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING
 
 import click
 from holdfast._shared.status.overview import is_placed
+from holdfast._shared.status.problems import spread_problems
 from holdfast.errors import HoldfastError, Reason
 
 from holdfast_cli.admin.waiting import Step, wait_until_done
 from holdfast_cli.calls import ask
 from holdfast_cli.commands import EXIT_REFUSED, CommandError, Options, cluster_options
-from holdfast_cli.lazy import admin_failures
+from holdfast_cli.lazy import admin_failures, shard_messages
 from holdfast_cli.lazy import placement_pb2 as pb
 from holdfast_cli.output import print_result
 
@@ -30,8 +31,8 @@ def replace(options: Options, host: str) -> None:
     """Finishes the replacement of a lost disk.
 
     HOST has been started with an empty data directory, so its nodes join under new ids. This waits until they
-    are up and the replicas of the former ids are replaced, and removes those ids. It removes no node that
-    could still return.
+    are up, and the replicas are complete and on distinct hosts again. It removes the former ids, but no node
+    that could still return.
     """
     removed: list[int] = []
     ask(
@@ -69,7 +70,29 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
                 waiting.append(f"former node {node.id} still has replicas")
         elif node.state != pb.Node.STATE_UP:
             waiting.append(f"node {node.id} at {node.address} is not up")
+    waiting = waiting or await _crowded(admin, [node for node in nodes if not node.replaced], own)
     return Step(len(removed), len(removed) + len(waiting), "; ".join(waiting) or "done", not waiting)
+
+
+async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) -> list[str]:
+    """The first group that lacks a replica on the host, and so has two on another one. Raises CommandError.
+
+    The planner puts a replica there if the new node is not up in time, and moves it later.
+    """
+    mapped = await admin.get_map(pb.GetMapRequest())
+    here = {node.id for node in own if not node.replaced}
+    found = [
+        problem.text
+        for group in (mapped.placement, *mapped.map.shards)
+        if here.isdisjoint(replica.node for replica in group.replicas)
+        for problem in spread_problems(shard_messages.shard_of(group), nodes)
+    ]
+    if found:
+        planning = (await admin.get_planning(pb.GetPlanningRequest())).planning
+        if planning.POLICY_BALANCE in planning.paused:
+            advice = "run `holdfast plan resume balance`, and then this command again"
+            raise CommandError(f"{found[0]}, and balancing is paused: {advice}", EXIT_REFUSED)
+    return found[:1]
 
 
 def _host_of(address: str) -> str:
