@@ -77,6 +77,11 @@ class Answers:
         """Whether no reply waits."""
         return not (self._replies or self._large)
 
+    @property
+    def delays_large(self) -> bool:
+        """Whether a large result would have to wait, for memory or for its turn."""
+        return bool(self._large) or not self._unsent.has_room
+
     def add(self, reply: Reply) -> None:
         """Appends a reply."""
         self._replies.append(reply)

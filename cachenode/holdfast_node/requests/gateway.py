@@ -92,6 +92,11 @@ class Gateway:
         self._collected: list[RequestBatch] = []
         self._has_answers = False
 
+    @property
+    def delays_large(self) -> bool:
+        """See `Answers.delays_large`."""
+        return self._answers.delays_large
+
     async def close(self) -> None:
         """Ends the links to other nodes."""
         await self._links.close()

@@ -289,7 +289,7 @@ class PlainGets(_PlainCalls):
 
     def _ask(self, namespace: str, shared: bytes, shards: list[OfShard], general: General) -> None:
         get, rows = _level_of(shared), _rows_of(shards)
-        if get is None or not self._context.unsent.has_room:  # one large value would hold up the other rows
+        if get is None or self._gateway.delays_large:  # one large value would hold up the other rows
             _each(rows, general)
             return
         operation = pb.Operation(get_many=pb.GetMany(keys=[row[0] for row in rows], get=get))

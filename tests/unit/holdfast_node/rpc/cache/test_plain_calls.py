@@ -25,7 +25,7 @@ from holdfast_node.rpc.handlers import Handlers
 
 from tests import counted_time
 from tests.one_node import config_of, led, one_node
-from tests.unit.holdfast_node.requests.test_gateway import DONE, LOST, Peers, shard
+from tests.unit.holdfast_node.requests.test_gateway import DONE, LOST, Peers, holder, shard
 
 RESPONSES = {"Get": pb.GetResponse, "Put": pb.PutResponse}
 FULL = error(Reason.OUT_OF_SPACE, "m")
@@ -245,6 +245,31 @@ def test_rows_are_collected_as_long_as_the_silent_shards_justify(
         return round(1000 * took_s)
 
     assert counted_time.run(main()) == pause_ms
+
+
+def test_a_small_value_is_no_row_while_large_ones_wait(tmp_path: Path, monkeypatch) -> None:
+    """The rows are of different callers, and would wait together behind all large results."""
+    sizes, finish = [], Finished.finish
+    monkeypatch.setattr(Finished, "finish", lambda call, data: sizes.append(len(data)) or finish(call, data))
+
+    async def main() -> None:
+        node = holder()
+        node.context.feature_level, node.context.unsent.bytes_max = 3, 1 << 40
+        methods = CacheService(node.context, node.gateway, node.channels).methods()
+        handlers = Handlers(node.context, config_of(tmp_path), methods)
+
+        def gets(*keys: bytes) -> asyncio.Task[Any]:
+            requests = [pb.GetRequest(key={"key": key}, get={"level": "LEVEL_ANY"}) for key in keys]
+            data = [request.SerializeToString() for request in requests]
+            return asyncio.create_task(together(handlers, "Get", data))
+
+        earlier = gets(*[b"large"] * 500)
+        while len(sizes) < 100:  # noqa: ASYNC110 - it counts passes of the loop, not time
+            await asyncio.sleep(0)
+        await asyncio.gather(earlier, gets(b"large", b"small", b"large"))
+
+    counted_time.run(main())
+    assert [size < 1000 for size in sizes].index(True) < 400
 
 
 def cause_of(outcome: Any) -> tuple[Reason, Outcome] | None:
