@@ -1,6 +1,6 @@
 """The end times of the latest backups, which `holdfast backup create` reports to this node.
 
-The command tells each node itself, so this works while the placement group has no majority. A node that was
+The command calls each node itself, so this works while the placement group has no majority. A node that was
 down or has joined since knows less than the others: alerts take the greatest time in the cluster.
 """
 

@@ -1,11 +1,11 @@
-"""How a node finds out that it was removed or replaced, although nobody sends it the metadata any more.
+"""How a node finds out that it was removed or replaced, although it no longer receives the metadata.
 
 1. A member refuses the node's connection, because its list of members lacks the node. It answers with the
    epoch of that list (`epoch_without`).
 2. The node compares it with the epoch of its own list, which still has the node (`is_proven`). Ids are never
    reused, so a later list without the node proves its removal. That takes no leader and no majority.
 
-Invariant: a member is never told that it was removed. So a list proves nothing if it may be older, from an
+Invariant: a member never concludes that it was removed. So a list proves nothing if it may be older, from an
 outdated copy of a data directory, or of another cluster with the same name.
 """
 

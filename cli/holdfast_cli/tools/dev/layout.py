@@ -49,7 +49,7 @@ class Shape(NamedTuple):
     base_port: int
     made: bool
     secure: bool = False  # with TLS and rights
-    removed: frozenset[int] = frozenset()  # nodes that have left the cluster; their directories tell
+    removed: frozenset[int] = frozenset()  # nodes that have left the cluster: see REMOVED_FILE
 
     def node_ids(self) -> list[int]:
         """The nodes that are started, from 1."""
