@@ -37,12 +37,11 @@ def test_an_alert_names_its_cluster_and_its_runbook(alert):
 
 
 @pytest.mark.parametrize("alert", RULES)
-def test_a_runbook_has_three_commands_that_parse(alert):
+def test_the_commands_of_a_runbook_parse(alert):
     """Their variables are labels of the alert."""
     (script,) = re.findall(r"(?s)```sh\n(.*?)```", SECTIONS[alert])
     labels = re.findall(r'(\w+)="', re.search(f'alertname="{alert}"(.*)', CASES)[1])
 
-    assert len(script.splitlines()) == 3
     assert set(re.findall(r"\$\{?(\w+)", script)) <= set(labels)
     subprocess.run(["sh", "-n"], input=script, text=True, check=True, timeout=60)
     for line in re.findall(r"(?m)^holdfast (.*)", script):

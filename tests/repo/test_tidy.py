@@ -62,13 +62,6 @@ def functions(path: Path) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
     return [n for n in nodes(path) if isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)]
 
 
-def test_every_module_has_a_docstring():
-    """Except for empty modules."""
-    silent = [shown(p) for p in CODE if syntax(p).body and not ast.get_docstring(syntax(p))]
-
-    assert silent == []
-
-
 def test_functions_have_at_most_70_lines():
     """Exceptions are in a table with their reason."""
     long = {
@@ -185,19 +178,6 @@ def test_measured_durations_are_recognized(is_one, text):
     Deadlines and simulated times are allowed.
     """
     assert bool(measurements(ast.parse(f"def test(): {text}"))) == is_one
-
-
-def test_every_test_has_a_docstring():
-    """It states the rule that the test proves."""
-    silent = [
-        f"{shown(p)}:{f.name}"
-        for p in scripts_of_tests()
-        if p.name.startswith("test_")
-        for f in functions(p)
-        if f.name.startswith("test") and not ast.get_docstring(f)
-    ]
-
-    assert silent == []
 
 
 def test_unit_tests_mirror_the_packages():

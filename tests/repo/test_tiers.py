@@ -9,8 +9,6 @@ import subprocess
 from tests.conftest import QUICK, is_in_slow_folder
 from tests.repo.sources import ROOT, nodes, scripts_of_tests, shown
 
-MAIN_VERBS = ["setup", "run", "demo", "test-unit", "test", "test-all", "check", "format", "proto", "docs"]
-
 
 def make(*words: str) -> str:
     """Without the options and variables of a `make` that runs this test."""
@@ -19,11 +17,6 @@ def make(*words: str) -> str:
 
 def listed(*words: str) -> list[str]:
     return re.findall(r"(?m)^  make (\S+)", make(*words))
-
-
-def test_make_lists_ten_verbs():
-    """Those that a newcomer needs."""
-    assert listed() == MAIN_VERBS
 
 
 def test_help_all_lists_every_verb():

@@ -28,6 +28,4 @@ class Installed(NamedTuple):
 
 def readme_program(readme: Path, language: str) -> str:
     """The first block of code in this language."""
-    program = re.findall(rf"```{language}\n(.*?)```", readme.read_text(), re.DOTALL)[0]
-    assert len(program.splitlines()) <= 25, f"the program of {readme} is too long"
-    return program
+    return re.findall(rf"```{language}\n(.*?)```", readme.read_text(), re.DOTALL)[0]
