@@ -7,20 +7,16 @@ where it was made and never replaces files that work.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 import logging
-import secrets
-import socket
 import ssl
 import time
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
-import grpc
 from holdfast._shared.network import failures, x509
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError, Pem
 from holdfast._shared.network.revoked import Revoked
@@ -31,6 +27,7 @@ from holdfast_raft.transport.tls import Chain, TlsSession
 from holdfast_node.access.gate import NODE
 from holdfast_node.access.identity import ANY_NODE, Certificate, Holder, Trust, host_of, identify
 from holdfast_node.config import Config, ConfigError
+from holdfast_node.node.grpcio_channels import try_grpc
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +38,6 @@ REFUSAL_LOG_S = 60
 """Each cause of refused handshakes is logged once in this time."""
 _UNREADABLE = "is not encoded in DER, or a resumed session has outlived it: connect again, or get another one"
 _fields_of_ca = lru_cache(maxsize=64)(x509.fields_of)
-TRIAL_S: Final = 10.0
 
 
 class _Loaded(NamedTuple):
@@ -284,29 +280,3 @@ def try_openssl(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> Ch
             data, wire[:] = bytes(wire), b""
             side.receive(data, bytearray())
     return accepting.chain
-
-
-def try_grpc(pem: Pem, server: ssl.SSLContext, host: str) -> str:
-    """Why grpcio cannot connect with these files; empty if it can. Blocks. Raises OSError if unsure.
-
-    The ports use OpenSSL, but calls use grpcio, whose BoringSSL rejects some chains that OpenSSL accepts.
-    """
-    name = f"holdfast-{secrets.token_hex(8)}"
-    credentials = grpc.ssl_channel_credentials(pem.ca, pem.key, pem.cert)
-    options = [("grpc.ssl_target_name_override", host), ("grpc.enable_http_proxy", 0)]
-    with (
-        socket.socket(socket.AF_UNIX) as listening,
-        grpc.secure_channel(f"unix-abstract:{name}", credentials, options) as channel,
-    ):
-        listening.bind(f"\0{name}")
-        listening.listen()
-        listening.settimeout(TRIAL_S)
-        call = channel.unary_unary("/trial", bytes, bytes).future(b"", timeout=TRIAL_S)
-        with listening.accept()[0] as accepted, contextlib.suppress(ssl.SSLError, ConnectionError):
-            accepted.settimeout(TRIAL_S)
-            with server.wrap_socket(accepted, server_side=True) as secured:
-                if secured.recv(1):  # it checks the host after the handshake, and only then sends
-                    return ""
-        if call.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-            raise TimeoutError("timed out")
-        return str(call.details()).rpartition(f"{name}: ")[2]

@@ -15,7 +15,8 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import DecodeError
 from holdfast._shared.network.api_token import ApiToken, Metadata
-from holdfast._shared.network.channels import refusal_of
+from holdfast._shared.network.channel_pool import ChannelFactory
+from holdfast._shared.network.channels import Channels, refusal_of
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import OPENING
 from holdfast._shared.protocol.rpcs import rpc_of
@@ -23,7 +24,7 @@ from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 
 from holdfast_node.access.gate import NODE
-from holdfast_node.node.grpcio_channels import GrpcioChannels
+from holdfast_node.node.grpcio_channels import GrpcioChannel
 
 NODE_KEY: Final = "holdfast-node"
 """The header with a node's secret. On the direct path it replaces the word Bearer."""
@@ -43,13 +44,18 @@ class _Secret(ApiToken):
         self._metadata = ((NODE_KEY, self.text), (FOR_KEY, NODE))
 
 
-class Forwarder(GrpcioChannels):
+class Forwarder(Channels):
     """See the module docstring."""
 
-    def __init__(self, credentials: Callable[[], Credentials] | None = None) -> None:
-        """credentials: returns the node's present ones; None: it dials in plaintext."""
+    def __init__(
+        self, credentials: Callable[[], Credentials] | None = None, channels: ChannelFactory | None = None
+    ) -> None:
+        """credentials: returns the node's present ones; None: it dials in plaintext.
+
+        channels: makes the channel to an address; by default one of grpcio.
+        """
         self._secret = _Secret()
-        super().__init__(credentials, self._secret)
+        super().__init__(credentials, self._secret, factory=channels or GrpcioChannel)
         self.proof = hashlib.sha256(self._secret.text.encode()).digest()
         """For the hello: other nodes recognise the calls of this one by it."""
 
@@ -80,16 +86,13 @@ class Forwarder(GrpcioChannels):
         metadata: by default, the node calls for itself. server_name: see `channel`.
         """
         rpc = rpc_of(request)
-        call = self.channel(address, server_name).unary_unary(
-            rpc.path,
-            request_serializer=type(request).SerializeToString,
-            response_deserializer=rpc.response.FromString,
-        )
+        call = self.channel(address, server_name).unary_unary(rpc.path)
+        headers = self.metadata() if metadata is None else metadata
         try:
-            headers = self.metadata() if metadata is None else metadata
-            return await call(request, timeout=timeout_s, metadata=headers)
+            response = await call(request.SerializeToString(), timeout=timeout_s, metadata=headers)
         except grpc.aio.AioRpcError as failure:
             raise error_of(failure, is_write=is_write) from None
+        return rpc.response.FromString(response)
 
     async def forward(
         self, address: str, request: Any, timeout_s: float, *, caller: str, is_write: bool = False

@@ -14,6 +14,7 @@ from typing import Any
 from holdfast._shared.distribution import installed_version
 from holdfast._shared.http.pages import METRICS_TYPE, Page
 from holdfast._shared.job_keys import JOBS_NAMESPACE
+from holdfast._shared.network.channel_pool import ChannelFactory
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
@@ -106,9 +107,9 @@ TRANSFER_S = 1.0
 """At shutdown: how long to wait for transfers of leadership."""
 
 
-def forwarder_of(tls: NodeCertificates | None) -> Forwarder:
+def forwarder_of(tls: NodeCertificates | None, channels: ChannelFactory | None) -> Forwarder:
     """The channels of a node with these certificates."""
-    return Forwarder(tls.credentials if tls is not None and tls.dials_tls else None)
+    return Forwarder(tls.credentials if tls is not None and tls.dials_tls else None, channels)
 
 
 class NodeParts:
@@ -127,6 +128,7 @@ class NodeParts:
         fatal: Callable[[BaseException], None],
         stack: contextlib.AsyncExitStack,
         stopping: asyncio.Event,
+        channels: ChannelFactory | None,
     ) -> None:
         """Creates the parts. Sends no message yet.
 
@@ -140,7 +142,7 @@ class NodeParts:
         self._diary, self._clock, self._stages = diary, diary.clock, Stages()
         self._traffic = Traffic()
         self._wal, self._directory, self._http, self._tls = stored[1], directory, http, tls
-        self._forwarder = forwarder_of(tls)
+        self._forwarder = forwarder_of(tls, channels)
         stack.push_async_callback(self._forwarder.close)
         self._is_open = False  # whether the gRPC port is open
         self._transport = self._make_transport(directory)

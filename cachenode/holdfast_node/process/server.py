@@ -28,6 +28,7 @@ from dataclasses import replace
 from typing import Any
 
 from holdfast._shared.distribution import installed_version
+from holdfast._shared.network.channel_pool import ChannelFactory
 from holdfast_raft.platform.clock import SystemClock
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.disk_errors import explain
@@ -83,6 +84,7 @@ async def run(
     ready: Callable[[], None] | None = None,
     stop: asyncio.Event | None = None,
     fatal: Callable[[BaseException], None] | None = None,
+    channels: ChannelFactory | None = None,
 ) -> None:
     """Runs one node until SIGTERM, SIGINT or `stop`.
 
@@ -92,6 +94,7 @@ async def run(
         ready: called when the ports are open.
         stop: ends the node when it is set. If given, no signal handlers are installed.
         fatal: called when the disk has failed. By default the process ends.
+        channels: makes the channels to other nodes; by default those of grpcio.
 
     Raises:
         StartRefusedError: the node cannot start or needs a restart, or another process has its identity.
@@ -107,7 +110,7 @@ async def run(
                 handlers.callback(loop.remove_signal_handler, number)
 
         try:
-            await _run_member(config, disk, fatal or _end_process, ready, asked, obey_signals)
+            await _run_member(config, disk, fatal or _end_process, ready, asked, obey_signals, channels)
         except StartRefusedError as refusal:
             if not isinstance(refusal.__cause__, RemovedError):
                 raise
@@ -124,11 +127,12 @@ async def _run_member(
     ready: Callable[[], None] | None,
     asked: asyncio.Event,
     started: Callable[[], None],
+    channels: ChannelFactory | None,
 ) -> None:
     stopping = asyncio.Event()  # the node also sets it itself
     async with contextlib.AsyncExitStack() as stack:
         with _refusing(config):
-            server = await _started(config, disk, fatal, stack, stopping)
+            server = await _started(config, disk, fatal, stack, stopping, channels)
         started()
         stack.callback((obeying := asyncio.create_task(asked.wait())).cancel)
         obeying.add_done_callback(lambda _: stopping.set())
@@ -183,13 +187,16 @@ async def _started(
     fatal: Callable[[BaseException], None],
     stack: contextlib.AsyncExitStack,
     stopping: asyncio.Event,
+    channels: ChannelFactory | None,
 ) -> NodeParts:
     check_not_removed(config.data_dir)
     if config.seeds:
-        config, joined = await waiting.settle(config, _check_usable)
+        config, joined = await waiting.settle(config, _check_usable, channels)
     else:
         config, joined = await joining.settle(
-            config, lambda: forwarder_of(NodeCertificates(config) if config.tls else None), _check_usable
+            config,
+            lambda: forwarder_of(NodeCertificates(config) if config.tls else None, channels),
+            _check_usable,
         )
     shape = [] if config.join else shape_of(first_map(config))
     if config.seeds:  # they describe no shards, so they also serve a directory that a list [[nodes]] has made
@@ -236,7 +243,9 @@ async def _started(
     committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
     stack.callback(committed.close)
     stack.callback(committed.write)
-    server = NodeParts(config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping)
+    server = NodeParts(
+        config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, channels
+    )
     await server.open_replicas()
     await server.meet_peers()
     return server

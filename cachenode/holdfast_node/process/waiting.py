@@ -20,8 +20,10 @@ import logging
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
+from holdfast._shared.network.channel_pool import ChannelFactory
 from holdfast._shared.retry import SILENCE
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
@@ -63,7 +65,7 @@ _ADVICE: Final = (
 
 
 async def settle(
-    config: Config, check: Callable[[Config], list[int]]
+    config: Config, check: Callable[[Config], list[int]], channels: ChannelFactory | None
 ) -> tuple[Config, joining.Joined | None]:
     """As `joining.settle`, but it waits for as long as it takes. Raises what that raises."""
     known = DataDirectory.peek(config.data_dir)
@@ -86,7 +88,7 @@ async def settle(
     if check(config) and known is None:
         message = "was issued with --id, but the cluster chooses the id: issue one without"
         raise ConfigError("tls.cert_file", message)
-    return await _Waiting(config, is_empty=known is None).run()
+    return await _Waiting(config, channels, is_empty=known is None).run()
 
 
 def _as_founder(config: Config) -> Config:
@@ -112,7 +114,7 @@ def _check_can_protect(config: Config, *, has_rights: bool, restore: bool) -> No
 class _Waiting:
     """A node that is in no cluster yet. It is the context and the methods of its own `Server`."""
 
-    def __init__(self, config: Config, *, is_empty: bool) -> None:
+    def __init__(self, config: Config, channels: ChannelFactory | None, *, is_empty: bool) -> None:
         self.now: Callable[[], float] = time.monotonic
         self.stages = Stages()
         self._config = config
@@ -123,7 +125,8 @@ class _Waiting:
         self._tls = NodeCertificates(self._port_config) if settings else None
         if self._tls is not None:
             self._tls.members = dict(enumerate(config.seeds, 1))
-        self._channels = forwarder_of(self._tls)
+        self._new_forwarder = partial(forwarder_of, self._tls, channels)
+        self._channels = self._new_forwarder()
         self._gate = Gate(None)
         self._own = pb.InitClusterResponse(
             cluster_id=config.cluster_id,
@@ -173,7 +176,7 @@ class _Waiting:
             try:
                 return await joining.settle(
                     replace(config, join=seed),
-                    lambda: forwarder_of(self._tls),
+                    self._new_forwarder,
                     lambda _: (),
                     self._own.incarnation,
                 )

@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple, Protocol
 
 import grpc
 
 from holdfast._shared.network import failures
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.lookups import Lookups
-from holdfast._shared.network.python_channel import Patience, PythonChannel
+from holdfast._shared.network.python_channel import Patience
 
 DRAIN_S: Final = 30.0
 # Failures of gRPC that happen before a handshake.
@@ -26,26 +25,59 @@ _NOT_REACHED: Final = re.compile(
 )
 
 
-class OpenChannel(NamedTuple):
+class Channel(Protocol):
+    """A gRPC channel to one address. Its messages are bytes, and it connects when a call needs it.
+
+    Attributes:
+        may_connect: false once its pool is closed.
+    """
+
+    may_connect: bool
+
+    def get_state(self) -> grpc.ChannelConnectivity:
+        """The state of its connection."""
+
+    def is_stuck(self) -> bool:
+        """Whether a new channel would connect where this one does not."""
+
+    def unary_unary(self, method: str) -> Callable[..., Awaitable[bytes]]:
+        """A function that makes a call and returns its response."""
+
+    def stream_stream(self, method: str) -> Callable[..., Any]:
+        """A function that starts a call with a stream in each direction."""
+
+    def unary_stream(self, method: str) -> Callable[..., Any]:
+        """A function that starts a call with one request and a stream of responses."""
+
+    async def close(self, grace: float | None = None) -> None:
+        """Closes the connection. Calls that have not ended after `grace` seconds are cancelled."""
+
+
+ChannelFactory = Callable[[str, Credentials | None, Lookups, Patience], Channel]
+"""Makes the channel to an address, as the class PythonChannel does."""
+
+
+class _OpenChannel(NamedTuple):
     """A channel, and what it was made with."""
 
-    channel: Any  # the stubs of grpc.aio require serializers; without one, bytes are sent as they are
+    channel: Channel
     credentials: Credentials | None
-    since: float
-    fallback: tuple[str, ...] = ()  # the IP addresses that it uses in place of its name
 
 
 class ChannelPool:
     """See the module docstring."""
 
-    def __init__(self, patience: Patience, credentials: Callable[[], Credentials] | None = None) -> None:
+    def __init__(
+        self, factory: ChannelFactory, patience: Patience, credentials: Callable[[], Credentials] | None
+    ) -> None:
         """credentials: returns the present ones; None: plaintext."""
         self.lookups = Lookups()
+        self._factory = factory
         self._patience = patience
         self._is_closed = False
         self._credentials = credentials
-        self._open: dict[str, OpenChannel] = {}
-        self._draining: dict[asyncio.Task[None], Any] = {}
+        self._open: dict[str, _OpenChannel] = {}
+        self._draining: dict[asyncio.Task[None], Channel] = {}
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {sorted(self._open)}>"
@@ -54,23 +86,16 @@ class ChannelPool:
         """The channel to an address. server_name: what its certificate must name, if not its host."""
         credentials, known = self._credentials() if self._credentials else None, self._open.get(address)
         if known is not None:
-            if known.credentials is credentials and not self._is_stuck(address, known):
+            if known.credentials is credentials and not known.channel.is_stuck():
                 return known.channel
             task = asyncio.ensure_future(known.channel.close(DRAIN_S))
             self._draining[task] = known.channel
             task.add_done_callback(self._draining.pop)
-        known = self._open[address] = self._create(address, credentials, server_name)
-        return known.channel
-
-    def _create(self, address: str, credentials: Credentials | None, server_name: str | None) -> OpenChannel:
-        assert server_name is None, "only nodes ask for another name"
-        channel = PythonChannel(address, credentials, self.lookups, self._patience)
+        named = credentials._replace(server_name=server_name) if credentials and server_name else credentials
+        channel = self._factory(address, named, self.lookups, self._patience)
         channel.may_connect = not self._is_closed
-        return OpenChannel(channel, credentials, time.monotonic())
-
-    def _is_stuck(self, address: str, known: OpenChannel) -> bool:  # noqa: ARG002 - for other kinds of channel
-        """Whether a new channel would connect where this one does not."""
-        return False
+        self._open[address] = _OpenChannel(channel, credentials)
+        return channel
 
     async def diagnose(self, address: str, failure: str = "") -> str:
         """Why TLS prevents a connection; '': it does not. failure: what gRPC has reported."""

@@ -14,10 +14,10 @@ import grpc
 from grpc import aio
 
 from holdfast._shared.network.api_token import ApiToken, Metadata
-from holdfast._shared.network.channel_pool import ChannelPool
+from holdfast._shared.network.channel_pool import ChannelFactory, ChannelPool
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import OPENING
-from holdfast._shared.network.python_channel import Patience
+from holdfast._shared.network.python_channel import Patience, PythonChannel
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError
 from holdfast.shardmap import ShardMap
@@ -54,9 +54,10 @@ class Channels(ChannelPool):
         *,
         direct: bool = True,
         patience: Patience | None = None,
+        factory: ChannelFactory = PythonChannel,
     ) -> None:
         self.may_go_direct = direct
-        super().__init__(patience or PATIENCE, credentials)
+        super().__init__(factory, patience or PATIENCE, credentials)
         self._token = token or ApiToken()
         self._sent: dict[tuple[str, str], Metadata] = {}  # by method and address, with the latest stream
 

@@ -119,6 +119,10 @@ class PythonChannel:
         """That of the latest connection."""
         return self._connection.state if self._connection else ChannelConnectivity.IDLE
 
+    def is_stuck(self) -> bool:
+        """Never: each attempt to connect looks the name up again."""
+        return False
+
     def _connect(self) -> _Connection:
         connection = self._new_connection()
         if not self.may_connect:

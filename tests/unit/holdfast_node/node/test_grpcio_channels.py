@@ -2,27 +2,25 @@
 
 import asyncio
 import contextlib
-import re
 from pathlib import Path
 
 import grpc
 import pytest
 from grpc._cython import cygrpc
-from holdfast_node.node import grpcio_channels
-from holdfast_node.node.grpcio_channels import OPTIONS, GrpcioChannels
+from holdfast._shared.network.channels import PATIENCE, Channels
+from holdfast._shared.network.python_channel import Patience
+from holdfast_node.node.grpcio_channels import GrpcioChannel, options_of
 
 
 def test_grpc_knows_every_option():
     """It ignores other names in silence."""
     library = Path(cygrpc.__file__).read_bytes()
 
-    assert [name for name, _ in OPTIONS if f"{name}\0".encode() not in library] == []
+    assert [name for name in options_of(PATIENCE) if f"{name}\0".encode() not in library] == []
 
 
-def test_a_connection_whose_peer_answers_no_ping_ends(monkeypatch):
+def test_a_connection_whose_peer_answers_no_ping_ends():
     """The peer's kernel still acknowledges, as that of a proxy does. The times are a fiftieth of ours."""
-    quick = [(name, ms // 50 if re.search("(keepalive|ping).*_ms", name) else ms) for name, ms in OPTIONS]
-    monkeypatch.setattr(grpcio_channels, "OPTIONS", quick)
 
     async def hang(reader, writer):
         writer.write(b"\0\0\0\4\0\0\0\0\0" + b"\0\0\0\4\1\0\0\0\0")  # SETTINGS, and the answer to theirs
@@ -31,7 +29,7 @@ def test_a_connection_whose_peer_answers_no_ping_ends(monkeypatch):
 
     async def run():
         async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
-            pool = GrpcioChannels()
+            pool = Channels(factory=GrpcioChannel, patience=Patience(connect_s=1, ping_s=0.1, silence_s=0.2))
             with pytest.raises(grpc.aio.AioRpcError, match=r"(?s)UNAVAILABLE.*ping"):
                 await pool.call(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", "/any/Method", b"", 15)
             await pool.close()

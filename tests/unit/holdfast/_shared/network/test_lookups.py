@@ -13,8 +13,9 @@ from holdfast._shared.network import lookups
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.credentials import CredentialFiles
 from holdfast._shared.network.lookups import Lookups
+from holdfast._shared.network.python_channel import PythonChannel
 from holdfast._shared.protocol import wire
-from holdfast_node.node.grpcio_channels import GrpcioChannels
+from holdfast_node.node.grpcio_channels import GrpcioChannel
 
 from tests.certificates import Certificates
 from tests.one_node import config_of, one_node
@@ -105,7 +106,7 @@ def test_only_a_name_that_does_not_exist_loses_its_address(server):
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-@pytest.mark.parametrize("kind", [Channels, GrpcioChannels])
+@pytest.mark.parametrize("kind", [PythonChannel, GrpcioChannel])
 def test_both_paths_connect_while_lookups_fail(server, kind, has_tls: bool, tmp_path: Path):
     """They try each of the last addresses, and check the certificate against the name."""
     files = Certificates(tmp_path / "certs")
@@ -123,7 +124,7 @@ def test_both_paths_connect_while_lookups_fail(server, kind, has_tls: bool, tmp_
     address, hello = f"{HOST}:{port}", wire.hello(bytes(16), "test")
 
     async def run():
-        channels = kind(CredentialFiles(files.client()).reload if has_tls else None)
+        channels = Channels(CredentialFiles(files.client()).reload if has_tls else None, factory=kind)
         server.answer = ["127.0.0.2", "127.0.0.1"]
         await channels.lookups.addresses(HOST)
         server.answer = socket.gaierror(socket.EAI_AGAIN, "later")
