@@ -34,12 +34,12 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._blocking.loop_thread import LoopThread
 from holdfast._fake_store import FakeStore
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._process.home_loop import HomeLoop
 from holdfast._session.call import WRITE, Answer
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import real
 from holdfast._shared.protocol.arguments import Compare, Step, key_bytes
+from holdfast._shared.system import elapsed_ms
 from holdfast.blocking import BlockingClient
 from holdfast.changes import ChangeQueues
 from holdfast.changes._fake import FakeChanges

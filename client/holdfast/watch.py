@@ -93,7 +93,7 @@ class WatchPart:
         # point: the last one received. seen: the last one the caller has iterated to.
         self.pieces: list[WatchPart] = []  # the parts this one was cut into
         self.group = 0  # group of the last subscription
-        self.proven_ms = float("-inf")  # it has received all changes from before this time (elapsed.py)
+        self.proven_ms = float("-inf")  # it has received all changes from before this time (`elapsed_ms`)
         self.in_snapshot = False
         self.buffered = 0
         self.paused = False

@@ -6,8 +6,6 @@ import asyncio
 import contextlib
 import socket
 import ssl
-import time
-from types import SimpleNamespace
 
 import pytest
 from holdfast_node import limits
@@ -18,6 +16,7 @@ from bench import raw_http2 as h2
 from tests.certificates import Certificates
 from tests.observed_node import observed_node, reached
 from tests.one_node import config_of
+from tests.wall_clock import system_ahead
 
 WATCH_HEALTH = h2.call_block("/grpc.health.v1.Health/Watch"), h2.message(b"")
 
@@ -34,7 +33,7 @@ def secured(tmp_path):
 
 
 def let_certificates_expire(monkeypatch):
-    monkeypatch.setattr(connection, "time", SimpleNamespace(time=lambda: time.time() + 101 * 24 * 3600))
+    monkeypatch.setattr(connection, "system", system_ahead(101 * 24 * 3600))
 
 
 def test_a_silent_client_is_pinged_and_at_last_closed(tmp_path, monkeypatch):

@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -27,6 +25,7 @@ from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 from tests.observed_node import observed_node
 from tests.one_node import config_of, error_of
+from tests.wall_clock import system_ahead
 
 SERVICE_CONFIG = Path(__file__).parents[2] / "proto/holdfast/v1/service_config.json"
 SPREAD = ("ordered", "hashed")
@@ -166,8 +165,7 @@ def test_a_node_that_was_paused_refuses_the_keyed_writes_in_its_sockets(tmp_path
 
     async def main():
         async with observed_node(config_of(tmp_path)) as node:
-            later = SimpleNamespace(monotonic=time.monotonic, time=lambda: time.time() + 200)
-            monkeypatch.setattr(pauses, "time", later)
+            monkeypatch.setattr(pauses, "system", system_ahead(200))
             monkeypatch.setattr(pauses, "BACKLOG_S", 0)
             with pytest.raises(grpc.RpcError, match="was paused") as raised:
                 await node.stub.Increment(add("n"), metadata=once)

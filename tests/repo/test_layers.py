@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections import defaultdict
 from fnmatch import fnmatch
 from graphlib import CycleError, TopologicalSorter
@@ -93,6 +94,25 @@ IMPURE = {
     "asyncio", "datetime", "grpc", "io", "logging", "os", "pathlib", "random", "secrets", "selectors",
     "signal", "socket", "subprocess", "tempfile", "threading", "time", "uuid", "uvloop",
 }  # fmt: skip
+
+REAL_SYSTEM = re.compile(
+    r"time\.(time|monotonic|perf_counter|clock_gettime|process_time|thread_time)(_ns)?"
+    r"|datetime\.now|os\.urandom|secrets|uuid\.uuid[14]|socket\.create_server"
+)
+USES_THE_REAL_SYSTEM = (
+    "holdfast._shared.system",
+    # They wait for real threads, or serve grpcio and OpenTelemetry, which have their own.
+    "holdfast._blocking.*",
+    "holdfast._process.fork_locks",
+    "holdfast._shared.network.lookups",
+    "holdfast.patterns._locks.blocks",
+    "holdfast_node.node.grpcio_channels",
+    "holdfast_node.tracing.otlp",
+    # They make secrets.
+    "holdfast_node.access.changes",
+    "holdfast_node.network.certificates",
+    "holdfast_node.node.forwarder",
+)
 
 # Library -> the modules that may import it.
 STOPS_AT = {
@@ -246,6 +266,7 @@ def test_a_library_is_only_imported_by_the_listed_modules(thing):
 def acts(path: Path) -> set[str]:
     """The impure imports of a module. `random` is allowed if only the type `random.Random` is used."""
     found = {name.partition(".")[0] for name in imports(path)} & IMPURE
+    found |= imports(path) & {"holdfast._shared.system"}
     uses = {
         node.attr
         for node in nodes(path)
@@ -266,6 +287,23 @@ def test_pure_modules_only_import_pure_modules():
     }
 
     assert strays == {}
+
+
+def test_the_sdk_and_the_node_take_time_and_entropy_from_one_module():
+    """A cluster in virtual time replaces them there. Any other source would keep a seed from replaying."""
+    strays = {
+        module_name(path): sorted(found)
+        for path in package_files()
+        if matches(module_name(path), ("holdfast.*", "holdfast_node.*"))
+        and not matches(module_name(path), USES_THE_REAL_SYSTEM)
+        and (found := {name for name in imports(path) | attributes(path) if REAL_SYSTEM.fullmatch(name)})
+    }
+
+    assert strays == {}
+
+
+def attributes(path: Path) -> set[str]:
+    return {ast.unparse(node) for node in nodes(path) if isinstance(node, ast.Attribute)}
 
 
 def test_all_listed_pure_modules_exist():

@@ -13,13 +13,13 @@ import contextlib
 import json
 import logging
 import os
-import time
 from collections import Counter
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from holdfast._redaction import redact
+from holdfast._shared import system
 from holdfast.errors import Reason, error
 
 from holdfast_node.config import AuditConfig
@@ -70,14 +70,14 @@ class AuditLog:
         """Adds a line. Values are JSON, or bytes."""
         self._has_work.set()
         if len(self._waiting) < WAITING_MAX:
-            self._waiting.append((time.time(), event, fields))
+            self._waiting.append((system.wall(), event, fields))
         else:
             self.dropped += 1
             self._left_out[event] += 1
 
     def record_refusal(self, fields: dict[str, Any]) -> None:
         """As `record`, at a limited rate."""
-        second, user, counts = int(time.monotonic()), fields["user"], self._refusals
+        second, user, counts = int(system.monotonic()), fields["user"], self._refusals
         if second != self._second:
             self._second = second
             counts.clear()
@@ -105,7 +105,7 @@ class AuditLog:
 
     async def _flush(self) -> None:
         if self._left_out and not self.problem:
-            self._waiting.append((time.time(), "left_out", {"counts": dict(self._left_out)}))
+            self._waiting.append((system.wall(), "left_out", {"counts": dict(self._left_out)}))
             self._left_out.clear()
         records = self._waiting[: 100 if self.problem else None]
         if not records:

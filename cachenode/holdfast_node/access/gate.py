@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared import system
 from holdfast._shared.device_names import SignedToken, revocation_key, signed_bytes
 from holdfast._shared.network.revoked import Revoked
 from holdfast.errors import HoldfastError, Reason, error
@@ -26,6 +27,7 @@ from holdfast.v1 import access_pb2 as pb
 from holdfast_node.access.audit import AuditLog
 from holdfast_node.access.rights import EVERYTHING, Grants
 from holdfast_node.access.table import NAMESPACE, RESTORE, TOKEN, AccessTable
+from holdfast_node.listeners import Listeners
 
 # No user can have these names.
 NODE, JOINING, LOCAL, ANONYMOUS = "(node)", "(joining)", "(local)", "(anonymous)"
@@ -116,7 +118,7 @@ class Gate:
         self.heard_at = -math.inf
         self.sure_until = math.inf
         self._has_settled = asyncio.Event()
-        self.listeners: set[Callable[[], None]] = set()
+        self.listeners = Listeners()
         self.version_of: Callable[[bytes], int | None] = lambda _: None
         self.revoked = Revoked()
         self.revoked_version = 0
@@ -145,12 +147,11 @@ class Gate:
 
     def _notify(self) -> None:
         self._next_expiry = math.inf
-        for listener in list(self.listeners):
-            listener()
+        self.listeners.notify()
 
     def tick(self) -> None:
         """Tells the listeners what has changed by time. Call it at least twice a second."""
-        if time.time() >= self._next_expiry or (self.is_stale and any(map(self.closed, self._settings))):
+        if system.wall() >= self._next_expiry or (self.is_stale and any(map(self.closed, self._settings))):
             self._notify()
 
     def token_expiries(self) -> dict[str, float]:
@@ -161,7 +162,7 @@ class Gate:
                 for token in self.table.each(TOKEN)
                 if token.expires_ms - (token.extended_ms or token.created_ms) >= LASTING_MS
             }
-        from_ms = 1000 * time.time() - JUST_EXPIRED_MS
+        from_ms = 1000 * system.wall() - JUST_EXPIRED_MS
         return {of: at_ms / 1000 for of, at_ms in sorted(self._expiries, reverse=True) if at_ms > from_ms}
 
     # ---- doubt ----
@@ -171,7 +172,7 @@ class Gate:
 
         It is so from the first moment after a pause of the process, before any timer has run.
         """
-        return time.monotonic() >= self.sure_until
+        return system.monotonic() >= self.sure_until
 
     @property
     def awaits_leader(self) -> bool:
@@ -210,7 +211,7 @@ class Gate:
     def identify(self, claim: Claim) -> Identity:
         """Who this is. While rights are off, everybody may do everything."""
         found = self._identities.get(claim)
-        if found is None or found.until <= time.time():
+        if found is None or found.until <= system.wall():
             if len(self._identities) >= REMEMBERED_MAX:
                 self._identities.clear()
             found = self._identities[claim] = self._checked(claim)
@@ -280,7 +281,7 @@ class Gate:
                 ANONYMOUS, None, "the API token is unknown or revoked: ask an administrator for one"
             )
         until, device = token.expires_ms / 1000 or math.inf, claim.device if token.signs else token.device
-        if until <= time.time():
+        if until <= system.wall():
             when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(until))
             problem = f"the API token expired at {when}: ask an administrator for one"
             return Identity(token.user, None, problem, device=device)
@@ -310,7 +311,7 @@ class Gate:
                 Reason.STOPPED, f"namespace {namespace} serves when `holdfast backup restore` has finished"
             )
         limit_ms = 0 if caller == LOCAL else self.settings_of(namespace).refuse_after_ms
-        if limit_ms and self.enabled and 1000 * (time.monotonic() - self.heard_at) > limit_ms:
+        if limit_ms and self.enabled and 1000 * (system.monotonic() - self.heard_at) > limit_ms:
             message = (
                 f"this node cannot confirm the rights to {namespace}: it does not hear the placement leader."
                 " Until the placement group has a majority again, only admin.sock serves this namespace"
@@ -322,7 +323,7 @@ class Gate:
 
     @property
     def hears_leader(self) -> bool:
-        return time.monotonic() - self.heard_at <= STALE_S
+        return system.monotonic() - self.heard_at <= STALE_S
 
     @property
     def is_off(self) -> bool:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import time
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared import system
 from holdfast._shared.device_names import URI_START, USER_NAME, name_problem, named_in
 from holdfast._shared.network.revoked import Revoked, keys_of
 from holdfast._shared.network.x509 import Fields
@@ -122,7 +122,7 @@ def identify(certificate: Certificate, members: Mapping[int, str], revoked: Revo
     """members: their advertised addresses, by id."""
     if key := revoked.find(certificate.keys):
         return Holder(problem=f"is revoked (key {key}): get one with a new key", is_shut_out=True)
-    if time.time() > certificate.valid_until:
+    if system.wall() > certificate.valid_until:
         return Holder(problem="or its CA has expired: renew it", is_shut_out=True)
     if certificate.ids and not certificate.why_no_node:
         return _as_node(certificate, members)

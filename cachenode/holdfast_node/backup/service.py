@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from functools import partial
 from typing import Any
 
+from holdfast._shared import system
 from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.shard_messages import shard_message
 from holdfast._shared.retry import Policy
@@ -104,15 +104,15 @@ class BackupService:
                 stale=stale,
             )
             await asyncio.wait_for(call.send(head), STALLED_S)
-            began = time.thread_time()
+            began = system.thread_cpu()
             for places, records in image.records():
                 if not call.caller.is_local:
                     await self._context.gate.settled()
                 authorize(call.caller, "Backup/ReadShard", request)  # it may be revoked meanwhile
                 response = pb.ReadShardResponse(records=pb.Records(places=places, records=records))
-                await asyncio.sleep(rest * (time.thread_time() - began))
+                await asyncio.sleep(rest * (system.thread_cpu() - began))
                 await asyncio.wait_for(call.send(response), STALLED_S)
-                began = time.thread_time()
+                began = system.thread_cpu()
         finally:
             image.release()
 

@@ -48,7 +48,7 @@ class Signals:
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context, self._forwarder = context, forwarder
         self._remotes: list[_Remote] = []
-        self._open: set[Signal] = set()
+        self._open: dict[Signal, None] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     @contextlib.contextmanager
@@ -57,11 +57,11 @@ class Signals:
         with self._at_a_replica(namespace, key) as signal:
             if not self._open:
                 self._fire_if_cut_off(was_cut_off=False)
-            self._open.add(signal)
+            self._open[signal] = None
             try:
                 yield signal
             finally:
-                self._open.remove(signal)
+                del self._open[signal]
                 if not self._open and self._timer is not None:
                     self._timer.cancel()
 
@@ -118,7 +118,7 @@ class _Remote:
     def __init__(self, address: str, forwarder: Forwarder, gate: Gate) -> None:
         self.address = address
         self.link = WatchLink(partial(relay, forwarder, gate, address))
-        self._signals: set[Signal] = set()
+        self._signals: dict[Signal, None] = {}
         self._unproven: set[Signal] = set()
         self._timer = asyncio.get_running_loop().call_later(PROBE_S, self._probe)
 
@@ -128,7 +128,8 @@ class _Remote:
 
     @contextlib.contextmanager
     def open(self, namespace: str, key: bytes) -> Iterator[Signal]:
-        self._signals.add(signal := Signal())
+        signal = Signal()
+        self._signals[signal] = None
         start = pb.WatchStart(
             namespace=namespace, range=pb.KeyRange(start=key, end=key + b"\0"), keys_only=True
         )
@@ -136,14 +137,14 @@ class _Remote:
         try:
             yield signal
         finally:
-            self._signals.remove(signal)
+            del self._signals[signal]
             self.link.cancel(number)
             if not self._signals:
                 self.link.close()
                 self._timer.cancel()
 
     def _probe(self) -> None:
-        for signal in self._unproven & self._signals:
+        for signal in [each for each in self._signals if each in self._unproven]:
             signal.end()
         self._unproven = set(self._signals)
         self.link.probe(1)

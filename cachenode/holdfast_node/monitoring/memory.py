@@ -71,9 +71,9 @@ def shared_limit_bytes(root: Path = Path("/")) -> int | None:
     return min((use.limit_bytes for use in _read(_of_machine(root), _of_groups(root))), default=None)
 
 
-def resident_bytes() -> int:
+def resident_bytes(root: Path = Path("/")) -> int:
     """The resident memory of this process without mapped files; 0: unknown."""
-    return sum(_read(_resident(Path("/"))))
+    return sum(_read(_resident(root)))
 
 
 def _read(*sources: Iterator[T]) -> list[T]:

@@ -13,11 +13,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from holdfast._shared import system
 from holdfast_raft.consensus.group import Group
 
 log = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ class StoppedReplicas:
 
     def _was_restarted(self) -> bool:
         with contextlib.suppress(OSError):
-            return abs(time.time() - self._mark.stat().st_mtime) < AGAIN_S
+            return abs(system.wall() - self._mark.stat().st_mtime) < AGAIN_S
         return False
 
     def _can_spare_this_node(self, group: Group) -> bool:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
+from holdfast._shared import system
 from holdfast._shared.network import failures, x509
 from holdfast._shared.network.credentials import CredentialFiles, Credentials, CredentialsError, Pem
 from holdfast._shared.network.revoked import Revoked
@@ -100,7 +101,7 @@ class NodeCertificates:
         ends = {"cert": min(own.valid_until, _end_above(x509.fields_of(chain.encoded[-1]), pem))}
         if pem.client_ca and self.settings.require_client_cert:
             ends["client_ca"] = max(trust.client_cas.values(), default=0)
-            if ends["client_ca"] < time.time():
+            if ends["client_ca"] < system.wall():
                 raise CredentialsError("client_ca", f"{files.paths['client_ca']} has expired: renew it")
         self.try_grpc(name, pem, for_clients, host)
         since, first = x509.fields_of(chain.encoded[0]).valid_from, min(ends, key=ends.__getitem__)
@@ -167,7 +168,7 @@ class NodeCertificates:
         return [text for text in (self._expiry_warning(), unused, revoked) if text]
 
     def _expiry_warning(self) -> str:
-        left = self.valid_until - time.time()
+        left = self.valid_until - system.wall()
         if left > min(WARN_S, (self.valid_until - self._loaded.valid_from) / 4):
             return ""
         verb = "expires" if left > 0 else "has expired"
@@ -196,7 +197,7 @@ class NodeCertificates:
 
     def log_refusal(self, peer: str, problem: ssl.SSLCertVerificationError) -> None:
         """A client's handshake has failed. Its alert has less detail than this."""
-        now = time.monotonic()
+        now = system.monotonic()
         if now >= self._logged_at.get(problem.verify_code, -REFUSAL_LOG_S) + REFUSAL_LOG_S:
             self._logged_at[problem.verify_code] = now
             log.warning("tls.refused peer=%s: the client's certificate: %s", peer, problem.verify_message)

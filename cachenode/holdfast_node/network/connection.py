@@ -15,12 +15,11 @@ import math
 import random
 import ssl
 import sys
-import time
 from collections.abc import Callable, Collection
 from functools import partial
-from time import perf_counter
 from typing import Any, Final, cast
 
+from holdfast._shared import system
 from holdfast_raft.transport.tls import Chain, TlsSession
 
 from holdfast_node import limits
@@ -107,18 +106,18 @@ class Connection(asyncio.BufferedProtocol):
             if self._discarded_bytes > self._discarded_bytes_max:
                 self.abort()
         elif pacer.has_time and not self._waiting:
-            began = perf_counter()
+            began = system.monotonic()
             self._receive(_BUFFER[:size])
-            pacer.spend(perf_counter() - began)
+            pacer.spend(system.monotonic() - began)
         else:
             if not self._waiting:
                 self._transport.pause_reading()
-                pacer.defer(partial(self._resume, time.monotonic()))
+                pacer.defer(partial(self._resume, system.monotonic()))
             self._waiting += _BUFFER[:size]
 
     def _resume(self, since: float) -> None:
         data, self._waiting = self._waiting, b""
-        if self._pacer is not self._port.pacer and time.monotonic() - since > limits.HANDSHAKE_WAIT_S:
+        if self._pacer is not self._port.pacer and system.monotonic() - since > limits.HANDSHAKE_WAIT_S:
             self.abort()
         elif not self._is_closed:
             if not (self.is_full and self.grpc):
@@ -159,7 +158,7 @@ class Connection(asyncio.BufferedProtocol):
         if len(first) < len(PREFACE_START):
             return
         self._first = b""
-        if time.time() > self._valid_until:  # a session of TLS 1.2 can be resumed without a check
+        if system.wall() > self._valid_until:  # a session of TLS 1.2 can be resumed without a check
             self.abort()
         elif first.startswith(PREFACE_START):
             self.grpc = GrpcConnection(self, port)
@@ -260,7 +259,7 @@ class Connection(asyncio.BufferedProtocol):
         """
         if not self.credentials.peer or self._transport.is_closing():  # it has no transport, or soon none
             return
-        if time.time() > self._valid_until:
+        if system.wall() > self._valid_until:
             self.abort()
         elif self.credentials.holder.is_shut_out and self.grpc is not None and not self.is_busy:
             self.close()

@@ -66,7 +66,7 @@ class Owner(Protocol):
 
     h2: Http2
     port: Port
-    blocked: set[Writer]
+    blocked: dict[Writer, None]
     is_uploading: bool
     streaming: int
 
@@ -341,14 +341,14 @@ class GrpcCall(Call, Divisible):
         return True
 
     def _block(self) -> asyncio.Future[None]:
-        self._owner.blocked.add(self)
+        self._owner.blocked[self] = None
         self._writable = asyncio.get_running_loop().create_future()
         return self._writable
 
     def wake_writer(self) -> None:
         """Called after output has left, while this call is in `Owner.blocked`."""
         if self._owner.h2.queued_bytes(self._number) <= WRITE_AHEAD_BYTES:
-            self._owner.blocked.discard(self)
+            self._owner.blocked.pop(self, None)
             if self._writable is not None and not self._writable.done():
                 self._writable.set_result(None)
 
@@ -428,7 +428,7 @@ class GrpcCall(Call, Divisible):
         if self.method.gives_stream:
             self._owner.streaming -= 1
             self._owner.port.calls.streaming -= 1
-            self._owner.blocked.discard(self)
+            self._owner.blocked.pop(self, None)
             self._drop_input()
             del self.stream  # a cycle
         elif self.held_bytes and self.method.is_quick and self._buffer is None:  # it is being served

@@ -62,7 +62,7 @@ class GrpcConnection:
     def __init__(self, socket: Socket, port: Port) -> None:
         self.port = port
         self.h2 = Http2(self._accept, port.window_bytes)
-        self.blocked: set[Writer] = set()
+        self.blocked: dict[Writer, None] = {}
         self.held_bytes = self.streaming = 0
         self._socket = socket
         self._is_flush_due = self._is_pong_due = self._is_leaving = self.is_uploading = False

@@ -327,7 +327,7 @@ class Http2Exchange(HttpExchange):
         is_ahead = len(data) > UNCOUNTED_BYTES or owner.h2.queued_bytes(self._number) > WRITE_AHEAD_BYTES
         if is_last or not (is_ahead or owner.h2.is_over):
             return True
-        owner.blocked.add(self)
+        owner.blocked[self] = None
         return False
 
     def _break(self) -> None:
@@ -336,7 +336,7 @@ class Http2Exchange(HttpExchange):
 
     def wake_writer(self) -> None:
         if self._owner.h2.queued_bytes(self._number) <= WRITE_AHEAD_BYTES:
-            self._owner.blocked.discard(self)
+            self._owner.blocked.pop(self, None)
             super().wake_writer()
 
     def check(self, *, is_full: bool, is_held_up: bool) -> None:
@@ -352,5 +352,5 @@ class Http2Exchange(HttpExchange):
             self.check_request()
 
     def on_close(self) -> None:
-        self._owner.blocked.discard(self)
+        self._owner.blocked.pop(self, None)
         super().on_close()

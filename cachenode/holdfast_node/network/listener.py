@@ -15,6 +15,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from holdfast._shared import system
 from holdfast_raft.transport.tls import HANDSHAKE_BYTE
 
 log = logging.getLogger(__name__)
@@ -57,7 +58,7 @@ def bind(
             (family, address), _ = left.popitem()
             try:
                 sockets.append(
-                    socket.create_server(
+                    system.create_server(
                         address, family=family, backlog=socket.SOMAXCONN, reuse_port=is_shared
                     )
                 )

@@ -66,16 +66,16 @@ class Untaken:
     def __init__(self) -> None:
         self.bytes = 0
         self.share = 1.0  # as in Received
-        self._holders: set[Holder] = set()
+        self._holders: dict[Holder, None] = {}
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
         """Sets how much the holder has."""
         self.bytes += size_bytes - holder.held_bytes
         holder.held_bytes = size_bytes
         if not size_bytes:
-            self._holders.discard(holder)
+            self._holders.pop(holder, None)
             return
-        self._holders.add(holder)
+        self._holders[holder] = None
         while self.bytes > limits.NODE_UNTAKEN_BYTES_MAX * self.share:
             largest = max(self._holders, key=lambda each: each.held_bytes)
             self.hold(largest, 0)

@@ -10,8 +10,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter
 from typing import Final, TypeVar
+
+from holdfast._shared import system
 
 STEP_ITEMS: Final = 128
 _T = TypeVar("_T")
@@ -70,12 +71,12 @@ class Pacer:
         if rest:
             self._loop.call_soon(self._next_pass, rest - 1)
             return
-        self._is_scheduled, began = False, perf_counter()
+        self._is_scheduled, began = False, system.monotonic()
         try:
-            while self._waiting and perf_counter() - began < self._pass_s:
+            while self._waiting and system.monotonic() - began < self._pass_s:
                 self._waiting.popleft()()
         finally:
-            self._spent_s, self.has_time = perf_counter() - began, not self._waiting
+            self._spent_s, self.has_time = system.monotonic() - began, not self._waiting
             if self._waiting:
                 self._schedule()
 

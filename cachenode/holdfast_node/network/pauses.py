@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from typing import Final
+
+from holdfast._shared import system
 
 from holdfast_node import limits
 
@@ -18,7 +19,7 @@ class Pauses:
     """See the module docstring. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._seen = time.monotonic(), time.time()
+        self._seen = system.monotonic(), system.wall()
         self._ended_at = -math.inf
         self._tick()
 
@@ -28,7 +29,7 @@ class Pauses:
 
     def _look(self) -> None:
         """Only the wall clock shows that a machine was suspended."""
-        before, self._seen = self._seen, (time.monotonic(), time.time())
+        before, self._seen = self._seen, (system.monotonic(), system.wall())
         if max(self._seen[0] - before[0], self._seen[1] - before[1]) > limits.IDEMPOTENCY_PAUSE_S:
             self._ended_at = self._seen[0]
 

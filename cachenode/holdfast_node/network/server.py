@@ -120,7 +120,7 @@ class Server:
         )
         self._connections_max = min(config.connections_max, max(files - reserved, files // 2))
         self._listeners: list[Listener] = []
-        self._slots: list[set[Connection]] = [set() for _ in range(_SLOTS)]
+        self._slots: list[dict[Connection, None]] = [{} for _ in range(_SLOTS)]
         self._next_slot = itertools.cycle(self._slots)
         self._count = 0
         self._opening: set[asyncio.Task[None]] = set()
@@ -215,17 +215,19 @@ class Server:
         task.add_done_callback(self._opening.discard)
         self._timer = self._timer or self._loop.call_later(limits.CHECK_S / _SLOTS, self._check, 0)
 
-    async def _open(self, accepted: socket.socket, connection: Connection, slot: set[Connection]) -> None:
-        slot.add(connection)
+    async def _open(
+        self, accepted: socket.socket, connection: Connection, slot: dict[Connection, None]
+    ) -> None:
+        slot[connection] = None
         try:
             await self._loop.connect_accepted_socket(lambda: connection, accepted)
         except OSError:
             accepted.close()
             self._lost(slot, connection)
 
-    def _lost(self, slot: set[Connection], connection: Connection) -> None:
+    def _lost(self, slot: dict[Connection, None], connection: Connection) -> None:
         if connection in slot:
-            slot.remove(connection)
+            del slot[connection]
             self._count -= 1
 
     def _check(self, slot: int) -> None:

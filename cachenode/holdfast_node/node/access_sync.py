@@ -16,10 +16,10 @@ import asyncio
 import contextlib
 import logging
 import math
-import time
 import zlib
 from functools import partial
 
+from holdfast._shared import system
 from holdfast_raft.errors import RaftError
 
 from holdfast_node.access.gate import STALE_S, Gate
@@ -87,14 +87,14 @@ class AccessSync:
 
     async def run(self) -> None:
         """Polls until it is cancelled."""
-        was_stale, quiet_until = False, time.monotonic() + STALE_S
+        was_stale, quiet_until = False, system.monotonic() + STALE_S
         while True:
             self._poll()
             pause_s = DOUBTING_POLL_S if self._gate.awaits_leader else POLL_S
             await asyncio.sleep(pause_s)
             self._review_doubt(pause_s)
             self._gate.tick()
-            if self._gate.is_stale != was_stale and time.monotonic() > quiet_until:
+            if self._gate.is_stale != was_stale and system.monotonic() > quiet_until:
                 was_stale = not was_stale
                 if was_stale:
                     log.warning("access.stale: the placement leader is not heard; revocations do not arrive")
@@ -105,7 +105,7 @@ class AccessSync:
 
     @property
     def _is_unheard(self) -> bool:
-        return self._gate.awaits_leader or time.monotonic() - self._gate.heard_at > SPREAD_S
+        return self._gate.awaits_leader or system.monotonic() - self._gate.heard_at > SPREAD_S
 
     @property
     def _can_miss(self) -> bool:
@@ -114,14 +114,14 @@ class AccessSync:
 
     def _doubt(self) -> None:
         if self._can_miss and not self._gate.awaits_leader:
-            self._doubted_at, self._patience_s, self._has_given_up = time.monotonic(), DOUBT_S, False
+            self._doubted_at, self._patience_s, self._has_given_up = system.monotonic(), DOUBT_S, False
             self._gate.trust_until(-math.inf)
 
     def _trust(self) -> None:
         """Until the next poll is so late that a change may have stopped waiting for this node."""
         can_miss = self._can_miss and not self._has_given_up
         self._doubted_at = math.inf
-        self._gate.trust_until(time.monotonic() + SPREAD_S if can_miss else math.inf)
+        self._gate.trust_until(system.monotonic() + SPREAD_S if can_miss else math.inf)
 
     def _review_doubt(self, asked_s: float) -> None:
         """Counts polls, not seconds: a pause of this process proves nothing about the placement group."""
@@ -151,7 +151,7 @@ class AccessSync:
     def _confirmed(self, when: float) -> None:
         """The copy had every change that was committed at this time."""
         self._gate.heard_at = max(self._gate.heard_at, when)
-        is_recent = time.monotonic() - when <= SPREAD_S  # or the answer has waited through a pause
+        is_recent = system.monotonic() - when <= SPREAD_S  # or the answer has waited through a pause
         if is_recent and (when >= self._doubted_at or self._has_given_up):
             self._has_given_up = False
             self._trust()
@@ -179,7 +179,7 @@ class AccessSync:
         core = self._core
         if core.level >= ACCESS_LEVEL:
             poll = AccessPoll(
-                self._version, self._stored, math.ceil(1e6 * time.monotonic()), self._is_unheard
+                self._version, self._stored, math.ceil(1e6 * system.monotonic()), self._is_unheard
             )
             others = (node.id for node in core.addresses.nodes() if poll.is_unheard)
             for node in {*core.addresses.placement, *others}:
@@ -197,7 +197,7 @@ class AccessSync:
             return
         gate = self._gate
         if message.base <= self._version <= message.version:
-            now, is_new = time.monotonic(), message.version > self._version
+            now, is_new = system.monotonic(), message.version > self._version
             if is_new:
                 before = gate.table if message.base else AccessTable()
                 gate.use(AccessTable(message.version, before.changed(message.rows).rows))
@@ -243,7 +243,7 @@ class AccessSync:
         poll, table = self._polls[node], self._gate.table
         has_news = self._version > poll.version > 0 or self._gate.hears_leader  # a first copy must be current
         if node != self._core.node and self._version >= max(poll.version, 1) and has_news:
-            age_ms = math.ceil(1000 * min(time.monotonic() - self._gate.heard_at, _AGE_S_MAX))
+            age_ms = math.ceil(1000 * min(system.monotonic() - self._gate.heard_at, _AGE_S_MAX))
             base, rows = (table.version, {}) if poll.version == table.version else (0, table.rows)
             self._core.send(node, AccessUpdate(base, table.version, rows, poll.asked_us, age_ms))
 

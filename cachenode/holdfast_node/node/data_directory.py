@@ -39,6 +39,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
+from holdfast._shared import system
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.platform.file_disk import SameDirectory
@@ -518,7 +519,7 @@ def check_not_removed(path: Path) -> None:
 
 def new_incarnation() -> int:
     """A random id for a new data directory; never 0."""
-    return int.from_bytes(os.urandom(8), "big") | 1
+    return int.from_bytes(system.random_bytes(8), "big") | 1
 
 
 def _make(

@@ -8,7 +8,6 @@ What follows from the figures: placement/policies/planner.py.
 
 from __future__ import annotations
 
-import time
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable
@@ -33,7 +32,7 @@ class LoadFigures:
         self,
         monotonic: Callable[[], float],
         spare_cpu: Callable[[float], int | None],
-        cpu_seconds: Callable[[], float] = time.process_time,
+        cpu_seconds: Callable[[], float],
     ) -> None:
         """spare_cpu: is given the time, and returns the spare CPU since its last call."""
         self._spare_cpu = spare_cpu

@@ -31,6 +31,7 @@ from holdfast_node.cache.policy import Eviction, Policy, Size
 from holdfast_node.cache.state import State
 from holdfast_node.feature_levels import LEASES_LEVEL
 from holdfast_node.limits import BUDGET_BYTES_MAX
+from holdfast_node.listeners import Listeners
 from holdfast_node.node.addresses import AddressBook
 from holdfast_node.node.initial_cluster import InitialCluster
 from holdfast_node.node.local_replicas import LocalReplicas
@@ -108,7 +109,7 @@ class NodeCore:
         known = self.metadata = saved_metadata or initial.metadata
         self.incarnation_min = 0
         """Metadata of an earlier incarnation is ignored: a recovery has replaced its sender."""
-        self.metadata_listeners: set[Callable[[], None]] = set()
+        self.metadata_listeners = Listeners()
         """Called after the map has changed."""
         self.receive_access: Callable[[int, AccessPoll | AccessUpdate], None] = lambda *_: None
         """Set by access_sync.py."""
@@ -323,5 +324,4 @@ class NodeCore:
         self._process.peers_changed()
         self._process.save_metadata(metadata)
         self.agent.changed()
-        for act in list(self.metadata_listeners):
-            act()
+        self.metadata_listeners.notify()

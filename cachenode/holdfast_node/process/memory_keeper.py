@@ -76,6 +76,7 @@ class MemoryKeeper:
         understands: Callable[[int], bool],
         fit_buffers: Callable[[int], None],
         disk: DiskKeeper,
+        resident_bytes: Callable[[], int],
     ) -> None:
         """Connects itself to the core and its driver.
 
@@ -87,6 +88,7 @@ class MemoryKeeper:
             understands: whether a node's program knows reports of memory.
             fit_buffers: is given the free memory, by which it limits requests, responses and watches.
             disk: divides the disk.
+            resident_bytes: returns the memory of this process. It is quicker than `measure`.
         """
         self._core = core
         self._driver = core.driver
@@ -95,6 +97,7 @@ class MemoryKeeper:
         self._understands = understands
         self._fit_buffers = fit_buffers
         self._disk = disk
+        self._resident_bytes = resident_bytes
         self._silent: set[int] = set()  # the nodes that counted as down at the last check
         self._ceiling = division.Ceiling()
         self._stored = store.read_by_node(MEMORY_LIMITS, int)
@@ -130,10 +133,10 @@ class MemoryKeeper:
         pause_s = max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S))
         is_paused = any(report.paused_groups for report in self._reports.values())
         before, applied = self._applied, self._applied_now()
-        self._applied, resident = applied, memory.resident_bytes()
+        self._applied, resident = applied, self._resident_bytes()
         for _ in range(1 if is_paused or applied != before else int(CHECK_S_MAX / pause_s)):
             await asyncio.sleep(pause_s)
-            if self._applied_now() != applied or memory.resident_bytes() > resident + QUIET_GROWTH_BYTES:
+            if self._applied_now() != applied or self._resident_bytes() > resident + QUIET_GROWTH_BYTES:
                 return
 
     def _applied_now(self) -> int:

@@ -11,10 +11,10 @@ from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
+from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
 from holdfast._shared.http.pages import METRICS_TYPE, Page
 from holdfast._shared.job_keys import JOBS_NAMESPACE
-from holdfast._shared.network.channel_pool import ChannelFactory
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
 from holdfast_raft.consensus.election import Timing
@@ -40,7 +40,7 @@ from holdfast_node.devices.service import DevicesService
 from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
 from holdfast_node.jobs.guards import JobGuards, check_range
 from holdfast_node.mirror.service import MirrorsService
-from holdfast_node.monitoring import disk_watch, health, heap_trim, memory, stopped_replicas
+from holdfast_node.monitoring import disk_watch, health, memory, stopped_replicas
 from holdfast_node.monitoring.metrics import Metrics, Traffic
 from holdfast_node.monitoring.namespace_traffic import MARK_S
 from holdfast_node.monitoring.spare_cpu import SpareCpu, machine_id
@@ -60,13 +60,13 @@ from holdfast_node.node.data_directory import (
     RemovedError,
     SecondProcessError,
 )
-from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.hints import CONFIGURED, METADATA
 from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
 from holdfast_node.process.disk_keeper import DiskKeeper
+from holdfast_node.process.machine import Machine
 from holdfast_node.process.memory_keeper import MemoryKeeper
 from holdfast_node.process.node_stats import NodeStats
 from holdfast_node.queues.queues import Queues
@@ -107,11 +107,6 @@ TRANSFER_S = 1.0
 """At shutdown: how long to wait for transfers of leadership."""
 
 
-def forwarder_of(tls: NodeCertificates | None, channels: ChannelFactory | None) -> Forwarder:
-    """The channels of a node with these certificates."""
-    return Forwarder(tls.credentials if tls is not None and tls.dials_tls else None, channels)
-
-
 class NodeParts:
     """The parts of one node. `stack` closes them in reverse order."""
 
@@ -128,13 +123,14 @@ class NodeParts:
         fatal: Callable[[BaseException], None],
         stack: contextlib.AsyncExitStack,
         stopping: asyncio.Event,
-        channels: ChannelFactory | None,
+        machine: Machine,
     ) -> None:
         """Creates the parts. Sends no message yet.
 
         fatal: called when the disk has failed. stopping: set when the node must end, see `displaced`.
         """
         self.config = config
+        self._machine = machine
         self.displaced: DirectoryRefusedError | None = None
         self.restart_reason = ""  # why it shuts down by itself
         self._stopping, self._fatal, self._stack = stopping, fatal, stack
@@ -142,12 +138,12 @@ class NodeParts:
         self._diary, self._clock, self._stages = diary, diary.clock, Stages()
         self._traffic = Traffic()
         self._wal, self._directory, self._http, self._tls = stored[1], directory, http, tls
-        self._forwarder = forwarder_of(tls, channels)
+        self._forwarder = machine.forwarder(tls)
         stack.push_async_callback(self._forwarder.close)
         self._is_open = False  # whether the gRPC port is open
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(stored)
-        self._figures = LoadFigures(self._clock.monotonic, SpareCpu().percent)
+        self._figures = LoadFigures(self._clock.monotonic, SpareCpu(machine.root).percent, system.process_cpu)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
         self._core = NodeCore(
@@ -161,7 +157,7 @@ class NodeParts:
             figures=self._figures,
             levels=directory,
         )
-        self._core.agent.machine = machine_id()
+        self._core.agent.machine = machine_id(machine.root)
         self._open_gate()
         self._survivor = Survivor(
             self._core,
@@ -222,7 +218,7 @@ class NodeParts:
     def _make_stats(self) -> NodeStats:
         return NodeStats(
             self.config, installed_version(), self._driver, self._transport, self._core, self._tls,
-            self._gate, self._directory, self._context.tenants, self._diary,
+            self._gate, self._directory, self._context.tenants, self._diary, self._machine.root,
         )  # fmt: skip
 
     def _make_context(self) -> NodeContext:
@@ -322,7 +318,7 @@ class NodeParts:
     def _make_driver(self, stored: tuple[Disk, Wal, CommittedIndexes]) -> Driver:
         disk, wal, committed = stored
         store = SnapshotStore(disk)
-        runner = AsyncioRunner(self._loop, partial(self._stages.soon, REPLICATE))
+        runner = AsyncioRunner(self._loop, partial(self._stages.soon, REPLICATE), self._machine.new_thread)
         self._directory_check = disk_watch.DirectoryCheck(self.config.data_dir, NODE)
         self._stack.callback(self._directory_check.close)
         self._stack.callback(self._close_threads, runner)
@@ -334,7 +330,7 @@ class NodeParts:
             committed=committed,
             transport=self._transport,
             runner=runner,
-            rng=random.Random(os.urandom(16)),
+            rng=random.Random(system.random_bytes(16)),
             fatal=self._fatal,
             timing=Timing(
                 self.config.election_min_ms / 1000,
@@ -515,7 +511,7 @@ class NodeParts:
         await self._open_peer_port()
         self._show_pages()
         self._health = health.HealthReporter(self._node.health)
-        background = [self._health.run(), heap_trim.trim_heap(), self._address_updates.run()]
+        background = [self._health.run(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
         disk = DiskKeeper(self._core, self._directory.hints, self._wal.options)
         keeper = MemoryKeeper(
@@ -525,9 +521,10 @@ class NodeParts:
             self._reads_memory_reports,
             self._fit_buffers,
             disk,
+            partial(memory.resident_bytes, self._machine.root),
         )
         background.append(keeper.run())
-        background += [self._mark_namespaces(), disk_watch.watch_loop(self.config.data_dir)]
+        background += [self._mark_namespaces(), *self._machine.chores(self.config.data_dir)]
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
@@ -547,7 +544,10 @@ class NodeParts:
         hosts = [node.address.rpartition(":")[0] for node in self._core.addresses.nodes()]
         nodes = max(1, hosts.count(self.config.advertise.rpartition(":")[0]))
         return memory.own_limit(
-            setting_bytes=self.config.memory_limit_bytes, nodes=nodes, least_bytes=least_bytes
+            self._machine.root,
+            setting_bytes=self.config.memory_limit_bytes,
+            nodes=nodes,
+            least_bytes=least_bytes,
         )
 
     def _reads_memory_reports(self, node: int) -> bool:

@@ -11,6 +11,7 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Protocol
 
 from holdfast._shared.job_keys import JOBS_NAMESPACE
@@ -86,7 +87,10 @@ class NodeStats:
         directory: DataDirectory,
         tenants: Tenants,
         diary: Diary,
+        root: Path,
     ) -> None:
+        """root: see `Machine`."""
+        self._root = root
         self._tenants, self._diary = tenants, diary
         self.backups = BackupTimes(directory)
         self._tls = tls
@@ -354,9 +358,9 @@ class NodeStats:
             figures["clock_offset_seconds"] = offsets[self._config.node] / 1000
         if self._gate.enabled or self._gate.is_off:
             figures["auth_enabled"] = float(self._gate.enabled)
-        if use := memory.nearest_limit(setting_bytes=self._config.memory_limit_bytes):
+        if use := memory.nearest_limit(self._root, setting_bytes=self._config.memory_limit_bytes):
             figures["memory_used_bytes"], figures["memory_limit_bytes"] = use
-            figures["memory_resident_bytes"] = memory.resident_bytes()
+            figures["memory_resident_bytes"] = memory.resident_bytes(self._root)
         if (own := self._core.agent.memory).limit_bytes:
             figures["memory_keys_bytes"], figures["memory_keys_limit_bytes"] = (
                 own.keys_bytes,

@@ -27,9 +27,8 @@ from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from typing import Any
 
+from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
-from holdfast._shared.network.channel_pool import ChannelFactory
-from holdfast_raft.platform.clock import SystemClock
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.disk_errors import explain
 from holdfast_raft.platform.file_disk import FileDisk
@@ -59,7 +58,8 @@ from holdfast_node.node.data_directory import (
 from holdfast_node.node.hints import METADATA
 from holdfast_node.placement import node_messages
 from holdfast_node.process import waiting
-from holdfast_node.process.node_parts import NodeParts, forwarder_of
+from holdfast_node.process.machine import Machine
+from holdfast_node.process.node_parts import NodeParts
 from holdfast_node.status.events.diary import Diary
 
 log = logging.getLogger(__name__)
@@ -84,7 +84,7 @@ async def run(
     ready: Callable[[], None] | None = None,
     stop: asyncio.Event | None = None,
     fatal: Callable[[BaseException], None] | None = None,
-    channels: ChannelFactory | None = None,
+    machine: Machine | None = None,
 ) -> None:
     """Runs one node until SIGTERM, SIGINT or `stop`.
 
@@ -94,7 +94,7 @@ async def run(
         ready: called when the ports are open.
         stop: ends the node when it is set. If given, no signal handlers are installed.
         fatal: called when the disk has failed. By default the process ends.
-        channels: makes the channels to other nodes; by default those of grpcio.
+        machine: replaces threads, channels and gauges, for a cluster in virtual time.
 
     Raises:
         StartRefusedError: the node cannot start or needs a restart, or another process has its identity.
@@ -110,7 +110,9 @@ async def run(
                 handlers.callback(loop.remove_signal_handler, number)
 
         try:
-            await _run_member(config, disk, fatal or _end_process, ready, asked, obey_signals, channels)
+            await _run_member(
+                config, disk, fatal or _end_process, ready, asked, obey_signals, machine or Machine()
+            )
         except StartRefusedError as refusal:
             if not isinstance(refusal.__cause__, RemovedError):
                 raise
@@ -127,12 +129,12 @@ async def _run_member(
     ready: Callable[[], None] | None,
     asked: asyncio.Event,
     started: Callable[[], None],
-    channels: ChannelFactory | None,
+    machine: Machine,
 ) -> None:
     stopping = asyncio.Event()  # the node also sets it itself
     async with contextlib.AsyncExitStack() as stack:
         with _refusing(config):
-            server = await _started(config, disk, fatal, stack, stopping, channels)
+            server = await _started(config, disk, fatal, stack, stopping, machine)
         started()
         stack.callback((obeying := asyncio.create_task(asked.wait())).cancel)
         obeying.add_done_callback(lambda _: stopping.set())
@@ -187,15 +189,15 @@ async def _started(
     fatal: Callable[[BaseException], None],
     stack: contextlib.AsyncExitStack,
     stopping: asyncio.Event,
-    channels: ChannelFactory | None,
+    machine: Machine,
 ) -> NodeParts:
     check_not_removed(config.data_dir)
     if config.seeds:
-        config, joined = await waiting.settle(config, _check_usable, channels)
+        config, joined = await waiting.settle(config, _check_usable, machine)
     else:
         config, joined = await joining.settle(
             config,
-            lambda: forwarder_of(NodeCertificates(config) if config.tls else None, channels),
+            lambda: machine.forwarder(NodeCertificates(config) if config.tls else None),
             _check_usable,
         )
     shape = [] if config.join else shape_of(first_map(config))
@@ -225,7 +227,7 @@ async def _started(
     if joined is not None:
         directory.hints.write(METADATA, node_messages.encode(joined.news))
     # Before all else that can fail, so that a node that never gets ready counts its attempts.
-    diary = Diary(directory, SystemClock(), installed_version())
+    diary = Diary(directory, system, installed_version(), machine.new_thread)
     server: NodeParts | None = None
     stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
     tls = NodeCertificates(config) if config.tls is not None else None
@@ -236,7 +238,7 @@ async def _started(
     disk = disk or FileDisk(config.data_dir)
     options = WalOptions(segment_bytes=config.wal_segment_bytes, total_bytes_max=config.wal_total_bytes_max)
     # In threads, so that the event loop keeps answering probes.
-    await asyncio.to_thread(diary.wait_for_start)
+    await diary.wait_for_start()
     space_bytes = await asyncio.to_thread(disk.free_bytes) + await asyncio.to_thread(disk.used_bytes)
     wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes))
     stack.callback(wal.close)
@@ -244,7 +246,7 @@ async def _started(
     stack.callback(committed.close)
     stack.callback(committed.write)
     server = NodeParts(
-        config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, channels
+        config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, machine
     )
     await server.open_replicas()
     await server.meet_peers()

@@ -17,13 +17,12 @@ import asyncio
 import contextlib
 import gc
 import logging
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from holdfast._shared.network.channel_pool import ChannelFactory
+from holdfast._shared import system
 from holdfast._shared.retry import SILENCE
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
@@ -45,7 +44,7 @@ from holdfast_node.node.data_directory import (
     new_incarnation,
     shape_of,
 )
-from holdfast_node.process.node_parts import forwarder_of
+from holdfast_node.process.machine import Machine
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Caller, Credentials
 from holdfast_node.requests.methods import Method, methods_of
@@ -65,7 +64,7 @@ _ADVICE: Final = (
 
 
 async def settle(
-    config: Config, check: Callable[[Config], list[int]], channels: ChannelFactory | None
+    config: Config, check: Callable[[Config], list[int]], machine: Machine
 ) -> tuple[Config, joining.Joined | None]:
     """As `joining.settle`, but it waits for as long as it takes. Raises what that raises."""
     known = DataDirectory.peek(config.data_dir)
@@ -88,7 +87,7 @@ async def settle(
     if check(config) and known is None:
         message = "was issued with --id, but the cluster chooses the id: issue one without"
         raise ConfigError("tls.cert_file", message)
-    return await _Waiting(config, channels, is_empty=known is None).run()
+    return await _Waiting(config, machine, is_empty=known is None).run()
 
 
 def _as_founder(config: Config) -> Config:
@@ -114,8 +113,8 @@ def _check_can_protect(config: Config, *, has_rights: bool, restore: bool) -> No
 class _Waiting:
     """A node that is in no cluster yet. It is the context and the methods of its own `Server`."""
 
-    def __init__(self, config: Config, channels: ChannelFactory | None, *, is_empty: bool) -> None:
-        self.now: Callable[[], float] = time.monotonic
+    def __init__(self, config: Config, machine: Machine, *, is_empty: bool) -> None:
+        self.now: Callable[[], float] = system.monotonic
         self.stages = Stages()
         self._config = config
         self._may_found = is_empty and config.advertise in config.seeds
@@ -125,7 +124,7 @@ class _Waiting:
         self._tls = NodeCertificates(self._port_config) if settings else None
         if self._tls is not None:
             self._tls.members = dict(enumerate(config.seeds, 1))
-        self._new_forwarder = partial(forwarder_of, self._tls, channels)
+        self._new_forwarder = partial(machine.forwarder, self._tls)
         self._channels = self._new_forwarder()
         self._gate = Gate(None)
         self._own = pb.InitClusterResponse(

@@ -22,13 +22,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
-import os
 import random
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from holdfast._shared import retry
+from holdfast._shared import retry, system
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
@@ -80,7 +79,7 @@ class Gateway:
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._executor = Executor(context)
-        self.session = os.urandom(limits.SESSION_ID_BYTES)
+        self.session = system.random_bytes(limits.SESSION_ID_BYTES)
         self._links = PeerLinks(channels, self.session, self, context.now, context.wall_ms())
         self.probe, self.has_contact = self._links.probe, self._links.has_contact
         self._answers = Answers(context, self._take_answers_soon, for_gateway=True)

@@ -8,13 +8,13 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import time
 import zlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
+from holdfast._shared import system
 from holdfast.errors import Reason, error
 
 from holdfast_node import limits
@@ -79,7 +79,7 @@ class Bodies:
         if is_small:
             return await self._exchange.paced(work)
         try:
-            async with asyncio.timeout(self._deadline and self._deadline - time.monotonic()):
+            async with asyncio.timeout(self._deadline and self._deadline - system.monotonic()):
                 return await asyncio.wrap_future(_THREAD.submit(work))
         except TimeoutError:
             message = "the node could not read this large request in time: retry, or send smaller ones"

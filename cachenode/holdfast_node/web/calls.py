@@ -6,10 +6,10 @@ import asyncio
 import base64
 import json
 import math
-import time
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
+from holdfast._shared import system
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
 from holdfast.v1 import types_pb2 as types
@@ -64,7 +64,7 @@ class HttpCall(Call):
         methods.start(method, data, self)
         left_s = None
         if self.timeout_s is not None and not method.is_quick:  # a quick method keeps its deadline itself
-            left_s = self.began + self.timeout_s - time.monotonic()
+            left_s = self.began + self.timeout_s - system.monotonic()
         try:
             async with asyncio.timeout(left_s):
                 outcome = await self._outcome

@@ -5,9 +5,10 @@ It also counts events by type, to report progress.
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from typing import Any
+
+from holdfast._shared import system
 
 from holdfast_chaos.history.record import Event, Type
 from holdfast_chaos.history.record_file import RecordFile
@@ -21,12 +22,12 @@ class Recorder:
 
     def __init__(self, file: RecordFile) -> None:
         self._file = file
-        self._begun_ns = time.monotonic_ns()
+        self._begun = system.monotonic()
         self.counts: Counter[Type] = Counter()
 
     def now_ns(self) -> int:
         """Nanoseconds since the start of the record."""
-        return time.monotonic_ns() - self._begun_ns
+        return int(1e9 * (system.monotonic() - self._begun))
 
     @property
     def now_s(self) -> float:

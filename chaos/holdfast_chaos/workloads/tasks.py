@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Sequence
+
+from holdfast._shared import system
 
 
 def now_ms() -> float:
     """The clock of all observations."""
-    return 1000 * time.time()
+    return 1000 * system.wall()
 
 
 def is_wanted() -> bool:

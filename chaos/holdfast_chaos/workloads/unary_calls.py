@@ -11,14 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import random
-import time
 from types import SimpleNamespace
 from typing import Any, Final
 
 import grpc
 import holdfast
+from holdfast._shared import system
 from holdfast._shared.network.channels import describe, refusal_of
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials
@@ -63,7 +62,7 @@ class UnaryBackend:
         self.token = Token()
         credentials = find_credentials(None, endpoints)
         self._channels = [_channel(each, credentials and credentials()) for each in endpoints.split(",")]
-        self._session = os.urandom(16)
+        self._session = system.random_bytes(16)
         self._writes = itertools.count(1)
         self._ahead_ms = 0.0  # the cluster's clock, against the wall clock
 
@@ -77,7 +76,7 @@ class UnaryBackend:
         if level == Level.SESSION:
             request.token.ParseFromString(wire.token_bytes(self.token))
         elif not level and (sequence := next(self._writes)) % 2:
-            not_after_ms = int(1000 * (time.time() + timeout_s) + self._ahead_ms)
+            not_after_ms = int(1000 * (system.wall() + timeout_s) + self._ahead_ms)
             name = pb.RequestId(session=self._session, sequence=sequence, not_after_ms=not_after_ms)
             request.request_id.CopyFrom(name)
         return asyncio.ensure_future(self._call(request, timeout_s, is_write=not level))
@@ -86,13 +85,13 @@ class UnaryBackend:
         attempts = 1 if is_write and not request.HasField("request_id") else ATTEMPTS
         outcome = Outcome.REFUSED
         for _ in range(attempts):
-            deadline = time.monotonic() + timeout_s / attempts
+            deadline = system.monotonic() + timeout_s / attempts
             if (stub := await self._any_node(deadline)) is None:
                 problem = error(Reason.STOPPED, "no node accepts a connection")
                 continue
             try:
                 response = await getattr(stub, rpc_of(request).name)(
-                    request, timeout=deadline - time.monotonic()
+                    request, timeout=deadline - system.monotonic()
                 )
             except grpc.aio.AioRpcError as failure:
                 lost = error(Reason.STOPPED, describe(failure), outcome=Outcome.UNKNOWN)
@@ -110,7 +109,7 @@ class UnaryBackend:
 
         A write to a dead node would only add an unknown outcome, which weakens the checkers.
         """
-        while time.monotonic() < deadline:
+        while system.monotonic() < deadline:
             if ready := [c for c in self._channels if c.get_state(True) is grpc.ChannelConnectivity.READY]:
                 return CacheStub(random.choice(ready))
             await asyncio.sleep(CONNECT_PAUSE_S)
@@ -118,7 +117,7 @@ class UnaryBackend:
 
     def _learn(self, header: pb.Header) -> Served:
         self.token.merge(wire.token_from_bytes(header.token.SerializeToString()))
-        self._ahead_ms = header.stamp_ms - 1000 * time.time()
+        self._ahead_ms = header.stamp_ms - 1000 * system.wall()
         age_ms = header.age_ms if header.HasField("age_ms") else None
         kind = ServedByLease if header.by_lease else Served
         return kind(Level(header.level or Level.LINEARIZABLE), header.node, header.applied_index, age_ms)

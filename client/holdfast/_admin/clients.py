@@ -8,10 +8,10 @@ from typing import Any, Final, NamedTuple, cast
 
 from holdfast._admin.methods import Admin, Method, Request, Response
 from holdfast._bulk.many import put_all
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared.documents.home import Home, home_of
+from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.shardmap import ShardMap
 from holdfast.types import Level

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from holdfast._admin.failures import HandshakeError
-from holdfast._shared import retry
+from holdfast._shared import retry, system
 from holdfast.errors import HoldfastError
 
 POLL_S: Final = 0.2
@@ -28,14 +27,14 @@ async def poll(
     Raises HoldfastError if the query is refused for good, or has failed for UNANSWERED_S_MAX.
     on_outage: gets the first of each series of failures.
     """
-    answered_at, is_outage = time.monotonic(), False
+    answered_at, is_outage = system.monotonic(), False
     while True:
         try:
             found = await read()
         except HoldfastError as problem:
             # A handshake also fails while a node restarts.
             may_pass = retry.may_pass(problem.reason) or isinstance(problem, HandshakeError)
-            if not may_pass or time.monotonic() - answered_at > UNANSWERED_S_MAX:
+            if not may_pass or system.monotonic() - answered_at > UNANSWERED_S_MAX:
                 raise
             if not is_outage:
                 on_outage(problem)
@@ -43,5 +42,5 @@ async def poll(
         else:
             if has_ended(found):
                 return found
-            answered_at, is_outage = time.monotonic(), False
+            answered_at, is_outage = system.monotonic(), False
         await asyncio.sleep(POLL_S)

@@ -1,6 +1,6 @@
 """The values of a near cache, bounded in bytes, and the rule by which one may be served.
 
-`hit` may be called in any thread; everything else belongs to the event loop. Times are those of elapsed.py.
+`hit` may be called in any thread; everything else belongs to the event loop. Times are `elapsed_ms`.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.types import Level, Reading, ServedFromMemory
 from holdfast.watch import WatchPart
 

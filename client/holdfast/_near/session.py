@@ -17,7 +17,6 @@ from typing import Any, Final, NamedTuple
 
 from holdfast._bulk.many import reading
 from holdfast._near.entries import ENTRY_BYTES, Entries, Entry
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._session.call import WRITE, Answer, Call
 from holdfast._session.session import Session
 from holdfast._session.streams.stream import NodeStream
@@ -26,6 +25,7 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.argument_types import invalid, octets, whole, wrong_type
 from holdfast._shared.protocol.arguments import key_range
 from holdfast._shared.retry import MIRROR
+from holdfast._shared.system import elapsed_ms
 from holdfast._watch_streams import WatchSubscriptions
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Event, Level, NearCache, Served, WatchPoint

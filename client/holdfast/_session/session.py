@@ -19,14 +19,12 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import random
 import sys
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from holdfast._process import fork_guard
-from holdfast._process.elapsed import elapsed_ms, wall_ahead_ms
 from holdfast._session import unary
 from holdfast._session.call import SESSION, WRITE, Answer, Call, Deadlines, HedgedRead
 from holdfast._session.cluster_identity import ClusterIdentity
@@ -37,11 +35,12 @@ from holdfast._session.router import Router
 from holdfast._session.session_log import LOGGER, SessionLog
 from holdfast._session.streams.stream import NodeStream
 from holdfast._session.streams.stream_pool import StreamPool
-from holdfast._shared import retry
+from holdfast._shared import retry, system
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.group_clocks import GroupClocks
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.protocol import wire
+from holdfast._shared.system import elapsed_ms, wall_ahead_ms
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.shardmap import Shard, ShardMap
 from holdfast.token import BadTokenError, Token
@@ -85,7 +84,7 @@ class Session:
 
     def __init__(self, name: str = "", token: Token | None = None, channels: Channels | None = None) -> None:
         self.process = fork_guard.OwnerProcess()
-        self.id = os.urandom(16)
+        self.id = system.random_bytes(16)
         self.token = token or Token()
         self.token_full = False  # the token has no more room: SESSION reads become LINEARIZABLE
         self.router = Router(int.from_bytes(self.id[:4]))
@@ -574,7 +573,7 @@ class Session:
             call.not_after = 0  # it is of a clock that no longer exists
             if call.in_doubt or call.frame is not None:
                 self._fail(call, error(Reason.STOPPED, why, outcome=Outcome.UNKNOWN))
-        self.id = os.urandom(16)
+        self.id = system.random_bytes(16)
         self.token, self.token_full = Token(welcome.cluster_id, incarnation=welcome.incarnation), False
         self._group_clocks = GroupClocks(wall_ahead_ms())
         self.has_queues, self._stored, self._stored_epoch = False, {}, 0

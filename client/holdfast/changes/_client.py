@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from holdfast._blocking.adapters import Adapter, blocking
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._process.home_loop import HomeLoop
 from holdfast._shared.consumers import (
     LEASE_MS_DEFAULT,
@@ -25,6 +24,7 @@ from holdfast._shared.consumers import (
 from holdfast._shared.protocol.argument_types import flag, invalid, octets, real, text, whole, wrong_type
 from holdfast._shared.protocol.arguments import checked_revision, key_bytes
 from holdfast._shared.retry import may_pass
+from holdfast._shared.system import elapsed_ms
 from holdfast.changes._follow import Follower, Handled
 from holdfast.changes._reader import Reader, new_id
 from holdfast.changes._results import (

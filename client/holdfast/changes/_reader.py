@@ -12,10 +12,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from holdfast._process.elapsed import elapsed_ms
-from holdfast._shared import retry
+from holdfast._shared import retry, system
 from holdfast._shared.consumers import LEASE_LOST, READER
 from holdfast._shared.protocol.arguments import TIMEOUT_S_MAX
+from holdfast._shared.system import elapsed_ms
 from holdfast.changes._results import ChangePage
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
 from holdfast.v1 import changes_pb2 as pb
@@ -28,7 +28,7 @@ _BEFORE_ALL_KEYS: Final = b"\0"
 def new_id() -> str:
     """It shows a waiting reader which process has the lease."""
     host = socket.gethostname().encode("ascii", "replace").decode()[:64]
-    return f"{host}/{os.getpid()}/{os.urandom(8).hex()}"
+    return f"{host}/{os.getpid()}/{system.random_bytes(8).hex()}"
 
 
 class Reader:

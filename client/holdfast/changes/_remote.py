@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Any, Final
 
 from holdfast._session import unary
 from holdfast._session.session import Session
+from holdfast._shared import system
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
 from holdfast.shardmap import ShardMap
@@ -24,12 +24,12 @@ class RemoteChanges:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._map_at = time.monotonic() + MAP_EVERY_S
+        self._map_at = system.monotonic() + MAP_EVERY_S
 
     @property
     def map(self) -> ShardMap:
         """Answers name neither leaders nor new shards, so a consumer renews its map now and then."""
-        now = time.monotonic()
+        now = system.monotonic()
         if now >= self._map_at:
             self._session.refresh_map()
             self._map_at = now + MAP_EVERY_S
@@ -37,9 +37,9 @@ class RemoteChanges:
 
     async def _check_level(self, timeout_s: float) -> None:
         """Older nodes would ignore a new consumer, and seem to be down for all else."""
-        until = time.monotonic() + min(NEWS_S, timeout_s)
+        until = system.monotonic() + min(NEWS_S, timeout_s)
         while not self._session.has_queues:
-            if time.monotonic() >= until:
+            if system.monotonic() >= until:
                 cure = "update all nodes, then run `holdfast cluster upgrade`"
                 raise error(Reason.INVALID, f"change queues need feature level 4: {cure}")
             await asyncio.sleep(NEWS_S / 20)

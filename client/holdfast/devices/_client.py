@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import logging
-import secrets
-import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Literal, Protocol, Self
 
 from holdfast._blocking.adapters import Adapter, WatchAdapter, blocking, iterating, opening
 from holdfast._process.home_loop import HomeLoop
+from holdfast._shared import system
 from holdfast._shared.documents import listing, methods, patches
 from holdfast._shared.documents.search import Tally
 from holdfast._shared.documents.selection import selection_of, texts_of
@@ -130,7 +130,7 @@ class Devices:
             if_revision=_revision(if_revision),
             if_version=_version(if_version),
             first_attempt=True,
-            request_id=secrets.token_urlsafe(6),
+            request_id=_new_request_id(),
         )
         return updated_of(await self._call(request, timeout_s))
 
@@ -167,7 +167,7 @@ class Devices:
             since=_point(since),
             reported=_json(reported, "reported"),
             replace=flag(replace, "replace"),
-            request_id="" if reported is None else secrets.token_urlsafe(6),
+            request_id="" if reported is None else _new_request_id(),
             first_attempt=reported is not None,
             sequence=sequence and checked_revision("sequence", sequence),
         )
@@ -280,10 +280,10 @@ class Devices:
         if_revision: that of `desired`.
         """
         request = pb.DevicesDeleteRequest(device=text(device, "device"), if_revision=_revision(if_revision))
-        limit_s, began = self._client._timeout(timeout_s), time.monotonic()
+        limit_s, began = self._client._timeout(timeout_s), system.monotonic()
         if (found := await self.get(device, timeout_s=limit_s)) is not None:
             request.created_ms = found.created_ms  # an attempt that arrives late must spare its successor
-            await self._call(request, max(0.01, began + limit_s - time.monotonic()))
+            await self._call(request, max(0.01, began + limit_s - system.monotonic()))
         return found is not None
 
     async def get_schema(self, *, timeout_s: float | None = None) -> dict[str, Any] | None:
@@ -390,3 +390,7 @@ class BlockingDevices(Adapter[Devices]):
     delete = blocking(Devices.delete)
     get_schema = blocking(Devices.get_schema)
     set_schema = blocking(Devices.set_schema)
+
+
+def _new_request_id() -> str:
+    return base64.urlsafe_b64encode(system.random_bytes(6)).decode()

@@ -6,7 +6,6 @@ import asyncio
 import logging
 import math
 import random
-import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any, Final
@@ -15,7 +14,7 @@ from grpc import aio
 
 from holdfast._session import unary
 from holdfast._session.session import Session
-from holdfast._shared import retry
+from holdfast._shared import retry, system
 from holdfast._shared.documents.methods import WRITES, new_field, unfinished_upgrade
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
@@ -50,9 +49,9 @@ class RemoteDevices:
     async def call(self, request: Any, timeout_s: float) -> Any:
         rpc, is_sync = rpc_of(request), isinstance(request, pb.DevicesSyncRequest)
         if not self._session.has_queues and not is_sync and (field := new_field(request)):
-            began = time.monotonic()
+            began = system.monotonic()
             await self._check_level(field, timeout_s)
-            timeout_s = max(0.01, began + timeout_s - time.monotonic())
+            timeout_s = max(0.01, began + timeout_s - system.monotonic())
 
         def repeated(waited_ms: int) -> bytes:
             if hasattr(request, "waited_ms"):

@@ -7,8 +7,8 @@ import weakref
 from functools import partial
 from typing import Final, NamedTuple
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.protocol.arguments import TTL_MS_MIN
+from holdfast._shared.system import elapsed_ms
 from holdfast.django._store import Store, together
 from holdfast.patterns._outages.callers import Caller, from_anywhere
 from holdfast.patterns._outages.cluster import Cluster

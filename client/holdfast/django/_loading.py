@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import jittered
 from holdfast._shared.protocol.arguments import TTL_MS_MAX
+from holdfast._shared.system import elapsed_ms
 from holdfast.django._options import Options
 from holdfast.django._store import Store
 from holdfast.django._values import MISSING, REFRESHED, dumped, dumps, loads

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any
 
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.django._changes import DELETED, Change, Transactions
 from holdfast.django._loading import Load, Loading
 from holdfast.django._options import Options

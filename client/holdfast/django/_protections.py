@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Collection
 from functools import partial
 
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.django._changes import open_transactions
 from holdfast.django._store import Store, together
 from holdfast.patterns._outages.callers import Caller, from_anywhere

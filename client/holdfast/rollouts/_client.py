@@ -8,12 +8,12 @@ import re
 from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import timedelta
 from numbers import Integral
-from secrets import token_hex
 from typing import Any, Final
 
 from holdfast._blocking.adapters import Adapter, blocking, iterating
 from holdfast._session import unary
 from holdfast._session.session import Session
+from holdfast._shared import system
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.selection import selection_of, texts_of
 from holdfast._shared.protocol.argument_types import flag, invalid, real, text
@@ -110,7 +110,10 @@ class Rollouts:
         usual_s = min(self._client._timeout(timeout_s), self._client.timeout_s)
         await self._call(pb.RolloutsListRequest(), usual_s)
         request = pb.RolloutsStartRequest(
-            name=text(name, "name"), plan=plan, dry_run=flag(dry_run, "dry_run"), request_id=token_hex(8)
+            name=text(name, "name"),
+            plan=plan,
+            dry_run=flag(dry_run, "dry_run"),
+            request_id=system.random_bytes(8).hex(),
         )
         return rollout_of((await self._call(request, timeout_s)).rollout)
 

@@ -7,12 +7,7 @@ peers and used for the time stamps of a group.
 
 from __future__ import annotations
 
-import time
-from functools import partial
 from typing import Protocol
-
-# The raw clock of macOS is mach_continuous_time, which runs while the machine is suspended.
-_ELAPSED_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC_RAW)
 
 
 class Clock(Protocol):
@@ -29,13 +24,3 @@ class Clock(Protocol):
     def wall_ms(self) -> int:
         """Milliseconds since 1970, as the operating system reports them. May jump."""
         ...
-
-
-class SystemClock:
-    """The clocks of the operating system."""
-
-    monotonic = staticmethod(time.monotonic)
-    elapsed = staticmethod(partial(time.clock_gettime, _ELAPSED_CLOCK))
-
-    def wall_ms(self) -> int:
-        return time.time_ns() // 1_000_000

@@ -9,7 +9,7 @@ import socket
 import struct
 from typing import Self
 
-from holdfast_raft.platform.clock import SystemClock
+from holdfast._shared import system
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello, decode_greeting, encode_hello
 from holdfast_raft.transport.messages import GroupPayload, RaftMessage
 from holdfast_raft.transport.stream import PREAMBLES
@@ -104,7 +104,7 @@ class Node:
             self.members,
             self,
             loop=asyncio.get_running_loop(),
-            clock=clock or SystemClock(),
+            clock=clock or system,
             **(limits or {}),
         )
         self.transport.attach(self.seen)

@@ -17,8 +17,8 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared import retry
+from holdfast._shared.system import elapsed_ms
 from holdfast.changes import ChangePage, Consumer, Round
 from holdfast.errors import HoldfastError, OutOfSpaceError, Reason
 from holdfast.keys import KeyRange

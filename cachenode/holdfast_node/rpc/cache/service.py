@@ -44,7 +44,7 @@ class CacheService:
         self._context = context
         self._gateway = gateway
         self.history = HistoryCalls(context, forwarder).history
-        self._streams: set[CacheStream] = set()
+        self._streams: dict[CacheStream, None] = {}
         self._news: object = None  # what the streams were last told about
         # The results of one shard and batch come in a row, and share their header.
         self._last_answers: pb.Answers | None = None
@@ -75,13 +75,13 @@ class CacheService:
         """Serves one stream to its end."""
         await self._context.formed()
         stream, traffic = CacheStream(self._context, call, is_direct=is_direct), self._context.traffic
-        self._streams.add(stream)
+        self._streams[stream] = None
         traffic.streams += 1
         traffic.direct_streams += is_direct
         try:
             await stream.run()
         finally:
-            self._streams.discard(stream)
+            self._streams.pop(stream, None)
             traffic.streams -= 1
             traffic.direct_streams -= is_direct
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
+from holdfast._shared import system
 from holdfast._shared.network.revoked import Revoked
 from holdfast.errors import Reason, error
 from holdfast.v1 import access_pb2 as pb
@@ -184,7 +184,7 @@ class AccessService:
 async def _unless_own(handler: Handler, request: Any, call: Call) -> Any:
     """On the node that sees the caller's certificate. So an administrator always remains."""
     revocation = changes.revocation_of(request)
-    revocation.revoked_ms = time.time_ns() // 1_000_000
+    revocation.revoked_ms = system.wall_ms()
     if Revoked([revocation]).find(call.caller.keys) and not call.caller.has_node_secret:
         message = "you are connected with this key: connect with another certificate to revoke it"
         raise error(Reason.CONDITION_FAILED, message)

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-import secrets
 from typing import Any
 
+from holdfast._shared import system
 from holdfast._shared.protocol.shard_messages import map_message, replica_message
 from holdfast._shared.text import count_text
 from holdfast.errors import NoQuorumError, Reason, error
@@ -455,7 +455,7 @@ def node_message(leading: Leading, number: int) -> pb.Node:
 
 def new_home() -> int:
     """For `Namespace.home`."""
-    return 1 + secrets.randbelow(2**32 - 1)
+    return 1 + int.from_bytes(system.random_bytes(4)) % (2**32 - 1)
 
 
 def check_not_restoring(leading: Leading, name: str) -> None:

@@ -8,9 +8,9 @@ and elections wait for at most one step. The state is frozen first, so later wri
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping, Sequence
 
+from holdfast._shared import system
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.cache.encoding.snapshot import Image
@@ -44,15 +44,15 @@ class DigestComputer:
         """The digest of a frozen state, which is then released. Empty: `is_wanted` has become false."""
         try:
             async with self._one_at_a_time:
-                since = time.perf_counter()
+                since = system.monotonic()
                 digest = ""
                 for digest in image.digest_steps():  # noqa: B007 -- the last one is the digest
-                    took = time.perf_counter() - since
+                    took = system.monotonic() - since
                     if took >= self._step_s:
                         await asyncio.sleep(took * self._pause)
                         if not is_wanted():
                             return ""
-                        since = time.perf_counter()
+                        since = system.monotonic()
                 return digest
         finally:
             image.release()
@@ -123,7 +123,7 @@ class PolledDigests:
 
         found: each replica's status, and what freezes its state.
         """
-        now = time.monotonic()
+        now = system.monotonic()
         is_polling = now - self._asked_at < POLL_S
         self._asked_at = now
         if is_polling and (self._task is None or self._task.done()):
@@ -148,4 +148,4 @@ class PolledDigests:
                 image.release()
 
     def _is_wanted(self) -> bool:
-        return time.monotonic() - self._asked_at < 2 * POLL_S
+        return system.monotonic() - self._asked_at < 2 * POLL_S

@@ -19,6 +19,7 @@ from holdfast._shared.text import age_text, one_line
 from holdfast.v1 import cluster_pb2 as pb
 from holdfast.v1.placement_pb2 import NodeRuns as NodeRuns  # noqa: PLC0414 - node_stats.py imports it here
 from holdfast_raft.platform.clock import Clock
+from holdfast_raft.platform.job_thread import NewThread, SystemThread
 
 from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.shard.group_clock import median
@@ -62,12 +63,16 @@ class Memo:
 class Diary:
     """See the module docstring. Creating it records that a process has started."""
 
-    def __init__(self, directory: DataDirectory, clock: Clock, version: str) -> None:
+    def __init__(
+        self, directory: DataDirectory, clock: Clock, version: str, new_thread: NewThread = SystemThread
+    ) -> None:
         self.node = directory.identity.node
         self.clock = clock
         self._began = clock.elapsed()
         self._offset_ms: float | None = None  # of the median clock from `Clock.elapsed`
-        self._writer = files.Writer(directory.store_record, directory.date_record)
+        self._writer = files.Writer(
+            directory.store_record, directory.date_record, new_thread("holdfast-events")
+        )
         self._saved: object = None
         self._uncorrected: list[tuple[Event, str]] = []  # with the field that has this node's own time
         self.events, self.memo, self.ring = EventList(), Memo(), Ring()
@@ -83,7 +88,6 @@ class Diary:
         self._writer.write(files.RUNNING, b"")
         self.save()
         self.note_running()
-        self._writer.start()
 
     # ---- time ------------------------------------------------------------------------------------------
 
@@ -128,9 +132,9 @@ class Diary:
         runs, recent = self.runs(), self.recent_crashes()
         return {"uptime_seconds": runs.uptime_ms / 1000, "restarts": runs.restarts, "recent_crashes": recent}
 
-    def wait_for_start(self) -> None:
-        """Blocks until the start is on disk, so that a crash counts. It gives up if the disk hangs."""
-        self._writer.wait_for_first()
+    async def wait_for_start(self) -> None:
+        """Waits until the start is on disk, so that a crash counts. It gives up if the disk hangs."""
+        await self._writer.wait_for_writes()
 
     def note_running(self) -> None:
         """A crash is later than this."""

@@ -11,16 +11,20 @@ taken for a crash.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import logging
 import threading
 import zlib
 from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError, Message
+from holdfast_raft.platform.job_thread import JobThread
 
 log = logging.getLogger(__name__)
 
@@ -67,57 +71,57 @@ def running_ms(folder: Path) -> int | None:
 class Writer:
     """Keeps only the latest content of each file waiting, so a disk that hangs costs no memory."""
 
-    def __init__(self, store: Callable[[str, bytes | None], None], date: Callable[[str, int], None]) -> None:
+    def __init__(
+        self, store: Callable[[str, bytes | None], None], date: Callable[[str, int], None], thread: JobThread
+    ) -> None:
         """store: replaces a file, or removes it for None. date: sets its time. Both raise OSError."""
-        self._store, self._date = store, date
-        self._running_ms = 0  # waits to be set
-        self._was_written = threading.Event()
+        self._store = store
+        self._date = date
+        self._thread = thread
+        self._lock = threading.Lock()
         self._waiting: dict[str, bytes | None] = {}
-        self._changed = threading.Condition()
-        self._is_closing = False
-        self._thread = threading.Thread(target=self._run, name="holdfast-events", daemon=True)
+        self._running_ms = 0  # waits to be set
+        self._is_flush_due = False
+        self._failed: dict[str, bytes | None] = {}  # only the thread uses it
 
     def write(self, name: str, data: bytes | None) -> None:
         """Does not block. Files are written in the order of these calls."""
-        with self._changed:
+        with self._lock:
             self._waiting[name] = data
-            self._changed.notify()
+            self._flush_soon()
 
     def date(self, running_ms: int) -> None:
         """Sets the time of RUNNING. Does not block."""
-        with self._changed:
+        with self._lock:
             self._running_ms = running_ms
-            self._changed.notify()
+            self._flush_soon()
 
-    def start(self) -> None:
-        """Begins to write."""
-        self._thread.start()
-
-    def wait_for_first(self) -> None:
-        """Waits at most CLOSE_S for the writes from before `start`."""
-        self._was_written.wait(CLOSE_S)
+    async def wait_for_writes(self) -> None:
+        """Waits at most CLOSE_S for the writes so far."""
+        written: Future[None] = Future()
+        self._thread.submit(partial(written.set_result, None))
+        await asyncio.wait([asyncio.wrap_future(written)], timeout=CLOSE_S)
 
     def close(self) -> None:
-        """Waits at most CLOSE_S for the last writes."""
-        with self._changed:
-            self._is_closing = True
-            self._changed.notify()
-        self._thread.join(CLOSE_S)
+        """Waits for the last writes, unless one takes longer than CLOSE_S."""
+        self._thread.submit(partial(self._flush, is_last=True))
+        self._thread.close(CLOSE_S)
 
-    def _run(self) -> None:
-        failed: dict[str, bytes | None] = {}
-        is_last = False
-        while not is_last:
-            with self._changed:
-                self._changed.wait_for(lambda: self._waiting or self._running_ms or self._is_closing)
-                new, self._waiting, is_last = self._waiting, {}, self._is_closing
-                running_ms, self._running_ms = self._running_ms, 0
-            if new or is_last:
-                failed = self._failures_of(failed | new, is_logged=bool(failed))
-            if running_ms:
-                with contextlib.suppress(OSError):
-                    self._date(RUNNING, running_ms)
-            self._was_written.set()
+    def _flush_soon(self) -> None:
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._thread.submit(self._flush)
+
+    def _flush(self, *, is_last: bool = False) -> None:
+        with self._lock:
+            new, self._waiting = self._waiting, {}
+            running_ms, self._running_ms = self._running_ms, 0
+            self._is_flush_due = False
+        if new or is_last:
+            self._failed = self._failures_of(self._failed | new, is_logged=bool(self._failed))
+        if running_ms:
+            with contextlib.suppress(OSError):
+                self._date(RUNNING, running_ms)
 
     def _failures_of(self, due: dict[str, bytes | None], *, is_logged: bool) -> dict[str, bytes | None]:
         failed: dict[str, bytes | None] = {}

@@ -11,13 +11,13 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Final
 
+from holdfast._shared import system
 from holdfast._shared.status.problems import FOUND_KINDS, Problem
 from holdfast.v1 import cluster_pb2 as pb
 
@@ -201,7 +201,7 @@ class Recorder:
         step = now_ms // STEP_MS
         if self._step is not None and (step == self._step[0] or now < self._step[1] + TICK_S / 2):
             return
-        before, self._step = self._step, (step, now, time.process_time())
+        before, self._step = self._step, (step, now, system.process_cpu())
         if before is None:
             return
         core, span_s = self._core, now - before[1]

@@ -6,10 +6,10 @@ It asks in its own name, and applies the rights of each caller to the result, as
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
+from holdfast._shared import system
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast._shared.status.problems import Problem
@@ -111,10 +111,10 @@ class EventsService:
         shared_s = SHARED_S_MIN
         try:
             answers, missing = await self._ask_others(pb.ListEventsRequest(local=True))
-            began = time.thread_time()
+            began = system.thread_cpu()
             answers[self._context.node] = self._own_events()
             events = merged({node: answer.events for node, answer in sorted(answers.items())})
-            shared_s = max(shared_s, SHARED_FACTOR * (time.thread_time() - began))
+            shared_s = max(shared_s, SHARED_FACTOR * (system.thread_cpu() - began))
             return _Merged(events, missing)
         finally:
             asyncio.get_running_loop().call_later(shared_s, self._forget)
@@ -152,7 +152,7 @@ class EventsService:
 
     async def _summed(self, question: pb.ListSamplesRequest, grants: Grants) -> pb.ListSamplesResponse:
         answers, missing = await self._ask_others(question)
-        began, now_ms = time.thread_time(), self._diary.now_ms()
+        began, now_ms = system.thread_cpu(), self._diary.now_ms()
         own = self._diary.ring.answer(question.namespaces or [samples.ALL], now_ms, question.homes)
         ahead_ms = self._context.wall_ms() - now_ms
         found = samples.summed([own, *answers.values()], is_partial=bool(missing))
@@ -160,7 +160,7 @@ class EventsService:
             sample.time_ms = max(0, sample.time_ms + (ahead_ms if abs(ahead_ms) > 1000 else 0))
             if not grants.may_monitor:
                 sample.ClearField("nodes")
-        pause_s = TURN_FACTOR * (time.thread_time() - began)
+        pause_s = TURN_FACTOR * (system.thread_cpu() - began)
         self._next_turn_at = max(self._next_turn_at, self._context.now()) + pause_s
         return pb.ListSamplesResponse(
             samples=found, missing_nodes=_missing(missing, grants), step_ms=samples.STEP_MS

@@ -5,11 +5,11 @@ Times are ms since 1970, by the clock of the process that wrote them.
 
 from __future__ import annotations
 
-import secrets
-import time
 from typing import Annotated, Any, Final
 
 from msgspec import Meta, Struct, field
+
+from holdfast._shared import system
 
 DEFAULT_DESTINATION: Final = "default"
 
@@ -19,7 +19,7 @@ Time = Annotated[int, Meta(ge=0, le=1 << 53)]
 
 
 def now_ms() -> int:
-    return int(time.time() * 1000)
+    return system.wall_ms()
 
 
 class Job(Struct, frozen=True, kw_only=True):
@@ -49,7 +49,7 @@ class Job(Struct, frozen=True, kw_only=True):
     consumer: str = ""
     paused: bool = False
     generation: int = 1
-    id: str = field(default_factory=lambda: secrets.token_hex(8))
+    id: str = field(default_factory=lambda: system.random_bytes(8).hex())
     created_ms: Time = field(default_factory=now_ms)
     home: int | None = None
 

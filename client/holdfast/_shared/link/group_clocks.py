@@ -3,7 +3,7 @@
 Invariant: a group created by a split, merge or move continues the clock of its sources, and all group clocks
 follow wall clocks. Until a group has answered, the latest known clock is used for it.
 
-Reads no clock: the caller passes times in ms; see elapsed.py.
+Reads no clock: the caller passes times in ms; see `system.elapsed_ms`.
 """
 
 from __future__ import annotations

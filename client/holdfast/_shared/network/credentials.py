@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 import grpc
 
+from holdfast._shared import system
 from holdfast._shared.network import x509
 from holdfast._shared.network.settings import Tls
 
@@ -98,7 +99,7 @@ class CredentialFiles:
         """The credentials in the files now. If they cannot be used, the previous ones."""
         try:
             pem = self._read()
-            if pem != self._loaded or time.time() > self._load_again_at:
+            if pem != self._loaded or system.wall() > self._load_again_at:
                 self.current = self._load(pem)
         except CredentialsError as problem:
             if str(problem) != self.problem:
@@ -180,7 +181,7 @@ def _valid_now(bundle: bytes | None) -> tuple[bytes | None, float]:
 
     Of two copies of a CA, its BoringSSL takes the first, also if only the other one is valid.
     """
-    now, changes, valid = time.time(), [math.inf], bundle or b""
+    now, changes, valid = system.wall(), [math.inf], bundle or b""
     for text, fields in x509.fields_in(valid):
         changes += [moment for moment in (fields.valid_from, fields.valid_until) if moment >= now]
         if not fields.valid_from <= now <= fields.valid_until:

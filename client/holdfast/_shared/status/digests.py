@@ -7,10 +7,10 @@ digest at that index. `holdfast cluster check` and the nodes decide which groups
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, NamedTuple
 
+from holdfast._shared import system
 from holdfast._shared.status.overview import NodeReplica
 from holdfast.shardmap import Shard
 
@@ -49,11 +49,11 @@ async def indexes_ahead(
     read: Callable[[], Awaitable[list[NodeReplica]]],
 ) -> tuple[dict[int, int], list[NodeReplica]]:
     """By group, an index that its replicas reach soon; and the second reading."""
-    began = time.monotonic()
+    began = system.monotonic()
     before = _last_indexes(await read())
     await asyncio.sleep(READINGS_APART_S)
     after = _last_indexes(reading := await read())
-    ahead = LEAD_S / (time.monotonic() - began)
+    ahead = LEAD_S / (system.monotonic() - began)
     grown = {group: max(0, index - before.get(group, index)) for group, index in after.items()}
     return {group: index + round(grown[group] * ahead) for group, index in after.items()}, reading
 

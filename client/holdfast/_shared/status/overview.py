@@ -5,11 +5,12 @@ It imports no message class, so a module with a help page may import names from 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from holdfast._shared import system
 
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
@@ -171,7 +172,7 @@ def scheduling_state(node: Node) -> str:
         return "expected"
     if node.draining:
         return "draining"
-    return "cordoned" if node.cordoned_until_ms > time.time() * 1000 else "serving"
+    return "cordoned" if node.cordoned_until_ms > system.wall() * 1000 else "serving"
 
 
 def has_ended(plan: Plan) -> bool:

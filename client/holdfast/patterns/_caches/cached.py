@@ -14,9 +14,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.protocol.argument_types import invalid, real
 from holdfast._shared.row_json import joined_key
+from holdfast._shared.system import elapsed_ms
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._arguments import Key, Seconds, full_key, listed

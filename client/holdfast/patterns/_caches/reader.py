@@ -15,8 +15,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Sequence
 from typing import Any, Final
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import ABSENT
+from holdfast._shared.system import elapsed_ms
 from holdfast.errors import HoldfastError
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._errors import CircuitOpenError, LoadError, LoadTimeoutError, NotStoredError

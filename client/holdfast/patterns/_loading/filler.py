@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Coroutine
 from typing import Any, Final, TypeVar
 
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._errors import LoadTimeoutError
 from holdfast.patterns._loading import metrics

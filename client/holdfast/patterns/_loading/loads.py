@@ -24,9 +24,9 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import LOADING
 from holdfast._shared.retry import is_unstored
+from holdfast._shared.system import elapsed_ms
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason
 from holdfast.patterns._caching import caching, is_stored
 from holdfast.patterns._errors import LoadError, LoadTimeoutError, NotStoredError

@@ -12,8 +12,8 @@ import math
 from collections import OrderedDict
 from typing import Final
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.cached_values import LOADING
+from holdfast._shared.system import elapsed_ms
 from holdfast.types import Reading
 
 CLAIM_MS: Final = 3000

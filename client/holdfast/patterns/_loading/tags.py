@@ -8,10 +8,10 @@ expiry does no harm.
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Iterable
 from typing import Final
 
+from holdfast._shared import system
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.errors import HoldfastError
@@ -60,7 +60,7 @@ async def prepare(cluster: Cluster, tags: Iterable[str], limit_s: float) -> dict
 
 
 async def _renew(cluster: Cluster, key: bytes) -> Reading | None:
-    create = Step.put(key, os.urandom(8).hex(), ttl_ms=TTL_MS)
+    create = Step.put(key, system.random_bytes(8).hex(), ttl_ms=TTL_MS)
     try:
         await caching(cluster.client).txn([Compare.absent(key)], [create], [Step.touch(key, ttl_ms=TTL_MS)])
         return await cluster.client.get(key, level=Level.LINEARIZABLE)

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from holdfast._process.home_loop import CLOSED
+from holdfast._shared import system
 from holdfast.client import Client
 from holdfast.errors import (
     ClientUnusableError,
@@ -55,7 +56,7 @@ class Claim:
         self.lease: Lease | None = None
         self.was_lost = False
         self._client, self._permits, self._loop = client, permits, client._home.loop
-        self._owner = f"{socket.gethostname()} pid {os.getpid()} {os.urandom(8).hex()}".encode()
+        self._owner = f"{socket.gethostname()} pid {os.getpid()} {system.random_bytes(8).hex()}".encode()
         self._in_doubt: dict[bytes, asyncio.Task[PutResult]] = {}  # attempts that may have taken their key
         self._has_ended = False
         self._giving_back: asyncio.Task[None] | None = None

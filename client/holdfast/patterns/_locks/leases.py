@@ -11,10 +11,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
+from holdfast._shared import system
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast.client import Client
 from holdfast.errors import HoldfastError
@@ -30,8 +30,8 @@ PAUSE_S_MIN, PAUSE_S_MAX = 0.004, 0.2
 
 def pauses(seconds: float) -> Iterator[float]:
     """Yields a growing pause for each attempt, until `seconds` have passed. The last pause is 0."""
-    end, pause = time.monotonic() + seconds, PAUSE_S_MIN
-    while (left := end - time.monotonic()) > 0:
+    end, pause = system.monotonic() + seconds, PAUSE_S_MIN
+    while (left := end - system.monotonic()) > 0:
         yield min(left, pause * random.uniform(0.5, 1))
         pause = min(1.5 * pause, PAUSE_S_MAX)
     yield 0.0

@@ -16,9 +16,9 @@ import inspect
 from collections.abc import Coroutine
 from typing import Any, NamedTuple, TypeVar
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.protocol.argument_types import wrong_type
 from holdfast._shared.protocol.arguments import INT64_MAX, TTL_MS_MIN
+from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.patterns._arguments import Key, Seconds, count, duration_ms, full_key, name_of

@@ -18,10 +18,10 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, TypeVar
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._process.home_loop import CLOSED, running_loop
 from holdfast._process.not_waiting import not_waiting
 from holdfast._shared.protocol.argument_types import wrong_type
+from holdfast._shared.system import elapsed_ms
 from holdfast.blocking import BlockingClient
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.retry import MIRROR, is_of_limit
+from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import ConditionFailedError, HoldfastError, Reason, SomeFailedError
 from holdfast.patterns._outages.invalidations import Invalidations, Scope

@@ -19,8 +19,8 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._shared.retry import is_of_limit
+from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason
 from holdfast.types import Level
@@ -77,7 +77,7 @@ class Shards:
         self._answering: set[int] = set()  # of those that are down: in their head start
         self._throttled: set[int] = set()  # of those that are down: a limit has refused their latest probe
         self._recent, self._recent_until_ms = 0, 0.0
-        self._waiting: dict[_Silence, set[asyncio.Event]] = {}
+        self._waiting: dict[_Silence, dict[asyncio.Event, None]] = {}
 
     def group_of(self, key: bytes) -> int:
         shard = self._client._backend.map.locate(self._client.namespace, key)
@@ -139,15 +139,15 @@ class Shards:
     ) -> None:
         """All callers share one timer. With one each, a burst of them would keep the event loop busy."""
         woken, is_first = asyncio.Event(), silence not in self._waiting
-        waiting = self._waiting.setdefault(silence, set())
-        waiting.add(woken)
+        waiting = self._waiting.setdefault(silence, {})
+        waiting[woken] = None
         task.add_done_callback(lambda _: woken.set())
         if is_first:
             self.start(self._watch(key, silence, silent_s)).add_done_callback(partial(self._wake, silence))
         try:
             await woken.wait()
         finally:
-            waiting.discard(woken)
+            del waiting[woken]
 
     def _wake(self, silence: _Silence, _: object) -> None:
         for woken in self._waiting.pop(silence):

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from types import ModuleType
 
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.patterns._transactions import records, search
 from holdfast.patterns._transactions.records import Invalidation, Reader, Record, View, leave, log
 

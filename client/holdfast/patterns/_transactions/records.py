@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Protocol
 
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.patterns._transactions.statements import Kind
 
 INVALIDATIONS_MAX = 100_000  # of one transaction; further ones are not repeated

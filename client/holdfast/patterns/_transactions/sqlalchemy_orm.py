@@ -11,7 +11,7 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction
 
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.patterns._transactions import search
 from holdfast.patterns._transactions.records import Record, use
 from holdfast.patterns._transactions.sqlalchemy_core import transaction_of, wait_for

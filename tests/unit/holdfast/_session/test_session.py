@@ -5,9 +5,9 @@ import asyncio
 import holdfast
 import pytest
 from holdfast import Level, Outcome, Reason, RefusedError, UnknownOutcomeError
-from holdfast._process.elapsed import elapsed_ms
 from holdfast._session import router
 from holdfast._shared.link.liveness import LivenessAction
+from holdfast._shared.system import elapsed_ms
 from holdfast.token import TokenEntry
 
 from tests.unit.holdfast.scripted_node import STAMP_MS, Group, ScriptedCluster, refusal

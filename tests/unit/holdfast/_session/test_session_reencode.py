@@ -5,7 +5,7 @@ import asyncio
 import holdfast
 import pytest
 from holdfast import PreviousNotKeptError, Reason, RefusedError, Step, UnknownOutcomeError
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster, refusal
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
 from cryptography.x509 import DNSName, RFC822Name, UniformResourceIdentifier
@@ -18,6 +16,7 @@ from holdfast_raft.transport.handshake_codec import Hello
 
 from tests.certificates import CLIENT, HERE, SERVER, issue
 from tests.one_node import config_of
+from tests.wall_clock import system_ahead
 
 BOTH = (SERVER, CLIENT)
 NAMES = "cache-{node}.test,any.test"
@@ -111,7 +110,7 @@ def test_a_certificate_ends_with_its_key_and_with_its_ca(company, monkeypatch):
 
     for certificate, key in ((again, shown.keys[0]), (shown, shown.keys[1])):
         assert identity.identify(certificate, {}, Revoked([Revocation(key=key)])).is_shut_out
-    monkeypatch.setattr(identity, "time", SimpleNamespace(time=lambda: time.time() + 6e6))
+    monkeypatch.setattr(identity, "system", system_ahead(6e6))
     assert [company.node.holder(each).is_shut_out for each in (shown, again)] == [True, False]
 
 

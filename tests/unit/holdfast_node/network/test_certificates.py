@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import shutil
 import subprocess
-import time
 from ipaddress import ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -26,6 +25,7 @@ from tests.certificates import CLIENT, SERVER, Certificates, issue
 from tests.certificates import HERE as LOOPBACK
 from tests.one_node import config_of, one_node
 from tests.unit.holdfast_raft.peers import Node, running, say, until
+from tests.wall_clock import system_ahead
 
 HERE = ("127.0.0.1",)
 
@@ -218,7 +218,7 @@ def test_an_old_copy_of_the_root_locks_nobody_out(tmp_path, monkeypatch):
     assert own.valid_until == root.certificate.not_valid_after_utc.timestamp()
 
     files = CredentialFiles(holdfast.Tls(root.file))
-    monkeypatch.setattr(credentials, "time", SimpleNamespace(time=lambda: time.time() + 2000))
+    monkeypatch.setattr(credentials, "system", system_ahead(2000))
     assert files.reload().pem.ca.strip() == b"".join(texts[2:]).strip()
     monkeypatch.undo()
     with pytest.raises(credentials.CredentialsError, match=r"every CA in .* has expired"):

@@ -12,6 +12,7 @@ from holdfast._shared.network.python_channel import PythonChannel
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cluster_pb2 import GetStatusResponse
 from holdfast_node.config import from_mapping
+from holdfast_node.process.machine import Machine
 from holdfast_node.process.server import run
 
 from tests.one_node import config_of, free_ports
@@ -19,7 +20,9 @@ from tests.one_node import config_of, free_ports
 
 async def start(config, stack):
     ready, stop = asyncio.Event(), asyncio.Event()
-    node = asyncio.create_task(run(config, ready=ready.set, stop=stop, channels=PythonChannel))
+    node = asyncio.create_task(
+        run(config, ready=ready.set, stop=stop, machine=Machine(channels=PythonChannel))
+    )
     stack.push_async_callback(asyncio.wait_for, node, 30)
     stack.callback(stop.set)
     await asyncio.wait_for(ready.wait(), 30)

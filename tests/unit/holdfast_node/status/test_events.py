@@ -281,7 +281,7 @@ def test_a_disk_that_hangs_holds_up_neither_the_node_nor_its_stop(tmp_path, monk
 
     with run(tmp_path, Clock(), store=hang) as diary:
         has_begun.wait(30)
-        diary.wait_for_start()
+        asyncio.run(diary.wait_for_start())
         diary.save_samples()
     assert (threading.current_thread() in threads, waits) == (False, [])
     is_released.set()
@@ -306,7 +306,7 @@ def test_a_crash_that_nobody_saw_has_the_time_of_the_last_tick(tmp_path):
         recorder_of(diary, {}).tick()
     with DataDirectory.open(tmp_path, cluster_id="test", node=3, shape=[], init=False) as directory:
         diary = Diary(directory, clock, "1.0")
-        diary.wait_for_start()
+        asyncio.run(diary.wait_for_start())
         assert files.read(tmp_path / files.EVENTS, pb.ListEventsResponse())["starts"] == 2
         clock.seconds += 100
         diary.serving()

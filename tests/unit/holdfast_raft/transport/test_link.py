@@ -8,10 +8,11 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import uvloop
-from holdfast_raft.platform.clock import SystemClock
+from holdfast._shared import system
 from holdfast_raft.transport.codec import encode
 from holdfast_raft.transport.handshake_codec import Goodbye, encode_goodbye, encode_hello
 from holdfast_raft.transport.link import PACK_BYTES
@@ -142,12 +143,10 @@ def test_an_epoch_that_is_not_newer_is_refused_with_the_newest(epoch):
 def test_a_dialler_can_connect_after_its_wall_clock_was_set_back():
     """The refusal contains the newest epoch, and the dialler continues above it."""
 
-    class Backward(SystemClock):
-        def wall_ms(self) -> int:
-            return 5
+    set_back = SimpleNamespace(monotonic=system.monotonic, elapsed=system.elapsed, wall_ms=lambda: 5)
 
     async def run():
-        one = Node(1, clock=Backward())
+        one = Node(1, clock=set_back)
         async with acceptor() as two, Caller(two.port, epoch=1 << 50) as earlier:
             await earlier.greet()
             async with running(one, peers=(two,)):

@@ -13,7 +13,7 @@ from django.db import OperationalError, transaction
 from django.db.backends.utils import CursorWrapper
 from django.db.utils import ConnectionHandler
 from django.utils.connection import ConnectionProxy
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._transactions import django_db
 

@@ -11,7 +11,7 @@ import weakref
 
 import pytest
 import sqlalchemy as sql
-from holdfast._process.elapsed import elapsed_ms
+from holdfast._shared.system import elapsed_ms
 from holdfast.patterns import _transactions as transactions
 from holdfast.patterns._transactions import records, sqlalchemy_core
 from sqlalchemy import orm

@@ -1,0 +1,60 @@
+"""What the SDK and a node ask of the operating system, apart from their event loop: time, entropy and ports.
+
+A cluster in virtual time (docs/testing.md) replaces this module's variables, so that a seed replays. So
+call them as `system.monotonic()`, and do not import them by name. Each holds the standard library's own
+function, which makes the indirection free. Code that waits for real threads, and code that makes secrets,
+uses the standard library directly.
+
+The module is also the `Clock` that a node gives to `holdfast_raft`.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Callable
+from functools import partial
+
+monotonic: Callable[[], float] = time.monotonic
+"""Seconds, for deadlines. On Linux and macOS it stops while the machine is suspended."""
+
+elapsed: Callable[[], float]
+"""Monotonic seconds that include the time in which the machine was suspended."""
+
+if hasattr(time, "clock_gettime"):
+    # The raw clock of macOS is mach_continuous_time. That of Linux stops.
+    _NAMES = ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC_RAW", "CLOCK_MONOTONIC")
+    elapsed = partial(time.clock_gettime, next(getattr(time, name) for name in _NAMES if hasattr(time, name)))
+else:  # Windows: before Python 3.13, its `time.monotonic` moves in steps of 16 ms
+    elapsed = time.perf_counter
+
+wall: Callable[[], float] = time.time
+"""Seconds since 1970. It may jump."""
+
+process_cpu: Callable[[], float] = time.process_time
+"""The CPU seconds that this process has used."""
+
+thread_cpu: Callable[[], float] = time.thread_time
+"""The CPU seconds that this thread has used."""
+
+random_bytes: Callable[[int], bytes] = os.urandom
+"""For identifiers that must be unique. Jitter and random choices come from the module `random`."""
+
+create_server: Callable[..., socket.socket] = socket.create_server
+"""Makes a listening socket. All other network calls go through the event loop."""
+
+
+def wall_ms() -> int:
+    """`wall` in whole milliseconds."""
+    return int(1000 * wall())
+
+
+def elapsed_ms() -> float:
+    """`elapsed` in milliseconds: for leases and caches, because the cluster continues during a suspension."""
+    return 1000 * elapsed()
+
+
+def wall_ahead_ms() -> float:
+    """The wall clock minus `elapsed_ms`: the first estimate of a group's clock, until the group answers."""
+    return 1000 * wall() - elapsed_ms()
