@@ -202,7 +202,7 @@ class _Connection(asyncio.Protocol):
         self, address: str, credentials: Credentials | None, lookups: Lookups, patience: Patience
     ) -> None:
         self.state = ChannelConnectivity.CONNECTING
-        self.calls: set[_Call] = set()
+        self.calls: dict[_Call, None] = {}
         self.streams: dict[int, _Call] = {}
         self.waiting: OrderedDict[_Call, None] = OrderedDict()
         self.failure = ""
@@ -312,7 +312,7 @@ class _Connection(asyncio.Protocol):
 
     def remove(self, call: _Call) -> None:
         """Forgets a call that has ended. A connection without calls is closed after IDLE_S."""
-        self.calls.discard(call)
+        self.calls.pop(call, None)
         self.waiting.pop(call, None)
         if self.streams.pop(call.stream, None) and not self.failure:
             with contextlib.suppress(ProtocolError):  # both sides have ended it
@@ -428,7 +428,7 @@ class _Call:
         self._arrived = asyncio.Event()
         self._has_ended = False
         self._problem: BaseException | None = None
-        connection.calls.add(self)
+        connection.calls[self] = None
         if connection.failure:
             self.end(_failure(StatusCode.UNAVAILABLE, connection.failure))
 
