@@ -36,6 +36,28 @@ from holdfast.rollouts import BlockingRollouts
 from holdfast.types import Event, Level, Mark, NearCache, WatchPoint
 from holdfast.watch import Watch
 
+__all__ = [
+    "DEFAULT_NAMESPACE",
+    "BlockingChangeQueues",
+    "BlockingClient",
+    "BlockingDevices",
+    "BlockingRollouts",
+    "BlockingWatch",
+    "Client",
+    "ClientUnusableError",
+    "Event",
+    "InvalidTypeError",
+    "Level",
+    "LoopThread",
+    "Mark",
+    "NearCache",
+    "Reason",
+    "Tls",
+    "Watch",
+    "WatchPoint",
+    "connect_blocking",
+]
+
 P = ParamSpec("P")
 T = TypeVar("T")
 

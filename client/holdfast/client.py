@@ -69,6 +69,34 @@ if TYPE_CHECKING:
     from holdfast.devices import Devices
     from holdfast.rollouts import Rollouts
 
+__all__ = [
+    "DEFAULT_NAMESPACE",
+    "KEY_BYTES_MAX",
+    "VALUE_BYTES_MAX",
+    "BadTokenError",
+    "Client",
+    "Compare",
+    "DeleteResult",
+    "IncrementResult",
+    "Item",
+    "Level",
+    "Page",
+    "PutResult",
+    "Reading",
+    "Reason",
+    "Shard",
+    "Step",
+    "Token",
+    "TxnResult",
+    "Watch",
+    "WatchDriver",
+    "WatchPoint",
+    "checked_default_level",
+    "error",
+    "merge_token",
+    "shard_of",
+]
+
 _BOUNDED = (None, Level.BOUNDED)
 
 

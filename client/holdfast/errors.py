@@ -46,6 +46,29 @@ from holdfast.types import Outcome
 if TYPE_CHECKING:
     from holdfast.shardmap import Shard
 
+__all__ = [
+    "BusyError",
+    "ClientUnusableError",
+    "ConditionFailedError",
+    "DeadlineError",
+    "HoldfastError",
+    "InvalidError",
+    "InvalidTypeError",
+    "NoQuorumError",
+    "OutOfSpaceError",
+    "Outcome",
+    "PermissionDeniedError",
+    "PreviousNotKeptError",
+    "Reason",
+    "RefusedError",
+    "SomeFailedError",
+    "TlsError",
+    "UnauthenticatedError",
+    "UnavailableError",
+    "UnknownOutcomeError",
+    "error",
+]
+
 
 class Reason(IntEnum):
     """Why an operation failed. The numbers are those of types.proto; docs/reference/errors.md explains

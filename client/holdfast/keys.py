@@ -11,6 +11,17 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+__all__ = [
+    "DEFAULT_NAMESPACE",
+    "KEY_BYTES_MAX",
+    "NAMESPACE",
+    "VALUE_BYTES_MAX",
+    "KeyRange",
+    "namespace_span",
+    "position",
+    "prefix_end",
+]
+
 NAMESPACE = re.compile(r"[a-z0-9](?:[a-z0-9._-]{0,62}[a-z0-9])?\Z")
 DEFAULT_NAMESPACE = "default"
 KEY_BYTES_MAX = 1024

@@ -18,6 +18,8 @@ from typing import NamedTuple
 from holdfast.keys import KeyRange, namespace_span, position
 from holdfast.units import ORDERED, Units
 
+__all__ = ["ORDERED", "KeyRange", "Replica", "Shard", "ShardMap", "Units", "namespace_span", "position"]
+
 
 class Replica(NamedTuple):
     """A replica of a shard: node id and gRPC address (HOST:PORT)."""

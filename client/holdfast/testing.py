@@ -53,6 +53,42 @@ from holdfast.token import Token, TokenEntry
 from holdfast.types import Event, EventKind, Level, Outcome, Served, WatchPoint
 from holdfast.watch import Watch, WatchPart
 
+__all__ = [
+    "CLUSTER_ID",
+    "DEFAULT_NAMESPACE",
+    "GROUP",
+    "METHODS",
+    "NODE",
+    "BlockingClient",
+    "ChangeQueues",
+    "Client",
+    "Compare",
+    "Devices",
+    "Event",
+    "EventKind",
+    "FakeBackend",
+    "FakeBlockingClient",
+    "FakeClient",
+    "FakeWatches",
+    "HoldfastError",
+    "Injection",
+    "KeyRange",
+    "Level",
+    "Outcome",
+    "Reason",
+    "Replica",
+    "Served",
+    "Shard",
+    "ShardMap",
+    "Step",
+    "Token",
+    "TokenEntry",
+    "Watch",
+    "WatchPart",
+    "WatchPoint",
+    "error",
+]
+
 T = TypeVar("T")
 
 CLUSTER_ID: Final = "fake"

@@ -18,6 +18,16 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import NamedTuple
 
+__all__ = [
+    "ENTRIES_MAX",
+    "FIRST_INCARNATION",
+    "BadTokenError",
+    "Standing",
+    "Token",
+    "TokenEntry",
+    "other_origin",
+]
+
 ENTRIES_MAX = 1024  # a frame carries the token; 1024 entries of two short keys are about 64 KiB
 
 FIRST_INCARNATION = 1

@@ -12,6 +12,32 @@ from typing import NamedTuple
 from holdfast.keys import KeyRange
 from holdfast.units import Units
 
+__all__ = [
+    "DeleteResult",
+    "Event",
+    "EventKind",
+    "IncrementResult",
+    "Item",
+    "KeyRange",
+    "Level",
+    "Mark",
+    "MarkKind",
+    "NearCache",
+    "Outcome",
+    "Page",
+    "PutResult",
+    "Reading",
+    "Served",
+    "ServedByLease",
+    "ServedDirectly",
+    "ServedDirectlyByLease",
+    "ServedFromMemory",
+    "StepResult",
+    "TxnResult",
+    "Units",
+    "WatchPoint",
+]
+
 
 class Level(IntEnum):
     """How fresh a read must be. Numbers as in types.proto.

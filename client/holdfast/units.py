@@ -25,6 +25,19 @@ from typing import Final, NamedTuple
 
 from holdfast.keys import KeyRange, prefix_end
 
+__all__ = [
+    "EVERYWHERE",
+    "HASH_BYTES",
+    "ORDERED",
+    "KeyRange",
+    "Units",
+    "even_cuts",
+    "hash_of",
+    "is_among",
+    "prefix_end",
+    "unit_of",
+]
+
 HASH_BYTES: Final = 8
 EVERYWHERE: Final = KeyRange(b"", b"")
 

@@ -40,6 +40,24 @@ from holdfast.token import other_origin
 from holdfast.types import Event, EventKind, Mark, MarkKind, WatchPoint
 from holdfast.units import ORDERED
 
+__all__ = [
+    "BUFFER_EVENTS_MAX",
+    "ORDERED",
+    "Event",
+    "EventKind",
+    "HoldfastError",
+    "InvalidTypeError",
+    "KeyRange",
+    "Mark",
+    "MarkKind",
+    "Reason",
+    "Watch",
+    "WatchDriver",
+    "WatchPart",
+    "WatchPoint",
+    "other_origin",
+]
+
 BUFFER_EVENTS_MAX: Final = 8192
 
 _awaited: Final[set[Watch]] = set()

@@ -24,7 +24,7 @@ import grpc
 import holdfast
 import pytest
 from holdfast.v1 import cache_pb2, cache_pb2_grpc, types_pb2
-from holdfast_chaos.cluster import node_process
+from holdfast_chaos.cluster import node_process, releases
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.host_network import obstacle
 from holdfast_chaos.cluster.layout import free_ports
@@ -37,6 +37,8 @@ from tests.clients.languages import readme_program
 from tests.integration.example_programs import ROOT, Missing, run
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command, secured
+from tests.release import package_surface, record
+from tests.release.comparing import WHAT_TO_DO, broken
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first installation takes most of it
 
@@ -647,3 +649,17 @@ def test_names_are_resolved_again(installed, tmp_path):
         json.dumps(commands(installed, NAMES)),
         cwd=ROOT,
     )
+
+
+@packages
+def test_the_public_interface_of_each_release_still_exists(installed, name):
+    """It is in this file because the installation has compiled what the description needs."""
+    installed(name)
+    part = record.package_part(name)
+    recorded = [release for release in releases.COMMITS if record.path_of(release, part).exists()]
+    today = package_surface.PACKAGES[name](ROOT)
+
+    assert releases.LATEST in recorded
+    for release in recorded:
+        found = sorted(broken(record.read(release, part), today))
+        assert not found, "\n".join((WHAT_TO_DO.format(release), *found))

@@ -10,70 +10,7 @@ from typing import Any, Final
 from tests.release import protocol_surface
 from tests.release.comparing import differences
 
-ADDED: Final[dict[str, int]] = {
-    "messages holdfast_node.v1.Seal ahead_ms": 5,
-    "messages holdfast_node.v1.Head promoted_revision": 5,
-    "messages holdfast_node.v1.Head has_unstored_removals": 5,
-    "layouts <QqQ?": 5,
-    "enums holdfast.v1.Right.Permission PERMISSION_CONSUME": 5,
-    "messages holdfast_node.v1.Queue forgotten_revision": 5,
-    "messages holdfast_node.v1.Queue leases": 5,
-    "messages holdfast_node.v1.Queue later_firsts": 5,
-    "messages holdfast_node.v1.QueueStart": 5,
-    "messages holdfast_node.v1.Head has_lost_more": 5,
-    "messages holdfast_node.v1.ReaderLease": 5,
-    "messages holdfast_node.v1.Receipt lease_ms": 5,
-    "messages holdfast_node.v1.Records marks": 5,
-    "messages holdfast_node.v1.Records discarded": 5,
-    "messages holdfast.v1.Change removed_at": 5,
-    "messages holdfast.v1.Change counted_from": 5,
-    "messages holdfast.v1.Change counted_at": 5,
-    "messages holdfast.v1.Change hides_write": 5,
-    "messages holdfast.v1.Confirm discard": 5,
-    "messages holdfast.v1.Confirm reader": 5,
-    "messages holdfast.v1.Confirm lease_ms": 5,
-    "messages holdfast.v1.Take reader": 5,
-    "messages holdfast.v1.Take lease_ms": 5,
-    "messages holdfast.v1.Take peek": 5,
-    "layouts <QQqQ?": 5,
-    "messages holdfast.v1.DeviceRecord connection": 5,
-    "messages holdfast.v1.DeviceRecord.Connection": 5,
-    "messages holdfast.v1.DeviceSearch run": 5,
-    "messages holdfast_node.v1.NamespaceMetadata leases": 5,
-    "messages holdfast_node.v1.PlacementNamespace leases": 5,
-    "messages holdfast_node.v1.PlacementSetNamespace leases": 5,
-    "messages holdfast_node.v1.PlacementBootstrap has_rights": 5,
-    "messages holdfast.v1.Restore founder_only": 5,
-    "messages holdfast_raft.v1.Heartbeats leased": 5,
-    "messages holdfast_raft.v1.HeartbeatReplies promise_ms": 5,
-    # These go to each peer whose program knows the level.
-    "messages holdfast_raft.v1.Appends": 5,
-    "messages holdfast_raft.v1.AppendsReply": 5,
-    "messages holdfast_raft.v1.Message appends": 5,
-    "messages holdfast_raft.v1.Message appends_reply": 5,
-    "messages holdfast_node.v1.Order policy": 5,
-    "messages holdfast_node.v1.PolicyOrder": 5,
-    "messages holdfast_node.v1.ReplicaReport confirmed_epoch": 5,
-    # Earlier releases ignore these, so they are also sent before the level is active.
-    "messages holdfast.v1.ApiToken extended_ms": 5,
-    "messages holdfast.v1.DeviceRecord hidden_versions": 5,
-    "messages holdfast.v1.DeviceRecord.Mark fallbacks": 5,
-    "messages holdfast.v1.DeviceRecord.Mark restored": 5,
-    "messages holdfast.v1.DeviceRecord.Mark restored_ms": 5,
-    "messages holdfast_node.v1.PrefixPoint partial_snapshots": 5,
-    "messages holdfast_raft.v1.Goodbye epoch_without": 5,
-    "messages holdfast_node.v1.DiskReport": 5,
-    "messages holdfast_node.v1.Report machine": 5,
-    "messages holdfast_node.v1.MemoryReport disk": 5,
-    "messages holdfast_node.v1.MemoryReport cache_bounds": 5,
-    "messages holdfast_node.v1.MemoryReport.CacheBoundsEntry": 5,
-    "messages holdfast_node.v1.AccessPoll asked_us": 5,
-    "messages holdfast_node.v1.AccessPoll is_unheard": 5,
-    "messages holdfast_node.v1.AccessUpdate asked_us": 5,
-    "messages holdfast_node.v1.AccessUpdate age_ms": 5,
-    "messages holdfast_node.v1.RawStreamRequest forwarded_with": 5,
-    "messages holdfast_node.v1.RawWatchResponse access_version": 5,
-}
+ADDED: Final[dict[str, int]] = {}
 """What was added since the latest release -> the level from which nodes store or send it.
 
 A key is a path as the failing test prints it, or its first words: "messages holdfast_raft.v1.Hello zone".
@@ -88,11 +25,12 @@ Described = dict[str, Any]
 
 def describe() -> Described:
     """The highest feature level, and everything that a program of that level may write."""
-    from holdfast._shared.documents import home
+    from holdfast._shared.documents import connections, home
     from holdfast_node import feature_levels
     from holdfast_node.cache.encoding import commands, snapshot
     from holdfast_node.cache.keyspace import bucket, keyspace
     from holdfast_node.cache.queues import change_queue, marks
+    from holdfast_node.monitoring import read_sample
     from holdfast_node.node import data_directory
     from holdfast_node.placement import commands as placement_commands
     from holdfast_node.placement import image
@@ -100,8 +38,8 @@ def describe() -> Described:
     from holdfast_raft.transport import stream
     from holdfast_raft.wal import committed_index, records
 
-    modules = (commands, snapshot, bucket, change_queue, marks, keyspace, home, image)
-    modules += (files, committed_index, records, stream)
+    modules = (commands, snapshot, bucket, change_queue, marks, keyspace, home, connections, image)
+    modules += (files, committed_index, records, stream, read_sample)
     return {
         "level": feature_levels.LEVEL_MAX,
         "features": {str(level): len(names) for level, names in feature_levels.FEATURES.items()},

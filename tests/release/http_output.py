@@ -45,6 +45,8 @@ REQUESTS: Final = (
     Request(f"PUT {KEY}", "3", 'If-Match: "1"'),
     Request(f"PUT {KEY}", "4", "Holdfast-Request-Id: {id}"),
     Request(f"PUT {KEY}", "4", "Holdfast-Request-Id: wrong"),
+    Request(f"PUT {KEY}", "4", "Idempotency-Key: once"),
+    Request(f"PUT {KEY}", "5", "Idempotency-Key: once", "another value"),
     Request(f"POST {KEY}"),
     Request(f"DELETE {KEY}", header="If-Match: *"),
     Request(f"DELETE {KEY}"),

@@ -8,15 +8,19 @@ from __future__ import annotations
 
 import json
 import sys
+import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
+
+from holdfast_chaos.cluster import releases
 
 from tests.release import (
     command_surface,
     format_surface,
     node_surface,
     output,
+    package_surface,
     protocol_surface,
     released,
     sdk_surface,
@@ -38,6 +42,11 @@ OUTPUT: Final = "output"
 """The only part that needs a running cluster."""
 FORMATS: Final = "formats"
 """The only part that may not grow, unless the feature level does."""
+
+
+def package_part(language: str) -> str:
+    """The part for a key of `package_surface.PACKAGES`."""
+    return f"{language}_package"
 
 
 def path_of(release: str, part: str) -> Path:
@@ -84,6 +93,16 @@ def describe_installed(release: str) -> None:
         write(release, part, sdk_surface.describe(own_names_only=True) if part == "sdk" else describe())
 
 
+def describe_packages(release: str) -> None:
+    """Records the packages for other languages. It needs Go, Maven and npm. Existing records are kept."""
+    with tempfile.TemporaryDirectory() as folder:
+        tree = Path(folder, release)
+        releases.unpack(release, tree, ("client", "proto"))
+        for language, describe in package_surface.PACKAGES.items():
+            if not path_of(release, package_part(language)).exists():
+                write(release, package_part(language), describe(tree))
+
+
 def main() -> None:
     """Extracts a release from git and describes it in a process that imports its code."""
     release, *rest = sys.argv[1:]
@@ -91,6 +110,7 @@ def main() -> None:
         describe_installed(release)
         return
     released.run(release, "tests.release.record", release, "installed")
+    describe_packages(release)
 
 
 if __name__ == "__main__":

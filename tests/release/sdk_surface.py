@@ -41,6 +41,7 @@ PROTOCOLS = (
     "__aenter__", "__aexit__", "__aiter__", "__anext__", "__await__", "__bool__", "__contains__", "__enter__",
     "__exit__", "__getitem__", "__iter__", "__len__", "__next__",
 )  # fmt: skip
+STAR_IMPORTS = "import * from"
 PLAIN = (bool, int, float, str, bytes, tuple, frozenset, dict)
 
 Described = dict[str, Any]
@@ -56,11 +57,23 @@ def describe(*, own_names_only: bool = False) -> Described:
     found: Described = {"holdfast": {name: _described(getattr(package, name)) for name in package.__all__}}
     for name in PUBLIC_MODULES:
         module = import_module(name)
-        names = _own_names(module) if own_names_only else _all_names(module)
+        names = own_names(module) if own_names_only else _all_names(module)
         found[name] = {n: _described(getattr(module, n)) for n in sorted(names)}
     if own_names_only:
         _forget_private_bases(found)
-    return {**found, "Django's OPTIONS": _django_options(), "metrics of caches": _metrics()}
+    public = {name for names in found.values() for name in names}
+    return {
+        **found,
+        STAR_IMPORTS: {name: sorted(_star_import(name) & public) for name in PUBLIC_MODULES},
+        "Django's OPTIONS": _django_options(),
+        "metrics of caches": _metrics(),
+    }
+
+
+def _star_import(module_name: str) -> set[str]:
+    """The names that `from MODULE import *` gives. Without `__all__`, the module's imports are among them."""
+    module = import_module(module_name)
+    return set(getattr(module, "__all__", vars(module)))
 
 
 def _django_options() -> list[str]:
@@ -111,7 +124,7 @@ def _is_ours(thing: Any) -> bool:
     return str(thing.__module__).partition(".")[0] == "holdfast"
 
 
-def _own_names(module: ModuleType) -> set[str]:
+def own_names(module: ModuleType) -> set[str]:
     """Public names that a module defines or exports, without type variables."""
     names: set[str] = set(getattr(module, "__all__", ()))
     for node in ast.parse(inspect.getsource(module)).body:

@@ -29,7 +29,7 @@ from holdfast_cli.tools.dev.mosquitto import Mosquitto
 from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import all_connected, command
-from tests.release import released, stored_features, stored_services
+from tests.release import released, stored_features, stored_level_5, stored_services
 from tests.release.record import as_text
 from tests.release.stored_cluster import (
     NAMESPACES,
@@ -109,12 +109,18 @@ class Writer:
         self.saved["last"][name] = list(last.values())
 
     def _reshape(self) -> None:
-        """Splits and merges shards of `default`, splits one of `fleet`, and moves the one of `ledger`."""
+        """Splits and merges shards of `default`, splits one of `fleet`, and moves the one of `ledger`.
+
+        Before its move, that shard is split and merged again, which its saved watch point must survive.
+        """
         first, second = self._shards("default")
         self._plan("SplitShard", pb.SplitShardRequest(group=first.group, key=b"g"))
         _, middle, second = self._shards("default")
         self._plan("MergeShards", pb.MergeShardsRequest(group=middle.group, other=second.group))
         self._plan("SplitShard", pb.SplitShardRequest(group=self._shards("fleet")[0].group, middle=True))
+        self._plan("SplitShard", pb.SplitShardRequest(group=self._shards("ledger")[0].group, key=b"m"))
+        lower, upper = self._shards("ledger")
+        self._plan("MergeShards", pb.MergeShardsRequest(group=lower.group, other=upper.group))
         (ledger,) = self._shards("ledger")
         here = [replica.node for replica in ledger.replicas]
         (there,) = {1, 2, 3} - {*here}
@@ -170,6 +176,9 @@ def make(release: str) -> None:
             _pack(f"{release}.backup", backups, [path.name for path in backups.iterdir()])
             cluster.start()
             source.start()
+            for when, answer in saved["idempotent answers"].items():
+                repeat = stored_level_5.increment_once(cluster.nodes[1], when)
+                assert repeat == answer, "the record of the idempotency key has expired"
             record = {
                 "about": f"Made by tests/release/store.py with the nodes of {release}, which found this."
                 " It never changes.",
@@ -178,10 +187,12 @@ def make(release: str) -> None:
                 "services": stored_services.find(cluster, saved["services"]),
                 "features": stored_features.find(cluster, saved["tokens of devices"]),
                 "mirrors": stored_features.find_mirrors(cluster, source),
+                "level 5": stored_level_5.find(cluster, saved["tokens of consumers"]),
                 "backup": {name: value for name, value in backup.items() if folder not in str(value)},
             }
         with restored(backups, home / "restored") as cluster:
             record["restored"] = stored_features.find(cluster, saved["tokens of devices"])
+            record["restored level 5"] = stored_level_5.find(cluster, saved["tokens of consumers"])
     with (STORED / f"{release}.json").open("x", encoding="utf-8") as file:
         file.write(as_text(record) + "\n")
 
@@ -190,12 +201,16 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     """Writes into snapshots, and then into the WAL only. Returns what programs would save."""
     services: Found = {"secrets": {}, "points": {}}
     tokens: Found = {}
+    consumers: Found = {}
+    answers: Found = {}
 
     def write_services(when: str) -> None:
+        consumers[when] = stored_level_5.write(cluster, source, when)
         tokens.update(stored_features.write(cluster, source, broker, when))
         services["secrets"] |= stored_services.add_users(cluster, when)
         writing = stored_services.write(cluster.endpoints, when, services["secrets"])
         services["points"][when] = asyncio.run(writing)
+        answers[when] = stored_level_5.increment_once(cluster.nodes[1], when)
 
     def replicas() -> list[Any]:
         return [each for node in cluster.nodes.values() for each in (*node.placement(), *node.replicas())]
@@ -210,6 +225,7 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     all_connected(cluster)
     stored_services.prepare(cluster)
     stored_features.prepare(cluster, source)
+    stored_level_5.prepare(cluster, source)
     write_services("snapshot")
     verified(cluster)
     eventually(is_in_snapshots, "all is in snapshots")
@@ -224,7 +240,12 @@ def _fill(cluster: ProcessCluster, placement: Placement, source: ProcessCluster,
     write_services("tail")
     kept = [r for r in replicas() if r.shard.namespace not in NAMESPACES]
     assert all((r.shard.group, r.snapshot_index) in snapshots for r in kept), "the tail is in a snapshot"
-    return {**writer.saved, "services": services, "tokens of devices": tokens}
+    return writer.saved | {
+        "services": services,
+        "tokens of devices": tokens,
+        "tokens of consumers": consumers,
+        "idempotent answers": answers,
+    }
 
 
 def _pack(name: str, folder: Path, paths: list[str]) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.integration.process_cluster import ProcessCluster
 from tests.integration.secured_cluster import command
-from tests.release import stored_features, stored_services
+from tests.release import stored_features, stored_level_5, stored_services
 from tests.release.comparing import differences
 from tests.release.stored_cluster import NAMESPACES, Found, record_of, restored, scanned, unpack
 from tests.release.stored_features import LATE, METERS, connect, corrected, follow_rollout, levels, steady
@@ -89,7 +89,9 @@ class TestRelease030(TestRelease020):
         then, now = steady(record["restored"], LATE), steady(found, LATE)
         for queue in (*then["queues"].values(), *now["queues"].values()):  # ids and revisions are new
             queue |= {"id": 0, "waiting": sorted(queue["waiting"])}
-        assert differences(then | {"jobs": corrected(then["jobs"])}, now, may_grow=True) == {}
+        if self.release == "0.3.0":
+            then["jobs"] = corrected(then["jobs"])
+        assert differences(then, now, may_grow=True) == {}
 
     def test_a_restored_rollout_goes_on(self, cluster: ProcessCluster) -> None:
         """One that was running ends when it is resumed, and one that was done can be undone."""
@@ -101,3 +103,13 @@ class TestRelease030(TestRelease020):
 
             assert client.rollouts.wait("snapshot-done").state == "undone"
             assert (levels(client, "tail-running"), levels(client, "snapshot-done")) == ([9, 9], [0, 1])
+
+
+class TestRelease040(TestRelease030):
+    release = "0.4.0"
+
+    def test_the_features_of_level_5_are_restored(self, cluster: ProcessCluster, record: Found) -> None:
+        """As the release itself restored them. Devices keep their rejections, and users `consume`."""
+        found = stored_level_5.find(cluster, record["saved"]["tokens of consumers"])
+
+        assert differences(record["restored level 5"], found, may_grow=True) == {}

@@ -21,7 +21,7 @@ from paho.mqtt import publish
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import ProcessCluster, eventually, verified
 from tests.integration.secured_cluster import command
-from tests.release import released, stored_features, stored_services
+from tests.release import released, stored_features, stored_level_5, stored_services
 from tests.release.comparing import differences
 from tests.release.stored_cluster import NAMESPACES, Found, find, keys_of, on_stored_data, record_of
 from tests.release.stored_features import (
@@ -63,11 +63,16 @@ def source(cluster: ProcessCluster) -> Iterator[ProcessCluster]:
 @pytest.fixture(scope="class")
 def found(cluster: ProcessCluster, record: Found) -> Found:
     """The data that today's code reads."""
-    found = asyncio.run(find(cluster, record["saved"]))
+    # First, because a shard keeps the records of idempotency keys only for some time.
+    repeated = record["saved"].get("idempotent answers", ())
+    found = {"repeats": {when: stored_level_5.increment_once(cluster.nodes[1], when) for when in repeated}}
+    found |= asyncio.run(find(cluster, record["saved"]))
     if "services" in record:
         found["services"] = stored_services.find(cluster, record["saved"]["services"])
     if "features" in record:
         found["features"] = stored_features.find(cluster, record["saved"]["tokens of devices"])
+    if "level 5" in record:
+        found["level 5"] = stored_level_5.find(cluster, record["saved"]["tokens of consumers"])
     return found
 
 
@@ -175,7 +180,7 @@ class TestRelease030(TestRelease020):
     def test_the_features_of_level_4_are_found(self, record: Found, found: Found, what: str) -> None:
         """Those in snapshots, and those that are only in the WAL."""
         then, now = (steady(each["features"][what], LATE) for each in (record, found))
-        then = corrected(then) if what == "jobs" else then
+        then = corrected(then) if (what, self.release) == ("jobs", "0.3.0") else then
 
         assert differences(then, now, may_grow=what != "queues") == {}
 
@@ -320,3 +325,34 @@ class TestRelease030(TestRelease020):
                 "undone",
                 [0, 1],
             )
+
+
+class TestRelease040(TestRelease030):
+    release = "0.4.0"
+    level = 5
+
+    # Only the jobs of 0.3.0 have such risks.
+    test_stored_write_behind_keeps_its_position_table_and_reports_its_risks = None
+
+    @pytest.mark.parametrize("what", record_of(release)["level 5"])
+    def test_the_features_of_level_5_are_found(self, record: Found, found: Found, what: str) -> None:
+        """Those in snapshots, and those that are only in the WAL."""
+        assert differences(record["level 5"][what], found["level 5"][what], may_grow=what != "marks") == {}
+
+    def test_a_repeat_under_a_stored_idempotency_key_gets_the_first_answer(
+        self, record: Found, found: Found
+    ) -> None:
+        assert found["repeats"] == record["saved"]["idempotent answers"]
+
+    @pytest.mark.parametrize("when", TIMES)
+    def test_a_new_reader_takes_over_from_a_stored_lease(
+        self, cluster: ProcessCluster, record: Found, found: Found, when: str
+    ) -> None:
+        """That lease has ended long ago. The reader gets the changes that waited, with their marks."""
+        pages = []
+        with connect(cluster, stored_level_5.leased(when)) as client:
+            client.changes.follow(stored_level_5.CONSUMER, pages.append, once=True)
+
+        taken = stored_level_5.marks_of([change for page in pages for change in page.changes])
+        stored = record["level 5"]["marks"][when]
+        assert taken == {key: marks for key, marks in stored.items() if "/waiting/" in key} != {}

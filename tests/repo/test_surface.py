@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import copy
 import functools
+import pkgutil
 import re
 from collections.abc import Callable
+from importlib import import_module
 from typing import Any
 
+import holdfast
 import pytest
 from holdfast_chaos.cluster import releases
 from holdfast_node.feature_levels import LEVEL_MAX
 
-from tests.release import format_surface, output, record
-from tests.release.comparing import broken, broken_calls, broken_output
+from tests.release import format_surface, output, record, sdk_surface
+from tests.release.comparing import WHAT_TO_DO, broken, broken_calls, broken_output
 from tests.repo.sources import ROOT
 
 RELEASES = list(releases.COMMITS)
@@ -24,10 +27,6 @@ CLOSED = (
     "Release {} has closed feature level {} (docs/design/feature-levels.md). Keep each old form. Store or"
     " send a new one only from a higher level of feature_levels.py on, and list it with that level in ADDED"
     " of tests/release/format_surface.py. Differences:"
-)
-WHAT_TO_DO = (
-    "Programs use what release {} offered (docs/compatibility.md). Keep the old form beside the new one, or"
-    " make the new argument optional. The record of a release is not edited. Broken:"
 )
 
 
@@ -49,6 +48,25 @@ def test_the_public_interface_of_a_release_still_exists(release: str, part: str)
     found = sorted(broken(then, today(part)))
 
     assert not found, "\n".join((WHAT_TO_DO.format(release), *found))
+
+
+@pytest.mark.parametrize("module_name", sdk_surface.PUBLIC_MODULES)
+def test_a_public_module_lists_all_its_public_names(module_name: str) -> None:
+    """`__all__` has what any release recorded, and each new name without a leading underscore."""
+    module = import_module(module_name)
+    released = {name for release in RELEASES for name in record.read(release, "sdk").get(module_name, ())}
+    listed = set(vars(module).get("__all__", ()))
+
+    assert sorted((released | sdk_surface.own_names(module)) - listed) == []
+    assert [name for name in listed if not hasattr(module, name)] == []
+
+
+def test_every_module_without_an_underscore_is_public() -> None:
+    """Except for the generated stubs, and for `holdfast.cli`, which only starts the command."""
+    modules = {module.name for module in pkgutil.iter_modules(holdfast.__path__, "holdfast.")}
+    public = {name for name in modules if not name.startswith("holdfast._")}
+
+    assert public - {"holdfast.v1", "holdfast.cli"} == set(sdk_surface.PUBLIC_MODULES)
 
 
 def test_the_output_that_scripts_read_still_exists() -> None:
@@ -169,6 +187,37 @@ PUT_FIELDS = ("messages", "holdfast.v1.Put")
 def test_every_removal_is_found(part: str, change: Callable[[Any], None], says: str) -> None:
     """The message names what was removed, renamed, changed or newly required."""
     then = record.read(RELEASES[0], part)
+    now = copy.deepcopy(then)
+    assert list(broken(then, now)) == []
+    change(now)
+
+    found = list(broken(then, now))
+
+    assert any(says in sentence for sentence in found), found
+
+
+GO, NPM = "holdfast.invalid/holdfast", "holdfast-client"
+JAVA_CLIENT = ("holdfast.client.Holdfast", "members")
+NPM_PUT = (NPM, "Holdfast", "members", "put")
+REQUIRED = {"required": True}
+
+
+@pytest.mark.parametrize(
+    ("language", "change", "says"),
+    [
+        ("go", drop(GO, "Client", "methods", "Touch"), "Client Touch is gone"),
+        ("go", put("int", GO, "Item", "members", "Revision"), "Item Revision was 'uint64' and is 'int'"),
+        ("go", drop(GO, "TTL", "implements", 1), "TTL implements: PutOption is gone"),
+        ("java", drop(*JAVA_CLIENT, "public boolean delete(K)"), "public boolean delete(K) is gone"),
+        ("java", put(REQUIRED, "holdfast.client.Options$ForPut", "members", "m()"), "is new and required"),
+        ("node", drop(*NPM_PUT, "arguments", 2, "members", "ttlMs"), "put argument 3 ttlMs is gone"),
+        ("node", put(True, *NPM_PUT, "arguments", 2, "required"), "put argument 3 is required now"),
+        ("node", drop(NPM, "Bytes", "types", 1), "Bytes types: string is gone"),
+    ],
+)
+def test_every_break_of_a_package_is_found(language: str, change: Callable[[Any], None], says: str) -> None:
+    """tests/clients compares these records with today's packages, because that needs their compilers."""
+    then = record.read("0.4.0", record.package_part(language))
     now = copy.deepcopy(then)
     assert list(broken(then, now)) == []
     change(now)

@@ -8,10 +8,11 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-COMMITS: Final = {"0.1.0": "5b9dee7", "0.2.0": "b4bf8ea", "0.3.0": "c641a31a"}
+COMMITS: Final = {"0.1.0": "5b9dee7", "0.2.0": "b4bf8ea", "0.3.0": "c641a31a", "0.4.0": "3c49c308"}
 """Version -> commit, oldest first."""
 LATEST: Final = list(COMMITS)[-1]
 
@@ -41,11 +42,16 @@ def why_missing(release: str) -> str:
 
 def extract(release: str, folder: Path) -> dict[str, str]:
     """Writes the packages of a version or commit into a new folder. Returns variables that select them."""
+    names = unpack(release, folder, _FOLDERS)
+    return {"PYTHONPATH": os.pathsep.join(str(folder.absolute() / name) for name in names)}
+
+
+def unpack(release: str, folder: Path, wanted: Sequence[str]) -> list[str]:
+    """Writes top-level folders of a version or commit into a new folder. Returns those that it has."""
     commit = commit_of(release)
     folder.mkdir(parents=True)
-    # An older commit lacks some of the folders.
-    names = subprocess.check_output((*_GIT, "ls-tree", "--name-only", commit, *_FOLDERS), text=True).split()
+    names = subprocess.check_output((*_GIT, "ls-tree", "--name-only", commit, *wanted), text=True).split()
     archive = subprocess.run((*_GIT, "archive", commit, *names), check=True, capture_output=True)
-    unpack = ("tar", "-x", "-C", str(folder))
-    subprocess.run(unpack, input=archive.stdout, check=True)
-    return {"PYTHONPATH": os.pathsep.join(str(folder.absolute() / name) for name in names)}
+    tar = ("tar", "-x", "-C", str(folder))
+    subprocess.run(tar, input=archive.stdout, check=True)
+    return names

@@ -9,15 +9,21 @@ from tests.integration.example_programs import ROOT, need, run
 NPM = ("npm", "--no-audit", "--no-fund", "--prefer-offline")
 
 
-def install(home: Path) -> Installed:
+def build(tree: Path, copy: Path) -> Path:
+    """Builds the package of a source tree in a copy of it. Returns the package's folder there."""
     need("nodejs npm", shutil.which("node"), shutil.which("npm"))
-    checkout = home / "checkout"
-    package = checkout / "client/node"
+    package = copy / "client/node"
     outputs = shutil.ignore_patterns("node_modules", "dist", "generated")
-    shutil.copytree(ROOT / "client/node", package, ignore=outputs)
-    shutil.copytree(ROOT / "proto", checkout / "proto")
+    shutil.copytree(tree / "client/node", package, ignore=outputs)
+    shutil.copytree(tree / "proto", copy / "proto")
+    run(*NPM, "ci", "--prefix", package, cwd=copy)
+    return package
+
+
+def install(home: Path) -> Installed:
+    checkout = home / "checkout"
+    package = build(ROOT, checkout)
     (home / "package.json").write_text("{}")
-    run(*NPM, "ci", "--prefix", package, cwd=home)
     run(*NPM, "install", "--install-links", package, cwd=home)
     (home / "first.mjs").write_text(readme_program(package / "README.md", "js"))
     shutil.rmtree(checkout)  # the project must not need it
