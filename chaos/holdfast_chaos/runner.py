@@ -16,11 +16,11 @@ import json
 import random
 import shutil
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import holdfast
 from holdfast import WatchPoint
@@ -29,6 +29,7 @@ from holdfast_chaos.cluster.cluster import PLAIN_NODE, Cluster
 from holdfast_chaos.cluster.host_cluster import HostCluster
 from holdfast_chaos.history.record import Header, Record
 from holdfast_chaos.history.record_file import RecordFile, load
+from holdfast_chaos.nemesis.fault_context import Nemesis
 from holdfast_chaos.nemesis.fault_runner import FaultRunner
 from holdfast_chaos.nemesis.registry import (
     MAINTENANCE,
@@ -40,9 +41,9 @@ from holdfast_chaos.nemesis.registry import (
 from holdfast_chaos.plan import keyspace, schedule, workload_generators
 from holdfast_chaos.record_check import Budget, check_record
 from holdfast_chaos.verdict import CheckResult, Verdict, as_json, overall
-from holdfast_chaos.workloads import unary_calls
+from holdfast_chaos.workloads import label_operator, unary_calls
 from holdfast_chaos.workloads.cache_users import CacheUsers
-from holdfast_chaos.workloads.client import TIMEOUT_S
+from holdfast_chaos.workloads.client import TIMEOUT_S, Connect
 from holdfast_chaos.workloads.client_pool import ClientPool
 from holdfast_chaos.workloads.fleet_users import FleetUsers
 from holdfast_chaos.workloads.label_operator import LabelOperator
@@ -215,7 +216,8 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
         with RecordFile(path, header) as file:
             recorder = Recorder(file)
             try:
-                await _Run(options, cluster, recorder, plan, say).execute()
+                parts = _parts_of(options, cluster, recorder)
+                await Run(options, cluster, recorder, plan, parts, say).execute()
             except Exception as problem:  # noqa: BLE001 - the record so far is checked all the same
                 recorder.note("broken-off", {"text": f"{type(problem).__name__}: {problem}"})
                 say(f"the run was cut off by an error: {problem!r}")
@@ -224,7 +226,34 @@ async def run(options: RunOptions, folder: Path, say: Callable[[str], None] = la
     return path
 
 
-class _Run:
+class Users(Protocol):
+    """Programs that run beside the clients."""
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+
+
+class Parts(NamedTuple):
+    """The parts of a run that differ between real processes and a cluster in virtual time."""
+
+    nemeses: Mapping[str, Nemesis]
+    connect: Connect
+    monitor: ReplicaMonitor
+    users: Users | None
+    labels_every_s: float = label_operator.EVERY_S
+
+
+def _parts_of(options: RunOptions, cluster: Cluster, recorder: Recorder) -> Parts:
+    users = USERS.get(options.workload)
+    return Parts(
+        nemeses=NEMESES,
+        connect=unary_calls.connect if options.unary else holdfast.connect,
+        monitor=ReplicaMonitor(cluster, recorder),
+        users=users and users(cluster.endpoints, recorder, random.Random(f"{options.seed} users")),
+    )
+
+
+class Run:
     """One run on a started cluster."""
 
     def __init__(
@@ -233,6 +262,7 @@ class _Run:
         cluster: Cluster,
         recorder: Recorder,
         plan: Sequence[schedule.Planned],
+        parts: Parts,
         say: Callable[[str], None],
     ) -> None:
         self._options = options
@@ -254,17 +284,20 @@ class _Run:
             timeout_s=options.deadline,
             groups_are_fixed=not MOVES_SHARDS & set(options.nemeses),
             rng=random.Random(options.seed),
-            connect=unary_calls.connect if options.unary else holdfast.connect,
+            connect=parts.connect,
         )
         self._fault_runner = FaultRunner(
-            cluster, recorder, list(self._client_pool.clients), NEMESES, options.rest
+            cluster, recorder, list(self._client_pool.clients), parts.nemeses, options.rest
         )
-        self._replica_monitor = ReplicaMonitor(cluster, recorder)
+        self._replica_monitor = parts.monitor
         self._label_operator = LabelOperator(
-            cluster, recorder, cluster.nodes[1].id, random.Random(f"{options.seed} labels")
+            cluster,
+            recorder,
+            cluster.nodes[1].id,
+            random.Random(f"{options.seed} labels"),
+            parts.labels_every_s,
         )
-        users = USERS.get(options.workload)
-        self._users = users and users(cluster.endpoints, recorder, random.Random(f"{options.seed} users"))
+        self._users = parts.users
         self._is_over = False
 
     async def execute(self) -> None:

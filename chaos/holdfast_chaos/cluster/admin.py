@@ -141,7 +141,9 @@ class Admin:
     async def labels(self, number: int, node: int, within_s: float) -> dict[str, str] | None:
         """A node's labels, with one attempt at one node; None: it could not reach the placement group."""
         answer = await self.for_node(number).call(Rpc.list_nodes, pb.ListNodesRequest(), within_s)
-        return next((dict(n.labels) for n in answer.nodes if n.id == node and n.incarnation), None)
+        return next(
+            (dict(sorted(n.labels.items())) for n in answer.nodes if n.id == node and n.incarnation), None
+        )
 
     async def all_replicas(
         self, timeout_s: float = TIMEOUT_S, *, digests: bool = False
@@ -167,8 +169,9 @@ class Admin:
         return {group: replica.node for group, replica in found.items()}
 
     async def shards(self) -> Sequence[types_pb2.Shard]:
-        """The shards in the map."""
-        return list((await self.call_until_answered(Rpc.get_map, pb.GetMapRequest())).map.shards)
+        """The shards of the default namespace, in which the workloads run."""
+        request = pb.GetMapRequest(namespace="default")
+        return list((await self.call_until_answered(Rpc.get_map, request)).map.shards)
 
     async def transfer(self, number: int, group: int, to_node: int = 0) -> int:
         """Asks a group's leader to transfer its leadership; returns the id of the new leader.

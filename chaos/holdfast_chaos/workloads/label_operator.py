@@ -27,7 +27,10 @@ READ_AT_LAST_S: Final = 20.0
 class LabelOperator:
     """Sets and reads labels. node: the id of the node that has them."""
 
-    def __init__(self, cluster: Cluster, recorder: Recorder, node: int, rng: random.Random) -> None:
+    def __init__(
+        self, cluster: Cluster, recorder: Recorder, node: int, rng: random.Random, every_s: float = EVERY_S
+    ) -> None:
+        self._every_s = every_s
         self._cluster = cluster
         self._recorder = recorder
         self._node = node
@@ -38,7 +41,7 @@ class LabelOperator:
         """Sets and reads until it is cancelled."""
         while True:
             await self._set()
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(self._every_s)
             await self._read()
 
     async def read_finally(self) -> None:

@@ -39,7 +39,8 @@ ENTRIES_MAX: Final = 300
 class ReplicaMonitor:
     """Watches the replicas of a cluster."""
 
-    def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
+    def __init__(self, cluster: Cluster, recorder: Recorder, poll_s: float = POLL_S) -> None:
+        self._poll_s = poll_s
         self._cluster = cluster
         self._recorder = recorder
         self._terms: set[tuple[int, int, int]] = set()
@@ -54,7 +55,7 @@ class ReplicaMonitor:
             self._note_leaders(replicas)
             if with_digests:
                 self._note_digests(await self._trusted(replicas), final=False)
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(self._poll_s)
 
     async def _trusted(self, replicas: tuple[Replica, ...]) -> tuple[Replica, ...]:
         """Release 0.2.0 reports the digest of an emptied state if it removes the replica during the call."""
@@ -109,18 +110,22 @@ class ReplicaMonitor:
             self._recorder.note("unwell", {"text": text})
 
     async def _ills(self) -> list[str]:
+        admin, found = self._cluster.admin, []
+        try:
+            found = await self.complaints()
+            return [*found, *await admin.open_plans(), *await admin.orphaned_replicas()]
+        except CALL_ERRORS as problem:
+            return [*found, f"its plans or its map are not available: {problem}"]
+
+    async def complaints(self) -> list[str]:
+        """What `holdfast cluster check` finds wrong."""
         endpoints = ("--endpoints", self._cluster.endpoints)
         status, out = await run_cli("cluster", "check", *endpoints, "-o", "json")
         answer = out.decode(errors="replace").strip()
         if status and not answer.startswith("["):
             return [answer]
         rows, _ = json.JSONDecoder().raw_decode(answer)  # text for people follows the JSON
-        found = [text for row in rows for text in row["complaints"]]
-        admin = self._cluster.admin
-        try:
-            return [*found, *await admin.open_plans(), *await admin.orphaned_replicas()]
-        except CALL_ERRORS as problem:
-            return [*found, f"its plans or its map are not available: {problem}"]
+        return [text for row in rows for text in row["complaints"]]
 
     async def note_logs(self) -> None:
         """Notes the terms and committed entries in every node's WAL, also of nodes that are not running.

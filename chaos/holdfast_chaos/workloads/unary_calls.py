@@ -12,6 +12,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
+from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -40,11 +42,19 @@ CHANNEL_OPTIONS: Final = (
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.use_local_subchannel_pool", 1),
 )
+NewChannel = Callable[[str], grpc.aio.Channel]
 
 
-async def connect(endpoints: str, *, timeout_s: float, session: bytes | None, **_: Any) -> holdfast.Client:
-    """As `holdfast.connect`. The client has no watches."""
-    backend: Any = UnaryBackend(endpoints)
+async def connect(
+    endpoints: str,
+    *,
+    timeout_s: float,
+    session: bytes | None,
+    new_channel: NewChannel | None = None,
+    **_: Any,
+) -> holdfast.Client:
+    """As `holdfast.connect`. The client has no watches. new_channel: by default, grpcio makes them."""
+    backend: Any = UnaryBackend(endpoints, new_channel)
     watches: Any = SimpleNamespace(close=lambda: None)
     client = holdfast.Client(backend, watches, timeout_s=timeout_s)
     if session is not None:
@@ -58,10 +68,11 @@ class UnaryBackend:
     map: Final = ShardMap(0, ())
     token_full = False
 
-    def __init__(self, endpoints: str) -> None:
+    def __init__(self, endpoints: str, new_channel: NewChannel | None = None) -> None:
         self.token = Token()
         credentials = find_credentials(None, endpoints)
-        self._channels = [_channel(each, credentials and credentials()) for each in endpoints.split(",")]
+        new_channel = new_channel or partial(_channel, credentials=credentials and credentials())
+        self._channels = [new_channel(address) for address in endpoints.split(",")]
         self._session = system.random_bytes(16)
         self._writes = itertools.count(1)
         self._ahead_ms = 0.0  # the cluster's clock, against the wall clock
