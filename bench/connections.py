@@ -11,8 +11,7 @@ import os
 import sys
 
 import uvloop
-from grpc import aio
-from holdfast._shared.network.channels import describe
+from holdfast._shared.network.transport_error import TransportError, describe
 
 from bench.frame_stream import FrameStream
 from bench.generator import say, settle, wait_for_start
@@ -31,7 +30,7 @@ async def run(address: str, count: int) -> None:
             kept.append(stream := FrameStream(address, lambda *_: None))
             try:
                 await stream.begin(os.urandom(SESSION_BYTES), "bench device")
-            except (aio.AioRpcError, ConnectionError) as problem:
+            except (TransportError, ConnectionError) as problem:
                 failed.append(describe(problem))
 
     await asyncio.gather(*(connect() for _ in range(count)))

@@ -25,8 +25,9 @@ from typing import Any, Final
 
 from holdfast._session.session import Session
 from holdfast._shared import retry
-from holdfast._shared.network.channels import BytesStream, describe
+from holdfast._shared.network.channel_pool import BytesStream
 from holdfast._shared.network.direct import EOF
+from holdfast._shared.network.transport_error import describe
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange

@@ -4,6 +4,7 @@
     ├── RefusedError           the operation had no effect and never will: it is safe to try again
     │   ├── InvalidError       an argument is outside its bounds; .field names it
     │   │   ├── TlsError       a certificate file or the handshake is wrong
+    │   │   ├── MethodNotSupportedError   the cluster must be upgraded first
     │   │   └── InvalidTypeError   an argument has the wrong type; also a TypeError
     │   ├── ConditionFailedError   a condition did not hold; .revision is the key's current revision
     │   ├── UnauthenticatedError   the API token is missing, unknown, expired or revoked
@@ -196,6 +197,10 @@ class TlsError(InvalidError):
     """A certificate file cannot be used, or the TLS handshake fails at every endpoint."""
 
 
+class MethodNotSupportedError(InvalidError):
+    """A node runs a release without this method, or the upgrade is not finalized. `field` is "method"."""
+
+
 class InvalidTypeError(InvalidError, TypeError):
     """An argument has a type the SDK does not accept. The message shows what to write instead."""
 
@@ -299,6 +304,8 @@ def error(
     """Creates the error whose class fits the reason and the outcome."""
     kind: type[HoldfastError]
     kind = UnknownOutcomeError if outcome is Outcome.UNKNOWN else _BY_REASON.get(reason, RefusedError)
+    if kind is InvalidError and field == "method":  # this is how nodes of all releases send it
+        kind = MethodNotSupportedError
     return kind(
         reason,
         message,

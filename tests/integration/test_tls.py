@@ -11,8 +11,6 @@ from pathlib import Path
 
 import holdfast
 import pytest
-from holdfast._shared.network import failures
-from holdfast._shared.network.credentials import CredentialFiles
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub
 
@@ -95,14 +93,6 @@ def test_a_client_that_does_not_wait_is_told_why_and_recovers(single, tmp_path):
             client.get("k")
         shutil.copy(right.ca, ca)
         eventually(is_served, "the client connects")
-
-
-def test_a_diagnosis_that_finds_no_fault_does_not_wait(single, monkeypatch):
-    """A node sends nothing before the client has. The time allowed here is longer than that of this test."""
-    monkeypatch.setattr(failures, "PROBE_S", 600)
-    credentials = CredentialFiles(single.certificates.client("a")).current
-
-    assert asyncio.run(asyncio.wait_for(failures.diagnose(single.endpoints, credentials), 20)) == ""
 
 
 def test_the_command_line_takes_tls_from_a_context(single, tmp_path):

@@ -13,25 +13,23 @@ from functools import partial
 from typing import Any, Final
 
 import grpc
-from google.protobuf.message import DecodeError
 from holdfast._shared.network.api_token import ApiToken, Metadata
 from holdfast._shared.network.channel_pool import ChannelFactory
-from holdfast._shared.network.channels import Channels, refusal_of
+from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.direct import OPENING
+from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol.rpcs import rpc_of
-from holdfast.errors import HoldfastError, Reason, error
-from holdfast.types import Outcome
+from holdfast.errors import HoldfastError, Reason
 
 from holdfast_node.access.gate import NODE
-from holdfast_node.node.grpcio_channels import GrpcioChannel
+from holdfast_node.node.grpcio_channels import HEALTH, GrpcioChannel
 
 NODE_KEY: Final = "holdfast-node"
 """The header with a node's secret. On the direct path it replaces the word Bearer."""
 FOR_KEY: Final = "holdfast-for"
 WITH_KEY: Final = "holdfast-with"
 FORWARDED_KEY: Final = "holdfast-forwarded"
-HEALTH: Final = "/grpc.health.v1.Health/Check"
 HEALTH_TIMEOUT_S: Final = 0.5
 
 
@@ -86,12 +84,12 @@ class Forwarder(Channels):
         metadata: by default, the node calls for itself. server_name: see `channel`.
         """
         rpc = rpc_of(request)
-        call = self.channel(address, server_name).unary_unary(rpc.path)
+        channel = self.channel(address, server_name)
         headers = self.metadata() if metadata is None else metadata
         try:
-            response = await call(request.SerializeToString(), timeout=timeout_s, metadata=headers)
-        except grpc.aio.AioRpcError as failure:
-            raise error_of(failure, is_write=is_write) from None
+            response = await channel.call(rpc.path, request.SerializeToString(), timeout_s, headers)
+        except TransportError as failure:
+            raise error_of(failure, address, is_write=is_write, if_lost=Reason.LEADERSHIP_LOST) from None
         return rpc.response.FromString(response)
 
     async def forward(
@@ -114,28 +112,7 @@ class Forwarder(Channels):
         """
         try:
             await self.call(address, HEALTH, b"", timeout_s)
-        except grpc.aio.AioRpcError as failure:
-            is_silent = failure.code() in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
-            return not is_silent or refusal_of(failure) is not None
+        except TransportError as failure:
+            is_silent = failure.status in {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED}
+            return not is_silent or failure.node_error is not None
         return True
-
-
-def error_of(failure: grpc.aio.AioRpcError, *, is_write: bool) -> HoldfastError:
-    """The error of a call to another node.
-
-    If its trailers hold no HoldfastError, the connection failed, and a write may have taken effect.
-    """
-    try:
-        found = refusal_of(failure)
-    except (DecodeError, ValueError):
-        found = None
-    if found is not None:
-        return found
-    if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-        message = "the node that was asked runs a version without this method"
-        return error(Reason.INVALID, message, field="method")
-    outcome = Outcome.UNKNOWN if is_write else Outcome.REFUSED
-    if failure.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return error(Reason.DEADLINE, "the deadline passed before the other node answered", outcome=outcome)
-    reason = Reason.LEADERSHIP_LOST if is_write else Reason.STOPPED
-    return error(reason, f"the node that was asked did not answer: {failure.details()}", outcome=outcome)

@@ -3,6 +3,11 @@
 grpcio looks names up itself, and repeats a failed lookup only after minutes. So a channel is also replaced
 when it fails to reach a host name. While lookups are slow or fail, a channel that has to connect gets the
 last IP addresses in place of the name.
+
+grpcio does not tell whether it has sent a failed call. Its state afterwards proves nothing either: the
+connection may have come and gone meanwhile (`doc/connectivity-semantics-and-api.md` of the gRPC project). So
+a unary call is given to grpcio only once the channel is ready. Until then it is not sent; from then on it
+counts as sent, even if the peer refuses its stream.
 """
 
 from __future__ import annotations
@@ -13,14 +18,20 @@ import re
 import secrets
 import socket
 import ssl
+from collections.abc import Iterator
+from functools import partial
 from typing import Any, Final
 
 import grpc
+from grpc import ChannelConnectivity, StatusCode
+from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials, Pem
 from holdfast._shared.network.direct import MESSAGE_BYTES_MAX
 from holdfast._shared.network.lookups import Lookups
-from holdfast._shared.network.python_channel import IDLE_S, RECONNECT_S, Patience
+from holdfast._shared.network.python_channel import IDLE_S, RECONNECT_S, Patience, PythonChannel
+from holdfast._shared.network.transport_error import TransportError
 
+HEALTH: Final = "/grpc.health.v1.Health/Check"
 LOOKUP_S: Final = 1.0
 """A channel that fails to reach a host name is replaced at this age."""
 TRIAL_S: Final = 10.0
@@ -36,6 +47,7 @@ _OPTIONS: Final = {
     "grpc.use_local_subchannel_pool": 1,  # or a new channel would get the old connection
     "grpc.client_idle_timeout_ms": round(1000 * IDLE_S),
 }
+_CLOSED: Final = "the channel is closed"
 _IP_ADDRESS: Final = re.compile(r"([0-9.]+|\[.*\]):[0-9]+")
 
 
@@ -51,33 +63,111 @@ class GrpcioChannel:
         self._lookups = lookups
         self._fallback = lookups.fallback(self._host)  # the IP addresses that it uses in place of the name
         self._created_at = asyncio.get_running_loop().time()
+        self._connecting = asyncio.Lock()  # calls that wait for the connection queue here
+        self._new_python_channel = partial(PythonChannel, address, credentials, lookups, patience)
         # The stubs of grpc.aio require serializers. Without one, bytes are sent as they are.
         self._channel: Any = _open(address, self._fallback, credentials, patience)
 
-    def get_state(self) -> grpc.ChannelConnectivity:
-        state: grpc.ChannelConnectivity = self._channel.get_state()
-        return state
-
     def is_stuck(self) -> bool:
-        state = self.get_state()
-        if state is grpc.ChannelConnectivity.READY:
+        state = self._channel.get_state()
+        if state is ChannelConnectivity.READY:
             return False
         if set(self._fallback) != set(self._lookups.fallback(self._host)):
             return True
         is_old = asyncio.get_running_loop().time() - self._created_at > LOOKUP_S
-        return self._has_name and is_old and state is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+        return self._has_name and is_old and state is ChannelConnectivity.TRANSIENT_FAILURE
 
-    def unary_unary(self, method: str) -> Any:
-        return self._channel.unary_unary(method)
+    async def diagnose(self) -> str:
+        """Grpcio keeps its TLS error to itself, so the SDK's channel makes one attempt."""
+        if self._channel.get_state() is not ChannelConnectivity.TRANSIENT_FAILURE:
+            return ""
+        channel = self._new_python_channel()
+        try:
+            with contextlib.suppress(TransportError):
+                await channel.connect()
+            return await channel.diagnose()
+        finally:
+            await channel.close()
 
-    def stream_stream(self, method: str) -> Any:
-        return self._channel.stream_stream(method)
+    async def call(self, method: str, request: bytes, timeout_s: float | None, metadata: Metadata) -> bytes:
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        try:
+            async with asyncio.timeout(timeout_s), self._connecting:
+                await self._connect()
+        except TimeoutError:
+            raise TransportError(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", was_sent=False) from None
+        except TransportError as failure:
+            status = StatusCode.UNAVAILABLE
+            raise TransportError(status, failure.details, cause=failure.cause, was_sent=False) from None
+        left_s = None if timeout_s is None else timeout_s - (clock() - began)
+        with self.converting_errors():
+            return bytes(await self._channel.unary_unary(method)(request, timeout=left_s, metadata=metadata))
 
-    def unary_stream(self, method: str) -> Any:
-        return self._channel.unary_stream(method)
+    async def _connect(self) -> None:
+        """Waits until the channel is ready. Raises TransportError if it has failed to connect."""
+        while self.may_connect:
+            state = self._channel.get_state(try_to_connect=True)
+            if state is ChannelConnectivity.READY:
+                return
+            if state is ChannelConnectivity.TRANSIENT_FAILURE:
+                await self._raise_cause()
+            else:
+                await self._channel.wait_for_state_change(state)
+        raise TransportError(StatusCode.UNAVAILABLE, _CLOSED)
+
+    async def _raise_cause(self) -> None:
+        """Only a call learns why the channel has failed. This one is harmless if it has just recovered."""
+        try:
+            with self.converting_errors():
+                await self._channel.unary_unary(HEALTH)(b"")
+        except TransportError:
+            if self._channel.get_state() is not ChannelConnectivity.READY:
+                raise
+
+    def stream(self, method: str, metadata: Metadata) -> _Stream:
+        return _Stream(self, self._channel.stream_stream(method)(metadata=metadata))
+
+    @contextlib.contextmanager
+    def converting_errors(self) -> Iterator[None]:
+        """Turns each way in which grpcio ends a call into a TransportError."""
+        try:
+            yield
+        except grpc.aio.AioRpcError as failure:
+            raise TransportError.from_grpcio(failure) from None
+        except asyncio.InvalidStateError:
+            raise TransportError(StatusCode.UNAVAILABLE, "the node has ended the call") from None
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if self.may_connect or (task is not None and task.cancelling()):
+                raise
+            raise TransportError(StatusCode.UNAVAILABLE, _CLOSED) from None
 
     async def close(self, grace: float | None = None) -> None:
+        if grace:
+            async with self._connecting:  # lets the calls that wait for the connection begin
+                pass
+        self.may_connect = False
         await self._channel.close(grace)
+
+
+class _Stream:
+    """A streaming call of grpcio. It always counts as sent: the links keep track of their own frames."""
+
+    def __init__(self, channel: GrpcioChannel, call: Any) -> None:
+        self._channel = channel
+        self._call = call
+
+    async def read(self) -> Any:
+        with self._channel.converting_errors():
+            return await self._call.read()
+
+    async def write(self, data: bytes) -> None:
+        with self._channel.converting_errors():
+            await self._call.write(data)
+
+    def cancel(self) -> bool:
+        return bool(self._call.cancel())
 
 
 def options_of(patience: Patience) -> dict[str, int | str]:
@@ -130,6 +220,6 @@ def try_grpc(pem: Pem, server: ssl.SSLContext, host: str) -> str:
             with server.wrap_socket(accepted, server_side=True) as secured:
                 if secured.recv(1):  # it checks the host after the handshake, and only then sends
                     return ""
-        if call.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+        if call.code() is StatusCode.DEADLINE_EXCEEDED:
             raise TimeoutError("timed out")
         return str(call.details()).rpartition(f"{name}: ")[2]

@@ -155,8 +155,8 @@ async def _ask(
             if is_known:
                 request.address = _kept_address(config, (await ask(pb.ListNodesRequest())).nodes, incarnation)
             return await ask(request)
-        except HoldfastError as problem:
-            if cause := await channels.diagnose(config.join, problem.message):
+        except HoldfastError:
+            if cause := await channels.diagnose(config.join):
                 raise JoinRefusedError(f"{refusal}: {cause}") from None
             raise
 

@@ -192,7 +192,7 @@ class _Waiting:
             if problem.field == "seeds":
                 return "waits too"
             if problem.reason in SILENCE:
-                return await self._channels.diagnose(seed, problem.message) or "does not answer"
+                return await self._channels.diagnose(seed) or "does not answer"
         return ""
 
     def _report(self, why: str) -> None:
@@ -274,7 +274,7 @@ class _Waiting:
             found = await self._channels.ask(seed, question, ANSWER_S, metadata=())
         except HoldfastError as problem:
             if problem.reason in SILENCE:
-                why = await self._channels.diagnose(seed, problem.message) or problem.message
+                why = await self._channels.diagnose(seed) or problem.message
                 raise error(Reason.STOPPED, f"{self._config.advertise} cannot reach {seed}: {why}") from None
             if problem.reason is Reason.INVALID:  # it names the host. The command would repeat the other one
                 raise

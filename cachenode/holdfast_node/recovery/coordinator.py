@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from typing import NamedTuple, TypeVar, cast
 
 from holdfast._shared.protocol.shard_messages import shard_message
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
 from holdfast.types import Outcome as CallOutcome
 from holdfast_raft.platform.disk_errors import explain
 
@@ -99,7 +99,8 @@ class Coordinator:
         except HoldfastError as problem:
             if node in self._survivor.latest().lost or not await self._lives(address):
                 return None
-            advice = "Upgrade it" if problem.field == "method" else "Use it as the endpoint, repair it"
+            is_old = isinstance(problem, MethodNotSupportedError)
+            advice = "Upgrade it" if is_old else "Use it as the endpoint, repair it"
             raise _refusal(
                 f"node {node} at {address} cannot take part: {problem.message}. {advice}, or stop it"
             ) from None

@@ -13,8 +13,8 @@ import contextlib
 import itertools
 from collections.abc import Awaitable, Callable
 
-import grpc
 from holdfast._shared.network.direct import EOF, TURN_MESSAGES
+from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.v1 import cache_pb2 as pb
@@ -36,16 +36,16 @@ async def relay(forwarder: Forwarder, gate: Gate, address: str, stream: Stream) 
     This node calls for itself, and checks the rights of its callers. So the stream pauses while the
     other node has newer rights.
     """
-    call = forwarder.channel(address).stream_stream(wire.WATCH)(metadata=forwarder.metadata())
+    call = forwarder.channel(address).stream(wire.WATCH, forwarder.metadata())
 
     async def send_requests() -> None:
-        with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the reader sees it too
+        with contextlib.suppress(TransportError):  # the reader sees it too
             while True:
                 await call.write(await stream.read())
 
     sender = asyncio.create_task(send_requests())
     try:
-        with contextlib.suppress(grpc.aio.AioRpcError):
+        with contextlib.suppress(TransportError):
             while (data := await call.read()) is not EOF:
                 if data.startswith(_ACCESS_VERSION_TAG):
                     await gate.reached(pb.WatchResponse.FromString(data).access_version)

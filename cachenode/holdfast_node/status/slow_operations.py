@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, MethodNotSupportedError
 from holdfast.v1 import tracing_pb2 as pb
 
 from holdfast_node.node.forwarder import Forwarder
@@ -62,7 +62,8 @@ class TracingService:
             try:
                 return await self._forwarder.forward(address, request, PEER_S, caller=call.caller.forwarded())
             except HoldfastError as problem:
-                why = "it runs a release without this list" if problem.field == "method" else problem.message
+                is_old = isinstance(problem, MethodNotSupportedError)
+                why = "it runs a release without this list" if is_old else problem.message
         silent = pb.ListSlowOperationsResponse.SilentNode(node=node, problem=why)
         return pb.ListSlowOperationsResponse(silent_nodes=[silent])
 

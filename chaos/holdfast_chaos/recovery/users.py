@@ -20,7 +20,7 @@ from typing import Any, Final
 import grpc
 import holdfast
 from holdfast import HoldfastError, Level, Mark, MarkKind, Reason
-from holdfast._shared.network.channels import refusal_of
+from holdfast._shared.network.transport_error import TransportError
 from holdfast.patterns import Lease, Lock, PatternError
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
@@ -169,7 +169,8 @@ class Users:
             if not (await CacheStub(self._rng.choice(self._channels)).Get(request, timeout=CALL_S)).found:
                 self._seen.misses.append(Miss("stub client", key, 0))
         except grpc.aio.AioRpcError as failure:
-            if (refusal := refusal_of(failure)) is None or refusal.reason is not Reason.BAD_TOKEN:
+            refusal = TransportError.from_grpcio(failure).node_error
+            if refusal is None or refusal.reason is not Reason.BAD_TOKEN:
                 raise
 
     async def _use_near_cache(self) -> None:

@@ -20,9 +20,9 @@ from typing import Any, Final
 import grpc
 import holdfast
 from holdfast._shared import system
-from holdfast._shared.network.channels import describe, refusal_of
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials
+from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
@@ -105,8 +105,8 @@ class UnaryBackend:
                     request, timeout=deadline - system.monotonic()
                 )
             except grpc.aio.AioRpcError as failure:
-                lost = error(Reason.STOPPED, describe(failure), outcome=Outcome.UNKNOWN)
-                problem = refusal_of(failure) or lost
+                failed = TransportError.from_grpcio(failure)
+                problem = failed.node_error or error(Reason.STOPPED, str(failed), outcome=Outcome.UNKNOWN)
             else:
                 return result_of(request, response), self._learn(response.header)
             if is_write and problem.outcome is Outcome.UNKNOWN:

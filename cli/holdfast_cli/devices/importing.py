@@ -22,7 +22,14 @@ from holdfast._shared.documents import methods, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import may_pass
 from holdfast.client import Client
-from holdfast.errors import ConditionFailedError, HoldfastError, PermissionDeniedError, Reason, error
+from holdfast.errors import (
+    ConditionFailedError,
+    HoldfastError,
+    MethodNotSupportedError,
+    PermissionDeniedError,
+    Reason,
+    error,
+)
 from holdfast.types import Outcome
 from holdfast.v1 import devices_pb2 as pb
 
@@ -222,7 +229,8 @@ class Import:
             try:
                 await client.devices._call(request, self._timeout_s)
             except HoldfastError as problem:
-                if problem.field in ("method", "document"):  # of an earlier release, or of a node beside one
+                # From an earlier release, or from a node beside one.
+                if isinstance(problem, MethodNotSupportedError) or problem.field == "document":
                     raise methods.unfinished_upgrade("device import") from None
                 raise
 

@@ -16,9 +16,9 @@ import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from typing import Final, Self
 
-from grpc import StatusCode, aio
+from grpc import StatusCode
 
-from holdfast._admin.failures import TLS_FAILED, Failures, error_of_change, unreachable
+from holdfast._admin.failures import Failures
 from holdfast._admin.methods import Admin, Method, Request, Response
 from holdfast._shared import retry
 from holdfast._shared.network.api_token import ApiToken
@@ -27,6 +27,7 @@ from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.endpoints import find_credentials, find_token, parse_endpoints
 from holdfast._shared.network.python_channel import Patience
 from holdfast._shared.network.settings import Tls
+from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1.backup_pb2 import ReadShardRequest, ReadShardResponse
@@ -84,7 +85,7 @@ class Connection(Admin):
         await self.close()
 
     async def close(self) -> None:
-        """Closes all channels and cancels their calls."""
+        """Closes all channels and ends their calls."""
         await self._channels.close()
 
     def at(self, address: str) -> Self:
@@ -122,15 +123,16 @@ class Connection(Admin):
         Raises HoldfastError. Use it with `contextlib.aclosing`, which ends the call.
         """
         address = self.endpoints[0]
+        failures = Failures()
         call = self._channels.open_responses(address, rpc_of(request).path, request.SerializeToString())
         try:
             while isinstance(page := await asyncio.wait_for(call.read(), self.timeout_s), bytes):
                 yield ReadShardResponse.FromString(page)
         except TimeoutError:
-            raise unreachable({address: "has stopped answering"}) from None
-        except aio.AioRpcError as failure:
-            failures = Failures()
-            failures.add_of_query(address, failure, await self._why(address, failure, self.timeout_s))
+            failures.add_silence(address, "has stopped answering")
+            raise failures.error("backups") from None
+        except TransportError as failure:
+            await self._note_failed_query(failures, address, failure, self.timeout_s)
             raise failures.error("backups") from None
         finally:
             call.cancel()
@@ -142,7 +144,7 @@ class Connection(Admin):
     async def _attempt(
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response:
-        """Raises AioRpcError."""
+        """Raises TransportError."""
         await self._look_up(address)
         limit_s = None if timeout_s == math.inf else timeout_s
         answer = await self._channels.call(address, method.path, request.SerializeToString(), limit_s)
@@ -166,8 +168,8 @@ class Connection(Admin):
                     address = calls.pop(call)
                     try:
                         answer = call.result()
-                    except aio.AioRpcError as failure:
-                        failures.add_of_query(address, failure, await self._why(address, failure, timeout_s))
+                    except TransportError as failure:
+                        await self._note_failed_query(failures, address, failure, timeout_s)
                     else:
                         self._prefer(address)
                         return answer
@@ -183,33 +185,38 @@ class Connection(Admin):
         failures = Failures()
         for address in self.endpoints:
             try:
-                if await self._may_connect(address):
-                    return await self._attempt(address, method, request, timeout_s)
-            except aio.AioRpcError as failure:
-                if failure.code() is StatusCode.UNIMPLEMENTED:
+                await self._connect(address)
+                return await self._attempt(address, method, request, timeout_s)
+            except TransportError as failure:
+                if failure.lacks_method:
                     failures.too_old.append(address)
                     continue
-                if not (failure.details() or "").startswith("failed to connect to all addresses"):
-                    raise error_of_change(address, failure) from None
-            cause = await self._channels.diagnose(address)
-            failures.unreachable[address] = TLS_FAILED + cause if cause else "accepts no connection"
+                if failure.was_sent:
+                    raise error_of(failure, address, is_write=True, trusts_status=True) from None
+            failures.add_silence(address, "accepts no connection", await self._channels.diagnose(address))
         raise failures.error(method.name)
 
     async def _look_up(self, address: str) -> None:
         """Waits for the name server, so that a slow one does not use up the short time of a query."""
         await self._channels.lookups.wait_for(address, self.timeout_s + ENDPOINT_TIMEOUT_S)
 
-    async def _may_connect(self, address: str) -> bool:
-        """Whether the endpoint can be reached. The first failed attempt decides."""
+    async def _connect(self, address: str) -> None:
+        """Connects first, so that a change has all of its time for the answer. Raises TransportError."""
         await self._look_up(address)
-        return bool(await self._channels.channel(address).connects())
+        await self._channels.channel(address).connect()
 
-    async def _why(self, address: str, failure: aio.AioRpcError, timeout_s: float) -> str:
-        """Why a node gave no answer to a query, to follow the node's name in a sentence."""
-        details = failure.details() or failure.code().name
-        if failure.code() is StatusCode.DEADLINE_EXCEEDED or "timed out" in details:
-            return f"did not answer within {timeout_s:g} s"
-        if "Connection refused" in details:
-            return "refuses connections: it is stopped or still starting"
-        cause = await self._channels.diagnose(address, details)
-        return TLS_FAILED + cause if cause else f"did not answer: {details}"
+    async def _note_failed_query(
+        self, failures: Failures, address: str, failure: TransportError, timeout_s: float
+    ) -> None:
+        """Raises the node's error if other endpoints would refuse the query too."""
+        if failure.lacks_method:
+            failures.too_old.append(address)
+        elif (refusal := failure.node_error) is not None:
+            failures.add_refusal(refusal)
+        elif failure.status is StatusCode.DEADLINE_EXCEEDED:
+            failures.add_silence(address, f"did not answer within {timeout_s:g} s")
+        elif isinstance(failure.cause, ConnectionRefusedError):
+            failures.add_silence(address, "refuses connections: it is stopped or still starting")
+        else:
+            why = f"did not answer: {failure.details or failure.status.name}"
+            failures.add_silence(address, why, await self._channels.diagnose(address))

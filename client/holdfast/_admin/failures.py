@@ -6,36 +6,17 @@ that have none.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Final
-
-from grpc import StatusCode, aio
+from collections.abc import Sequence
 
 from holdfast._shared import retry
-from holdfast._shared.network.channels import refusal_of
 from holdfast.errors import (
     HoldfastError,
-    InvalidError,
+    MethodNotSupportedError,
     Reason,
     RefusedError,
     TlsError,
     UnavailableError,
-    error,
 )
-from holdfast.types import Outcome
-
-TLS_FAILED: Final = "cannot be connected to: "
-
-# Status codes that prove that a change was not applied.
-_REFUSALS: Final = {
-    StatusCode.INVALID_ARGUMENT: Reason.INVALID,
-    StatusCode.NOT_FOUND: Reason.INVALID,
-    StatusCode.ALREADY_EXISTS: Reason.INVALID,
-    StatusCode.FAILED_PRECONDITION: Reason.INVALID,
-    StatusCode.OUT_OF_RANGE: Reason.INVALID,
-    StatusCode.PERMISSION_DENIED: Reason.PERMISSION_DENIED,
-    StatusCode.UNAUTHENTICATED: Reason.UNAUTHENTICATED,
-}
 
 
 class UnansweredError(RefusedError):
@@ -53,7 +34,7 @@ class HandshakeError(UnansweredError, TlsError):
     """TLS prevents a connection to every endpoint."""
 
 
-class UnsupportedError(UnansweredError, InvalidError):
+class UnsupportedError(UnansweredError, MethodNotSupportedError):
     """The endpoints that answer run a release that lacks the method."""
 
 
@@ -63,24 +44,37 @@ class Failures:
     def __init__(self) -> None:
         self._refused: HoldfastError | None = None
         self.too_old: list[str] = []
-        self.unreachable: dict[str, str] = {}  # address -> why
+        self._silent: dict[str, str] = {}  # address -> why
+        self._with_tls_problem: set[str] = set()
 
-    def add_of_query(self, address: str, failure: aio.AioRpcError, why: str) -> None:
-        """Notes a failed query. Raises HoldfastError if other endpoints would refuse it too."""
-        if failure.code() is StatusCode.UNIMPLEMENTED:
-            self.too_old.append(address)
-        elif (refusal := refusal_of(failure)) is not None:
-            if refusal.leader or not retry.may_pass(refusal.reason):
-                raise refusal from None
-            self._refused = retry.more_telling(self._refused, refusal)
-        else:
-            self.unreachable[address] = why
+    def add_refusal(self, refusal: HoldfastError) -> None:
+        """Notes a node's refusal of a query. Raises it if other endpoints would refuse too."""
+        if refusal.leader or not retry.may_pass(refusal.reason):
+            raise refusal from None
+        self._refused = retry.more_telling(self._refused, refusal)
+
+    def add_silence(self, address: str, why: str, tls_problem: str = "") -> None:
+        """Notes an endpoint that did not answer. why: follows its name in a sentence."""
+        self._silent[address] = f"cannot be connected to: {tls_problem}" if tls_problem else why
+        if tls_problem:
+            self._with_tls_problem.add(address)
 
     def error(self, method: str) -> HoldfastError:
         """The error that helps most."""
         if self._refused is not None:
             return self._refused
-        return _unsupported(method, self.too_old) if self.too_old else unreachable(self.unreachable)
+        return _unsupported(method, self.too_old) if self.too_old else self._unreachable()
+
+    def _unreachable(self) -> UnansweredError:
+        sentences = [f"{address} {why}" for address, why in self._silent.items()]
+        problem: UnansweredError
+        if self._with_tls_problem.issuperset(self._silent):
+            problem = HandshakeError(Reason.INVALID, sentences[0], field="tls")
+        else:
+            message = f"no endpoint answers: {'; '.join(sentences)}. Is the cluster running?"
+            problem = UnreachableError(Reason.STOPPED, message)
+        problem.why = next(iter(self._silent.values()))
+        return problem
 
 
 def _unsupported(method: str, addresses: Sequence[str]) -> UnansweredError:
@@ -93,31 +87,6 @@ def _unsupported(method: str, addresses: Sequence[str]) -> UnansweredError:
     )
     problem.why = f"does not support {method}"
     return problem
-
-
-def unreachable(causes: Mapping[str, str]) -> UnansweredError:
-    """The error for endpoints that did not answer. causes: the `why` of each address."""
-    sentences = [f"{address} {why}" for address, why in causes.items()]
-    problem: UnansweredError
-    if all(why.startswith(TLS_FAILED) for why in causes.values()):
-        problem = HandshakeError(Reason.INVALID, sentences[0], field="tls")
-    else:
-        message = f"no endpoint answers: {'; '.join(sentences)}. Is the cluster running?"
-        problem = UnreachableError(Reason.STOPPED, message)
-    problem.why = next(iter(causes.values()))
-    return problem
-
-
-def error_of_change(address: str, failure: aio.AioRpcError) -> HoldfastError:
-    """A failed change: refused if the node's error or the status code proves it, otherwise unknown."""
-    if (refusal := refusal_of(failure)) is not None:
-        return refusal
-    code = failure.code()
-    text = f"{address}: {failure.details() or code.name}"
-    if code in _REFUSALS:
-        return error(_REFUSALS[code], text)
-    reason = Reason.DEADLINE if code is StatusCode.DEADLINE_EXCEEDED else Reason.STOPPED
-    return error(reason, text, outcome=Outcome.UNKNOWN)
 
 
 def why_unanswered(problem: HoldfastError) -> str:

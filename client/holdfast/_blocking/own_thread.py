@@ -23,7 +23,7 @@ from holdfast._session.streams.stream import NodeStream
 from holdfast._shared import retry
 from holdfast._shared.link.liveness import CHECK_INTERVAL_S, PeerLiveness
 from holdfast._shared.network import direct
-from holdfast._shared.network.channels import describe
+from holdfast._shared.network.transport_error import describe
 from holdfast._shared.protocol import wire
 from holdfast.errors import ClientUnusableError, HoldfastError, Reason, error
 

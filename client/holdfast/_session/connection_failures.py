@@ -70,10 +70,10 @@ class ConnectionFailures:
         now = asyncio.get_running_loop().time()
         if now >= self._diagnose_at.get(address, now):
             self._diagnose_at[address] = now + DIAGNOSE_EVERY_S
-            self._spawn(self._diagnose(address, why))
+            self._spawn(self._diagnose(address))
 
-    async def _diagnose(self, address: str, why: str) -> None:
-        cause = await self._channels.diagnose(address, why)
+    async def _diagnose(self, address: str) -> None:
+        cause = await self._channels.diagnose(address)
         self._causes.pop(address, None)
         if cause and address in self._diagnose_at:
             self._causes[address] = cause

@@ -11,7 +11,8 @@ from collections.abc import Coroutine
 from typing import Any, Final, Protocol
 
 from holdfast._session.streams.stream_pool import StreamPool
-from holdfast._shared.network.channels import Channels, describe
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.transport_error import describe
 from holdfast.shardmap import ShardMap
 
 GET_MAP_S: Final = 1.0

@@ -7,12 +7,11 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
-from grpc import StatusCode, aio
-
 from holdfast._session.router import Router
 from holdfast._session.streams.stream_pool import StreamPool
 from holdfast._shared.any_node import call_any
-from holdfast._shared.network.channels import Channels, describe, refusal_of
+from holdfast._shared.network.channels import Channels
+from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol.wire import trace_headers
 from holdfast._shared.retry import Policy
 from holdfast.errors import HoldfastError, Reason, error
@@ -75,12 +74,12 @@ async def call(
                 limit_s,
                 tuple((name, value.decode()) for name, value in traced.items()),
             )
-        except (aio.AioRpcError, asyncio.CancelledError) as problem:
-            failure = failure_of(session, address, problem)
-        if failure.field == "method":
-            lacking.add(address)
-            if lacking.issuperset(addresses(session, node)):  # waiting would not help
-                raise error(Reason.INVALID, failure.message, field="method")
+        except TransportError as problem:
+            failure = note_failure(session, address, problem, is_write=bool(repeated))
+            if problem.lacks_method:
+                lacking.add(address)
+                if lacking.issuperset(addresses(session, node)):  # waiting would not help
+                    raise error_of(problem, address, is_write=False) from None
         if failure.outcome is Outcome.UNKNOWN:
             doubt_began = doubt_began or began
         raise failure
@@ -104,24 +103,16 @@ def addresses(session: Session, preferred: int) -> list[str]:
     return [] if session.closed else sorted(nodes, key=rank)
 
 
-def failure_of(session: Session, address: str, problem: BaseException) -> HoldfastError:
-    """The error of an attempt. A call is also cancelled when its channel is closed."""
-    task = asyncio.current_task()
-    if isinstance(problem, asyncio.CancelledError) and task is not None and task.cancelling():
-        raise problem
-    if isinstance(problem, aio.AioRpcError) and problem.code() is StatusCode.UNIMPLEMENTED:
-        message = f"{address} runs an earlier release, which lacks this method: upgrade the cluster"
-        return error(Reason.STOPPED, message, outcome=Outcome.REFUSED, field="method")  # another may have it
-    if refusal := refusal_of(problem):
-        return refusal
-    session.refresh_map()
-    for node, known in session.router.nodes().items():
-        if known == address and node not in session.router.ready:
-            session.router.mark_lost(node, asyncio.get_running_loop().time(), was_unresponsive=True)
-    if stream := session.streams.by_address.get(address):
-        stream.probe()
-    is_late = isinstance(problem, aio.AioRpcError) and problem.code() is StatusCode.DEADLINE_EXCEEDED
-    outcome = Outcome.REFUSED if "failed to connect to all addresses" in str(problem) else Outcome.UNKNOWN
-    return error(
-        Reason.DEADLINE if is_late else Reason.STOPPED, f"{address}: {describe(problem)}", outcome=outcome
-    )
+def note_failure(session: Session, address: str, problem: TransportError, *, is_write: bool) -> HoldfastError:
+    """Makes the session suspect a node that has not answered. Returns the error for the retry table."""
+    failure = error_of(problem, address, is_write=is_write)
+    if problem.lacks_method:  # INVALID would be final, but another node may have the method
+        return error(Reason.STOPPED, failure.message, field=failure.field)
+    if problem.node_error is None:
+        session.refresh_map()
+        for node, known in session.router.nodes().items():
+            if known == address and node not in session.router.ready:
+                session.router.mark_lost(node, asyncio.get_running_loop().time(), was_unresponsive=True)
+        if stream := session.streams.by_address.get(address):
+            stream.probe()
+    return failure

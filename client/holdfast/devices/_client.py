@@ -31,7 +31,7 @@ from holdfast.devices._results import (
     doubt_of,
     updated_of,
 )
-from holdfast.errors import ClientUnusableError, InvalidError
+from holdfast.errors import ClientUnusableError, MethodNotSupportedError
 from holdfast.v1 import devices_pb2 as pb
 
 log = logging.getLogger("holdfast.devices")
@@ -263,8 +263,8 @@ class Devices:
             async for page in self._pages(request, timeout_s):
                 tally.add(page)
                 age_ms = max(age_ms, page.age_ms)
-        except InvalidError as problem:
-            if problem.field != "method" or request.by or chosen.where:
+        except MethodNotSupportedError:
+            if request.by or chosen.where:
                 raise
             pages = self._pages(_list_request(chosen), timeout_s)
             tally.total = sum([len(page.documents) async for page in pages])

@@ -10,12 +10,11 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any, Final
 
-from grpc import aio
-
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared import retry, system
 from holdfast._shared.documents.methods import WRITES, new_field, unfinished_upgrade
+from holdfast._shared.network.transport_error import TransportError
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast.errors import Reason, error
 from holdfast.v1 import devices_pb2 as pb
@@ -104,14 +103,14 @@ class RemoteDevices:
                         session.streams.open(address).has_served_watch = True
                         yield response
                 failure = error(Reason.STOPPED, f"{address} has ended it")
-            except (aio.AioRpcError, asyncio.CancelledError) as problem:
-                failure = unary.failure_of(session, address, problem)
+            except TransportError as problem:
+                failure = unary.note_failure(session, address, problem, is_write=False)
+                if problem.lacks_method and tried.union([address]).issuperset(known):
+                    raise failure from None
             finally:
                 stream.cancel()
             session.check_usable()
             if is_new and failure.field == "limits.watches":  # its place may never become free
-                raise failure
-            if failure.field == "method" and tried.union([address]).issuperset(known):
                 raise failure
             attempts = attempts or retry.Attempts(retry.DEVICE, began=0.0, deadline=math.inf, is_write=False)
             decision = attempts.failed(failure, now=0.0, jitter=random.random())

@@ -20,7 +20,7 @@ from holdfast._shared.protocol.argument_types import flag, invalid, real, text
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
 from holdfast._shared.rollouts import Outcome
-from holdfast.errors import HoldfastError, InvalidError, Reason, error
+from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
 from holdfast.rollouts._results import Rollout, RolloutDevice, rollout_of
 from holdfast.v1 import rollouts_pb2 as pb
 
@@ -203,9 +203,7 @@ class Rollouts:
                 else None,
                 waits_s=limit_s if is_start else 0,
             )
-        except InvalidError as problem:
-            if problem.field != "method":
-                raise
+        except MethodNotSupportedError:
             advice = "`holdfast cluster upgrade` lists the remaining steps"
             raise invalid("cluster", f"has no rollouts before its upgrade is finished: {advice}") from None
         return rpc.response.FromString(answer)

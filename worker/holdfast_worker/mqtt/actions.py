@@ -18,7 +18,7 @@ from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
 from holdfast._shared.documents.patches import Json
 from holdfast._shared.jobs.records import now_ms
-from holdfast.errors import ConditionFailedError, HoldfastError, Reason
+from holdfast.errors import ConditionFailedError, HoldfastError, MethodNotSupportedError, Reason
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_worker.mqtt import records, shadows
@@ -291,7 +291,8 @@ def _rejection_of(problem: HoldfastError, device: str) -> Rejected:
     """Devices learn the fault of their request, and nothing about the cluster."""
     if problem.reason is Reason.INVALID and problem.field == "device":
         return Rejected(400, "Invalid thing name", problem.message)
-    if problem.reason is Reason.INVALID and problem.field not in {"namespace", "method"}:
+    is_about_cluster = isinstance(problem, MethodNotSupportedError) or problem.field == "namespace"
+    if problem.reason is Reason.INVALID and not is_about_cluster:
         is_large = problem.field in shadows.SECTIONS and problem.message.endswith("are allowed")
         code, text = (413, shadows.TOO_LARGE) if is_large else (400, "Invalid request")
         return Rejected(code, text, problem.message)

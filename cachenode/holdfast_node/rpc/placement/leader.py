@@ -24,7 +24,7 @@ from holdfast._redaction import has_token
 from holdfast._shared.any_node import call_any
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import Policy, may_pass
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
 from holdfast.types import Outcome
 from holdfast_raft.errors import Busy, DiskFull, NoQuorum, NotLeader, RaftError, Stopped, Superseded, Unknown
 
@@ -86,8 +86,8 @@ class LeaderCalls:
                 raise error(Reason.INVALID, "the request contains an API token, which other users would see")
             try:
                 return await self.at_leader(act, message, call)
-            except HoldfastError as refused:
-                if if_unknown is None or refused.field != "method":
+            except MethodNotSupportedError:
+                if if_unknown is None:
                     raise
             return if_unknown()
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError, Reason, error
+from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.limits import MIB
@@ -73,7 +73,8 @@ class UsageCalls:
         try:
             return (await self._ask(node, request, call, FIGURES_S)).nodes[0]
         except HoldfastError as problem:
-            why = "it runs a release without these figures" if problem.field == "method" else problem.message
+            is_old = isinstance(problem, MethodNotSupportedError)
+            why = "it runs a release without these figures" if is_old else problem.message
             return pb.NodeFigures(
                 node=node, problem=why if self._context.is_connected(node) else "it is down"
             )

@@ -13,7 +13,7 @@ from holdfast._shared import system
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast._shared.status.problems import Problem
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, MethodNotSupportedError
 from holdfast.v1 import cluster_pb2 as pb
 
 from holdfast_node.access.rights import Grants
@@ -180,12 +180,10 @@ class EventsService:
             return "is down"
         try:
             return await self._forwarder.ask(self._context.address_of(node), request, ANSWER_S)
+        except MethodNotSupportedError:
+            return "runs an earlier release, which keeps none"
         except HoldfastError as problem:
-            return (
-                "runs an earlier release, which keeps none"
-                if problem.field == "method"
-                else why_silent(problem)
-            )
+            return why_silent(problem)
 
 
 def _authorize(call: Call, method: str, request: Any) -> Grants:

@@ -24,7 +24,7 @@ from holdfast._session.streams.frames import Rows
 from holdfast._shared.link import pacing
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.link import Link
-from holdfast._shared.network.channels import BytesStream
+from holdfast._shared.network.channel_pool import BytesStream
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Served

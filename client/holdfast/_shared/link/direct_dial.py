@@ -13,8 +13,9 @@ import random
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.link import dial_slots
-from holdfast._shared.network.channels import Channels, describe
+from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.direct import EOF, DirectConnection
+from holdfast._shared.network.transport_error import describe
 from holdfast._shared.protocol import wire
 
 log = logging.getLogger("holdfast")

@@ -22,8 +22,9 @@ from typing import Any, Final, TypeVar
 from holdfast._shared.link import dial_slots
 from holdfast._shared.link.direct_dial import DirectDialer, DirectTarget
 from holdfast._shared.link.liveness import CHECK_INTERVAL_S, PeerLiveness
-from holdfast._shared.network.channels import BytesStream, describe, refusal_of
+from holdfast._shared.network.channel_pool import BytesStream
 from holdfast._shared.network.direct import EOF, DirectConnection
+from holdfast._shared.network.transport_error import TransportError, describe
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason
 
@@ -148,7 +149,8 @@ class Link(ABC):
                 raise
         except Exception as exc:  # noqa: BLE001 - after any failure the operations go to other nodes
             self._why = self._why or describe(exc)
-            if (refusal := refusal_of(exc)) and refusal.reason is Reason.UNAUTHENTICATED:
+            refusal = exc.node_error if isinstance(exc, TransportError) else None
+            if refusal is not None and refusal.reason is Reason.UNAUTHENTICATED:
                 self.rejection = refusal
         finally:
             await self._end(writer)

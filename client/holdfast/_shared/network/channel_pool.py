@@ -7,22 +7,28 @@ have changed. Calls on the old channel continue for DRAIN_S.
 from __future__ import annotations
 
 import asyncio
-import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 
-import grpc
-
-from holdfast._shared.network import failures
+from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.lookups import Lookups
 from holdfast._shared.network.python_channel import Patience
 
 DRAIN_S: Final = 30.0
-# Failures of gRPC that happen before a handshake.
-_NOT_REACHED: Final = re.compile(
-    r"(?i)refused|timed? ?out|in time|deadline|unreachable|no route|resol|lookup"
-)
+
+
+class BytesStream(Protocol):
+    """A streaming call of a channel, or a DirectConnection."""
+
+    async def read(self) -> Any:
+        """The next message, or EOF. Raises TransportError."""
+
+    async def write(self, data: bytes) -> None:
+        """Sends a message. Waits while the peer's flow control window is full. Raises TransportError."""
+
+    def cancel(self) -> bool:
+        """Ends the call. Reads and writes in progress raise CancelledError."""
 
 
 class Channel(Protocol):
@@ -34,23 +40,20 @@ class Channel(Protocol):
 
     may_connect: bool
 
-    def get_state(self) -> grpc.ChannelConnectivity:
-        """The state of its connection."""
-
     def is_stuck(self) -> bool:
         """Whether a new channel would connect where this one does not."""
 
-    def unary_unary(self, method: str) -> Callable[..., Awaitable[bytes]]:
-        """A function that makes a call and returns its response."""
+    async def diagnose(self) -> str:
+        """Why TLS prevents a connection, with the remedy; '': it does not."""
 
-    def stream_stream(self, method: str) -> Callable[..., Any]:
-        """A function that starts a call with a stream in each direction."""
+    async def call(self, method: str, request: bytes, timeout_s: float | None, metadata: Metadata) -> bytes:
+        """Makes a unary call. Raises TransportError."""
 
-    def unary_stream(self, method: str) -> Callable[..., Any]:
-        """A function that starts a call with one request and a stream of responses."""
+    def stream(self, method: str, metadata: Metadata) -> BytesStream:
+        """Starts a call with a stream in each direction."""
 
     async def close(self, grace: float | None = None) -> None:
-        """Closes the connection. Calls that have not ended after `grace` seconds are cancelled."""
+        """Closes the connection. Calls that have not ended after `grace` seconds raise TransportError."""
 
 
 ChannelFactory = Callable[[str, Credentials | None, Lookups, Patience], Channel]
@@ -97,28 +100,23 @@ class ChannelPool:
         self._open[address] = _OpenChannel(channel, credentials)
         return channel
 
-    async def diagnose(self, address: str, failure: str = "") -> str:
-        """Why TLS prevents a connection; '': it does not. failure: what gRPC has reported."""
+    async def diagnose(self, address: str) -> str:
+        """After a failed call: why TLS prevents a connection to the address; '': it does not."""
         known = self._open.get(address)
-        if self._is_closed or _NOT_REACHED.search(failure.replace(address, "")) or known is None:
-            return ""
-        if known.channel.get_state() is not grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-            return ""
-        fallback = self.lookups.fallback(address.rpartition(":")[0])
-        return await failures.diagnose(address, known.credentials, *fallback[:1])
+        return "" if self._is_closed or known is None else await known.channel.diagnose()
 
     def addresses(self) -> set[str]:
         """The addresses that have a channel."""
         return set(self._open)
 
     async def drop(self, address: str) -> None:
-        """Closes the channel to an address and cancels its calls. A later call opens a new one."""
+        """Closes the channel to an address and ends its calls. A later call opens a new one."""
         known = self._open.pop(address, None)
         if known is not None:
             await known.channel.close()
 
     async def close(self) -> None:
-        """Closes all channels and cancels their calls. Later calls fail: nothing would close their socket."""
+        """Closes all channels and ends their calls. Later calls fail: nothing would close their socket."""
         self._is_closed = True
         channels = [*(known.channel for known in self._open.values()), *self._draining.values()]
         self._open = {}

@@ -16,17 +16,25 @@ from holdfast._shared.network import direct
 HEAD_START_S: Final = 0.25
 """After this time without an answer, the next address is tried as well."""
 
-Dial = Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]]
+Dial = Callable[..., Awaitable[object]]
+"""The loop's `create_connection`, with its address given."""
 
 
 class Race:
-    """Sends a greeting on each connection. `protocol` gets the first that is answered, with the answer."""
+    """Sends a greeting on each connection. `protocol` gets the first that is answered, with the answer.
+
+    Attributes:
+        accepted: a dial that has led to a connection, after the TLS handshake if there is one.
+        alpn: the protocol that the peer has chosen in that handshake.
+    """
 
     def __init__(self, protocol: asyncio.Protocol, greeting: bytes, step_s: float) -> None:
         """step_s: the time for a dial, and again for the answer."""
         self.protocol = protocol
         self.greeting = greeting
         self.winner: _Attempt | None = None
+        self.accepted: Dial | None = None
+        self.alpn: str | None = None
         self._step_s = step_s
 
     async def run(self, dials: Sequence[Dial]) -> None:
@@ -51,7 +59,7 @@ class Race:
         raise max(problems, key=lambda problem: isinstance(problem, ssl.SSLError | ConnectionResetError))
 
     async def _try(self, dial: Dial) -> OSError | None:
-        attempt = _Attempt(self)
+        attempt = _Attempt(self, dial)
         try:
             async with asyncio.timeout(self._step_s):
                 await dial(lambda: attempt)
@@ -68,10 +76,11 @@ class Race:
 class _Attempt(asyncio.Protocol):
     """One connection. Once it has won, it passes everything on."""
 
-    def __init__(self, race: Race) -> None:
+    def __init__(self, race: Race, dial: Dial) -> None:
         self.is_decided = asyncio.Event()
         self.problem: OSError = ConnectionResetError("Socket closed")
         self._race = race
+        self._dial = dial
         self._transport: asyncio.Transport | None = None
 
     def give_up(self) -> None:
@@ -81,6 +90,9 @@ class _Attempt(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self._race.accepted = self._dial
+        if (tls := transport.get_extra_info("ssl_object")) is not None:
+            self._race.alpn = tls.selected_alpn_protocol()
         direct.tune(transport.get_extra_info("socket"))
         self._transport.write(self._race.greeting)
 

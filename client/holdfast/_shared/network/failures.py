@@ -1,20 +1,21 @@
 """Why a TLS handshake failed, with the remedy.
 
-gRPC often reports only that a socket was closed. `diagnose` therefore repeats the handshake with `ssl`, at
-the same address. After that it sends only the preface of HTTP/2.
+A peer that closes the connection without an alert leaves no TLS error. Then the cause is inferred from how
+far the connection came.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ssl
 import time
-from typing import Final
+from typing import Final, cast
 
 from holdfast._shared.network.credentials import Credentials
+from holdfast._shared.network.dialling import Dial
 
 PROBE_S: Final = 2.0
-_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 # Codes of OpenSSL's X509_V_ERR_*.
 _NOT_YET_VALID, _EXPIRED, _WRONG_PURPOSE = 9, 10, 26
@@ -26,10 +27,11 @@ _NEEDS_CERTIFICATE: Final = "it requires a client certificate: give one with its
 _UNTRUSTED: Final = (
     "it does not trust the CA of our certificate: use one of its CA, or add ours to its CA file"
 )
-_NEEDS_TLS: Final = (
+NEEDS_TLS: Final = (
     "it requires TLS: give the CA file and a certificate (--tls-ca, --tls-cert and --tls-key, or"
     " tls=holdfast.Tls(...)). With --endpoints, those of a context need --context"
 )
+NOT_GRPC: Final = "it does not serve gRPC: use the node's gRPC port, not that for HTTP or for other nodes"
 _BY_REASON: Final = {
     "WRONG_VERSION_NUMBER": _NO_TLS,
     "RECORD_LAYER_FAILURE": _NO_TLS,
@@ -77,48 +79,8 @@ def _verification(problem: ssl.SSLCertVerificationError) -> str:
     return f"cannot be verified: {problem.verify_message}"
 
 
-async def diagnose(address: str, credentials: Credentials | None, ip: str = "") -> str:
-    """Why TLS prevents a gRPC connection to the address. '': it does not, or the node does not answer.
-
-    ip: the address of its host, if it is known.
-    """
-    host, _, port = address.rpartition(":")
-    host = host.rpartition("/")[2].strip("[]")
-    context = credentials.client_context if credentials is not None else _trusting_context()
-    name = (credentials and credentials.server_name) or host
-    reader, loop = asyncio.StreamReader(), asyncio.get_running_loop()
-    # Not `open_connection`: if it is cancelled after the handshake, it only begins to close the socket.
-    writers: list[asyncio.StreamWriter] = []
-    protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: writers.append(writer))
-    try:
-        async with asyncio.timeout(PROBE_S):
-            await loop.create_connection(
-                lambda: protocol, ip or host, int(port), ssl=context, server_hostname=name
-            )
-            return await _after_handshake(reader, writers[0], credentials)
-    except ssl.SSLError as problem:
-        return explain(problem) if credentials is not None else ""
-    except (OSError, ValueError):  # includes TimeoutError
-        return ""
-    finally:
-        while writers:
-            writers.pop().transport.abort()
-
-
-async def _after_handshake(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, credentials: Credentials | None
-) -> str:
-    """In TLS 1.3 the server checks the client after the handshake. If it agrees, it answers the preface."""
-    if credentials is None:
-        return _NEEDS_TLS
-    if writer.get_extra_info("ssl_object").selected_alpn_protocol() != "h2":
-        return "it does not serve gRPC: use the node's gRPC port, not that for HTTP or for other nodes"
-    writer.write(_PREFACE)
-    try:
-        if await reader.read(1):
-            return ""
-    except ConnectionError:
-        pass
+def explain_silent_close(credentials: Credentials) -> str:
+    """Why a peer has closed right after the handshake. In TLS 1.3 it checks the client only then."""
     if credentials.pem.cert is None:
         return _NEEDS_CERTIFICATE
     return (
@@ -127,10 +89,24 @@ async def _after_handshake(
     )
 
 
-def _trusting_context() -> ssl.SSLContext:
-    """For finding out whether a port speaks TLS at all. No data is sent with it."""
+async def speaks_tls(dial: Dial, host: str) -> bool:
+    """Whether a port that has closed a plaintext connection completes a handshake. No data is sent."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
-    return context
+    probe = _Probe()
+    with contextlib.suppress(OSError, ValueError):  # includes TimeoutError
+        async with asyncio.timeout(PROBE_S):
+            await dial(lambda: probe, ssl=context, server_hostname=host)
+    return probe.has_connected
+
+
+class _Probe(asyncio.Protocol):
+    """Ends its connection as soon as it is made, so a cancelled caller leaves no socket behind."""
+
+    has_connected = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.has_connected = True
+        cast("asyncio.Transport", transport).abort()

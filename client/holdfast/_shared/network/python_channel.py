@@ -1,11 +1,10 @@
 """The gRPC channel of the SDK. It is written in Python, and never starts grpcio, whose state is process-wide.
 
-It has those methods of `grpc.aio.Channel` that `channels.py` uses, and raises the same errors. The library
-`h2` does HTTP/2. The thin layer of gRPC above it follows `doc/PROTOCOL-HTTP2.md` of the gRPC project. See
-docs/decisions/0010-grpc-in-python.md.
+It implements `channel_pool.Channel`. The library `h2` does HTTP/2. The thin layer of gRPC above it follows
+`doc/PROTOCOL-HTTP2.md` of the gRPC project. See docs/decisions/0010-grpc-in-python.md.
 
-Invariant: no request is sent before the node has accepted the connection. So a call that has "failed to
-connect" had no effect.
+Invariant: a call counts as sent from the moment it takes a stream, which is after the node has accepted the
+connection. Only the peer can take that back, by REFUSED_STREAM or GOAWAY (RFC 9113, 8.7).
 """
 
 from __future__ import annotations
@@ -18,24 +17,25 @@ import os
 import socket
 import ssl
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 from urllib.parse import unquote
 
-from grpc import ChannelConnectivity, StatusCode, aio
+from grpc import ChannelConnectivity, StatusCode
 from h2 import events
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes
 
-from holdfast._shared.network import direct
+from holdfast._shared.network import direct, failures
 from holdfast._shared.network.api_token import Metadata
 from holdfast._shared.network.credentials import Credentials
 from holdfast._shared.network.dialling import Dial, Race
 from holdfast._shared.network.endpoints import RESOLVER
 from holdfast._shared.network.lookups import Lookups, without_localhost
+from holdfast._shared.network.transport_error import TransportError
 
 RECONNECT_S: Final = 0.2
 """The longest pause between two attempts to connect. So late a client notices a node that has returned."""
@@ -100,10 +100,6 @@ class _Http2(H2Connection):
         return [], [event]
 
 
-def _failure(code: StatusCode, details: str, trailers: aio.Metadata | None = None) -> aio.AioRpcError:
-    return aio.AioRpcError(code, aio.Metadata(), trailers or aio.Metadata(), details, None)
-
-
 class PythonChannel:
     """See the module docstring. It connects when a call needs it."""
 
@@ -115,15 +111,11 @@ class PythonChannel:
         self._connection: _Connection | None = None
         self._retired: list[_Connection] = []  # they finish their calls
 
-    def get_state(self) -> ChannelConnectivity:
-        """That of the latest connection."""
-        return self._connection.state if self._connection else ChannelConnectivity.IDLE
-
     def is_stuck(self) -> bool:
         """Never: each attempt to connect looks the name up again."""
         return False
 
-    def _connect(self) -> _Connection:
+    def _open(self) -> _Connection:
         connection = self._new_connection()
         if not self.may_connect:
             connection._end("the client is closed")
@@ -131,57 +123,53 @@ class PythonChannel:
 
     def _current(self) -> _Connection:
         if self._connection is None:
-            self._connection = self._connect()
+            self._connection = self._open()
         elif asyncio.get_running_loop().time() >= self._connection.replace_at:
             self._retired = [each for each in (*self._retired, self._connection) if not each.failure]
-            self._connection = self._connect()
+            self._connection = self._open()
         return self._connection
 
-    async def connects(self) -> bool:
-        """Whether there is a connection, after at most one attempt."""
+    async def connect(self) -> None:
+        """Waits for a connection. Raises TransportError if one attempt fails."""
         connection = self._current()
-        await connection.until(lambda: connection.state is not ChannelConnectivity.CONNECTING)
-        return connection.state is ChannelConnectivity.READY
+        await connection.attempt_ended()
+        if connection.state is not ChannelConnectivity.READY:
+            raise TransportError(
+                StatusCode.UNAVAILABLE, connection.failure, cause=connection.cause, was_sent=False
+            )
 
-    def _call(self, method: str, request: bytes | None = None, *, metadata: Metadata) -> _Call:
+    async def diagnose(self) -> str:
+        connection = self._connection
+        if connection is not None and connection.was_closed_after_handshake:
+            # No TLS error tells why. A stopping or overloaded node closes like this too, but rarely twice.
+            connection = self._open()
+            try:
+                await connection.attempt_ended()
+            finally:
+                await connection.close(0.0)
+        return await connection.diagnose() if connection else ""
+
+    def stream(self, method: str, metadata: Metadata, request: bytes | None = None) -> _Call:
         return _Call(self._current(), method, metadata, request)
 
-    def stream_stream(self, method: str) -> Callable[..., _Call]:
-        """A function that starts a call. Given a request, the call has no other."""
-        return partial(self._call, method)
-
-    unary_stream = stream_stream
-
-    def unary_unary(self, method: str) -> Callable[..., Awaitable[bytes]]:
-        """A function that makes a call and returns its response."""
-
-        async def call(request: bytes, *, timeout: float | None, metadata: Metadata) -> bytes:  # noqa: ASYNC109 - grpcio's name
-            if timeout is not None and 1000 * timeout <= TIMEOUT_MS_MAX:
-                metadata = (("grpc-timeout", f"{max(1, math.ceil(1000 * timeout))}m"), *metadata)
-            try:
-                async with asyncio.timeout(timeout):
-                    responses = await self._responses(method, request, metadata)
-            except TimeoutError:
-                raise _failure(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
-            if len(responses) != 1:
-                raise _failure(StatusCode.INTERNAL, f"expected one response, got {len(responses)}")
-            return responses[0]
-
-        return call
-
-    async def _responses(self, method: str, request: bytes, metadata: Metadata) -> list[bytes]:
-        while True:
-            call = self._call(method, request, metadata=metadata)
-            try:
-                return [response async for response in call]
-            except aio.AioRpcError:
-                if not call.may_move:
-                    raise
-            finally:
-                call.cancel()
+    async def call(self, method: str, request: bytes, timeout_s: float | None, metadata: Metadata) -> bytes:
+        if timeout_s is not None and 1000 * timeout_s <= TIMEOUT_MS_MAX:
+            metadata = (("grpc-timeout", f"{max(1, math.ceil(1000 * timeout_s))}m"), *metadata)
+        call = self.stream(method, metadata, request)
+        try:
+            async with asyncio.timeout(timeout_s):
+                while (responses := await call.all_responses()) is None:
+                    call = self.stream(method, metadata, request)
+        except TimeoutError:
+            status = StatusCode.DEADLINE_EXCEEDED
+            raise TransportError(status, "Deadline Exceeded", was_sent=call.was_sent) from None
+        finally:
+            call.cancel()
+        if len(responses) != 1:
+            raise TransportError(StatusCode.INTERNAL, f"expected one response, got {len(responses)}")
+        return responses[0]
 
     async def close(self, grace: float | None = None) -> None:
-        """Closes the connection. Calls that have not ended after `grace` seconds are cancelled."""
         self.may_connect = False
         if self._connection is not None:
             await asyncio.gather(*(each.close(grace or 0.0) for each in (*self._retired, self._connection)))
@@ -195,6 +183,7 @@ class _Connection(asyncio.Protocol):
         streams: those that have begun, by the number of their HTTP/2 stream.
         waiting: those that wait for a stream, the oldest first.
         failure: why it has ended; empty: it has not.
+        cause: the exception behind that, if there is one.
         replace_at: from then on new calls need another connection.
     """
 
@@ -206,6 +195,7 @@ class _Connection(asyncio.Protocol):
         self.streams: dict[int, _Call] = {}
         self.waiting: OrderedDict[_Call, None] = OrderedDict()
         self.failure = ""
+        self.cause: BaseException | None = None
         self.replace_at = math.inf
         self.h2 = _Http2()
         self.h2.initiate_connection()
@@ -221,6 +211,7 @@ class _Connection(asyncio.Protocol):
         self._patience = patience
         self._heard_at = 0.0
         self._ping_timer: asyncio.TimerHandle | None = None
+        self._race = Race(self, self.h2.data_to_send(), patience.connect_s)
         self._dialling = self._loop.create_task(self._dial(lookups))
 
     @property
@@ -233,16 +224,16 @@ class _Connection(asyncio.Protocol):
 
     async def _dial(self, lookups: Lookups) -> None:
         try:
-            await Race(self, self.h2.data_to_send(), self._patience.connect_s).run(await self._dials(lookups))
+            await self._race.run(await self._dials(lookups))
             async with asyncio.timeout(self._patience.connect_s):  # the answer may be incomplete
-                await self.until(lambda: self.state is not ChannelConnectivity.CONNECTING)
+                await self.attempt_ended()
             self._keep_alive()
         except OSError as problem:
-            self._end(_cause(problem))
+            self._end(_describe(problem), problem)
         except NotImplementedError:
             self._end("this system has no Unix sockets: use HOST:PORT")
         except (ValueError, RuntimeError) as problem:  # a name that TLS cannot carry; no thread for a lookup
-            self._end(str(problem))
+            self._end(str(problem), problem)
 
     async def _dials(self, lookups: Lookups) -> list[Dial]:
         if self._address.startswith("unix:"):
@@ -254,6 +245,31 @@ class _Connection(asyncio.Protocol):
             partial(self._loop.create_connection, host=ip, port=int(port), ssl=context, server_hostname=name)
             for ip in without_localhost(await lookups.addresses(host, self._name_server))
         ]
+
+    async def attempt_ended(self) -> None:
+        """Waits until it is ready or has failed."""
+        await self.until(lambda: self.state is not ChannelConnectivity.CONNECTING)
+
+    @property
+    def was_closed_after_handshake(self) -> bool:
+        """Whether the peer has agreed to gRPC over TLS, and has then closed without a word."""
+        was_closed = isinstance(self.cause, ConnectionResetError | BrokenPipeError)
+        return was_closed and self._race.alpn == "h2" and self._race.winner is None
+
+    async def diagnose(self) -> str:
+        """Why TLS has prevented this connection; '': it has not."""
+        if self.state is not ChannelConnectivity.TRANSIENT_FAILURE or self._address.startswith("unix:"):
+            return ""
+        if isinstance(self.cause, ssl.SSLError):
+            return failures.explain(self.cause)
+        if self._race.accepted is None or isinstance(self.cause, TimeoutError):
+            return ""
+        if self._credentials is None:
+            host = self._address.rpartition(":")[0].strip("[]")
+            return failures.NEEDS_TLS if await failures.speaks_tls(self._race.accepted, host) else ""
+        if self.was_closed_after_handshake:
+            return failures.explain_silent_close(self._credentials)
+        return "" if self._race.alpn == "h2" else failures.NOT_GRPC
 
     def _keep_alive(self, pinged_at: float = -math.inf) -> None:
         """Pings a silent peer. Keepalives of TCP are not enough: the kernel of a hung proxy answers them."""
@@ -272,23 +288,13 @@ class _Connection(asyncio.Protocol):
     def _retire(self, last_stream: int) -> None:
         """After a GOAWAY. The peer has not looked at later streams, and finishes the others."""
         self.replace_at = 0.0
-        refused = self.refusal("the node has closed the connection")
         has_served = bool(last_stream and self.h2.highest_outbound_stream_id)  # or calls could move for ever
         self.waiting.clear()
         for call in list(self.calls):
             if not 0 < call.stream <= last_stream:
-                call.may_move = has_served
-                call.end(refused)
+                call.refuse("the node has closed the connection", may_move=has_served)
         if not self.calls:
             self._end("the node has closed the connection")
-
-    def refusal(self, why: str) -> aio.AioRpcError:
-        """The failure of a call that the peer has not looked at."""
-        return _failure(StatusCode.UNAVAILABLE, self._not_connected(why))
-
-    def _not_connected(self, why: str) -> str:
-        """In the form of grpcio, which callers recognise."""
-        return f"failed to connect to all addresses; last error: UNKNOWN: {self._address}: {why}"
 
     async def until(self, holds: Callable[[], object]) -> None:
         """Waits for a condition on the connection, its windows or its calls."""
@@ -340,18 +346,18 @@ class _Connection(asyncio.Protocol):
                 async with asyncio.timeout(grace_s):
                     await self.until(lambda: not self.calls)
         finally:
-            for call in list(self.calls):
-                call.cancel()
             self._end("the channel is closed")
         await asyncio.wait([self._dialling])
 
-    def _end(self, why: str) -> None:
+    def _end(self, why: str, cause: BaseException | None = None) -> None:
         if self.failure:
             return
+        self.failure = why
+        self.cause = cause
         if self.state is ChannelConnectivity.READY:
-            self.failure, self.state, self.replace_at = why, ChannelConnectivity.IDLE, 0.0
+            self.state = ChannelConnectivity.IDLE
+            self.replace_at = 0.0
         else:
-            self.failure = self._not_connected(why)
             self.state = ChannelConnectivity.TRANSIENT_FAILURE
             self.replace_at = self._loop.time() + RECONNECT_S
         for part in (self._dialling, self._idle_timer, self._ping_timer):
@@ -360,7 +366,7 @@ class _Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
         for call in list(self.calls):
-            call.end(_failure(StatusCode.UNAVAILABLE, self.failure))
+            call.fail(why, cause)
         self._changed.set()
 
     # ---- called by the loop ----
@@ -381,16 +387,16 @@ class _Connection(asyncio.Protocol):
                 elif call := self.streams.get(getattr(event, "stream_id", 0)):
                     call.receive(event)
         except ProtocolError as problem:
-            self._end(f"not HTTP/2: {problem}")
+            self._end(f"not HTTP/2: {problem}", problem)
         self.flush()
         self.admit()
         self._changed.set()
 
     def connection_lost(self, problem: Exception | None) -> None:
-        self._end(_cause(problem) if isinstance(problem, OSError) else "Socket closed")
+        self._end(_describe(problem) if isinstance(problem, OSError) else "Socket closed", problem)
 
 
-def _cause(problem: OSError) -> str:
+def _describe(problem: OSError) -> str:
     if isinstance(problem, socket.gaierror):
         return f"the lookup failed: {problem.strerror}"
     if isinstance(problem, TimeoutError):
@@ -403,14 +409,15 @@ class _Call:
     """A call of any kind. It begins with its first `write`, or with the `read` that sends `request`.
 
     Attributes:
-        may_move: it has failed only because the peer retired the connection before looking at it.
+        was_sent: whether the peer may have acted on it.
     """
 
     def __init__(
         self, connection: _Connection, method: str, metadata: Metadata, request: bytes | None
     ) -> None:
         self.stream = 0
-        self.may_move = False
+        self.was_sent = False
+        self._may_move = False
         self._has_left_queue = asyncio.Event()
         self._connection = connection
         self._headers = (
@@ -430,10 +437,11 @@ class _Call:
         self._problem: BaseException | None = None
         connection.calls[self] = None
         if connection.failure:
-            self.end(_failure(StatusCode.UNAVAILABLE, connection.failure))
+            self.fail(connection.failure, connection.cause)
 
     def begin(self) -> None:
         """Takes a stream. Its headers leave with the next bytes of the connection."""
+        self.was_sent = True
         self.stream = self._connection.h2.get_next_available_stream_id()
         self._connection.streams[self.stream] = self
         self._connection.h2.send_headers(self.stream, self._headers)
@@ -457,7 +465,7 @@ class _Call:
     async def _until(self, holds: Callable[[], bool]) -> None:
         await self._connection.until(lambda: self._has_ended or holds())
         if self._has_ended:
-            raise self._problem or _failure(StatusCode.UNAVAILABLE, "the node has ended the call")
+            raise self._problem or TransportError(StatusCode.UNAVAILABLE, "the node has ended the call")
 
     async def read(self) -> object:
         """The next message, or EOF."""
@@ -478,11 +486,20 @@ class _Call:
         try:
             return direct.take_message(self._buffer, skip=len(_UNCOMPRESSED))
         except ConnectionError as problem:
-            raise _failure(StatusCode.RESOURCE_EXHAUSTED, str(problem)) from None
+            raise TransportError(StatusCode.RESOURCE_EXHAUSTED, str(problem)) from None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while isinstance(message := await self.read(), bytes):
             yield message
+
+    async def all_responses(self) -> list[bytes] | None:
+        """None: the peer has retired the connection before looking at the call, which may move to another."""
+        try:
+            return [response async for response in self]
+        except TransportError:
+            if self._may_move:
+                return None
+            raise
 
     def _acknowledge(self) -> None:
         """Lets the node send as much again as has arrived."""
@@ -503,9 +520,20 @@ class _Call:
         elif isinstance(event, events.StreamEnded):
             self.end(_status(self._received_headers))
         elif isinstance(event, events.StreamReset) and event.error_code == ErrorCodes.REFUSED_STREAM:
-            self.end(self._connection.refusal("the node has refused the call"))
+            self.refuse("the node has refused the call")
         elif isinstance(event, events.StreamReset):
-            self.end(_failure(StatusCode.UNAVAILABLE, f"the node has reset the call: {event.error_code!r}"))
+            self.fail(f"the node has reset the call: {event.error_code!r}")
+
+    def refuse(self, why: str, *, may_move: bool = False) -> None:
+        """The peer says that it has not looked at the call. That cannot be if it has begun to answer."""
+        if not self._received_headers:
+            self.was_sent = False
+            self._may_move = may_move
+        self.fail(why)
+
+    def fail(self, why: str, cause: BaseException | None = None) -> None:
+        """Ends the call without a status from the peer."""
+        self.end(TransportError(StatusCode.UNAVAILABLE, why, cause=cause, was_sent=self.was_sent))
 
     def end(self, problem: BaseException | None) -> None:
         """Ends the call, unless it has ended. Messages that have arrived can still be read."""
@@ -525,14 +553,15 @@ class _Call:
         return True
 
 
-def _status(headers: dict[bytes, bytes]) -> aio.AioRpcError | None:
+def _status(headers: dict[bytes, bytes]) -> TransportError | None:
     """The failure that the headers and trailers of a response report, if any."""
     code = _CODES.get(headers.get(b"grpc-status", b""))
     if code is None:
         status = headers.get(b":status", b"").decode(errors="replace")
-        return _failure(StatusCode.UNAVAILABLE, f"an answer with HTTP status {status} is not one of gRPC")
+        details = f"an answer with HTTP status {status} is not one of gRPC"
+        return TransportError(StatusCode.UNAVAILABLE, details)
     if code is StatusCode.OK:
         return None
     binary = (name for name in headers if name.endswith(b"-bin"))
-    trailers = aio.Metadata(*((name.decode(), base64.b64decode(headers[name] + b"==")) for name in binary))
-    return _failure(code, unquote(headers.get(b"grpc-message", b"")), trailers)
+    trailers = {name.decode(): base64.b64decode(headers[name] + b"==") for name in binary}
+    return TransportError(code, unquote(headers.get(b"grpc-message", b"")), trailers=trailers)

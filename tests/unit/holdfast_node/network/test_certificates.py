@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import holdfast
 import pytest
 from cryptography import x509
-from holdfast._shared.network import credentials, failures
+from holdfast._shared.network import credentials
 from holdfast._shared.network.credentials import CredentialFiles
 from holdfast._shared.network.failures import explain
 from holdfast._shared.network.revoked import Revoked
@@ -185,7 +185,6 @@ def test_an_intermediate_is_the_anchor_for_grpc_and_for_ssl(tmp_path, caplog):
     async def main():
         async with one_node(config), holdfast.connect(config.address, tls=own, timeout_s=30) as client:
             await client.put("k", "v")
-            assert await failures.diagnose(config.address, CredentialFiles(own).current) == ""
             with pytest.raises(holdfast.TlsError):
                 await holdfast.connect(config.address, tls=other)
 

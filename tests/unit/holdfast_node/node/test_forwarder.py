@@ -104,12 +104,12 @@ def test_a_write_that_may_have_happened_is_never_sent_again() -> None:
     assert (len(first.calls), len(second.calls)) == (1, 0)
 
 
-def test_a_node_that_is_gone_leaves_a_write_unknown() -> None:
-    """A refused connection cannot be distinguished from a lost answer."""
+def test_a_node_that_is_gone_has_not_received_a_write() -> None:
+    """Without a connection nothing was sent, so the write may go to another node."""
     nobody = f"127.0.0.1:{free_ports(1)[0]}"
     first, second = Peer(), Peer()
 
     with pytest.raises(HoldfastError) as caught:
         forwarding([first, second], lambda f: send(f, nobody))
 
-    assert caught.value.outcome is Outcome.UNKNOWN
+    assert (caught.value.reason, caught.value.outcome) == (Reason.STOPPED, Outcome.REFUSED)

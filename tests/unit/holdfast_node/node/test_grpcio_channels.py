@@ -4,11 +4,11 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-import grpc
 import pytest
 from grpc._cython import cygrpc
 from holdfast._shared.network.channels import PATIENCE, Channels
 from holdfast._shared.network.python_channel import Patience
+from holdfast._shared.network.transport_error import TransportError
 from holdfast_node.node.grpcio_channels import GrpcioChannel, options_of
 
 
@@ -30,7 +30,7 @@ def test_a_connection_whose_peer_answers_no_ping_ends():
     async def run():
         async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
             pool = Channels(factory=GrpcioChannel, patience=Patience(connect_s=1, ping_s=0.1, silence_s=0.2))
-            with pytest.raises(grpc.aio.AioRpcError, match=r"(?s)UNAVAILABLE.*ping"):
+            with pytest.raises(TransportError, match=r"(?s)UNAVAILABLE.*ping"):
                 await pool.call(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", "/any/Method", b"", 15)
             await pool.close()
 

@@ -7,13 +7,13 @@ from urllib.parse import quote
 import grpc
 import pytest
 from grpc.aio import Metadata
+from holdfast._shared.network.transport_error import TransportError, error_of
 from holdfast._shared.protocol import wire
 from holdfast.errors import Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard
 from holdfast.types import Outcome
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.node.forwarder import error_of
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Code
 from holdfast_node.rpc import errors
@@ -21,8 +21,8 @@ from holdfast_node.v1 import frame_pb2 as private
 from holdfast_node.web.calls import error_json
 
 
-def failure(code: grpc.StatusCode, *metadata: tuple[str, bytes]) -> grpc.aio.AioRpcError:
-    return grpc.aio.AioRpcError(code, Metadata(), Metadata(*metadata), "words")
+def failure(code: grpc.StatusCode, *metadata: tuple[str, bytes]) -> TransportError:
+    return TransportError.from_grpcio(grpc.aio.AioRpcError(code, Metadata(), Metadata(*metadata), "words"))
 
 
 @pytest.mark.parametrize("reason", list(Reason))
@@ -45,7 +45,9 @@ def test_an_error_of_another_node_is_passed_on() -> None:
     """Reason, outcome and hints are preserved."""
     sent = error(Reason.NOT_LEADER, "m", leader="127.0.0.1:9")
 
-    got = error_of(failure(grpc.StatusCode.UNAVAILABLE, *errors.status_of(sent).trailers), is_write=True)
+    got = error_of(
+        failure(grpc.StatusCode.UNAVAILABLE, *errors.status_of(sent).trailers), "node:1", is_write=True
+    )
 
     assert (got.reason, got.outcome, got.leader) == (Reason.NOT_LEADER, Outcome.REFUSED, "127.0.0.1:9")
 
@@ -53,13 +55,15 @@ def test_an_error_of_another_node_is_passed_on() -> None:
 @pytest.mark.parametrize("code", [grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED])
 def test_a_broken_connection_leaves_a_write_unknown(code: grpc.StatusCode) -> None:
     """Without an answer a write may have taken effect. A read is refused."""
-    assert error_of(failure(code), is_write=True).outcome is Outcome.UNKNOWN
-    assert error_of(failure(code), is_write=False).outcome is Outcome.REFUSED
+    assert error_of(failure(code), "node:1", is_write=True).outcome is Outcome.UNKNOWN
+    assert error_of(failure(code), "node:1", is_write=False).outcome is Outcome.REFUSED
 
 
 def test_an_unreadable_error_counts_as_none() -> None:
     """Invalid bytes in the trailers are not a refusal."""
-    got = error_of(failure(grpc.StatusCode.INTERNAL, (errors.ERROR_KEY, b"\xff\xff")), is_write=True)
+    got = error_of(
+        failure(grpc.StatusCode.INTERNAL, (errors.ERROR_KEY, b"\xff\xff")), "node:1", is_write=True
+    )
 
     assert got.outcome is Outcome.UNKNOWN
 
@@ -102,7 +106,9 @@ def test_trailers_stay_below_the_client_limit(message: str, shards: tuple[Shard,
 def test_an_error_says_whether_its_text_is_cut(text: str) -> None:
     """Also after another node has passed it on, and in JSON."""
     first = errors.status_of(error(Reason.INVALID, text))
-    passed_on = errors.status_of(error_of(failure(grpc.StatusCode.ABORTED, *first.trailers), is_write=False))
+    passed_on = errors.status_of(
+        error_of(failure(grpc.StatusCode.ABORTED, *first.trailers), "node:1", is_write=False)
+    )
 
     for status in (first, passed_on):
         told = error_json(status)["details"][0]["debug"]
@@ -142,6 +148,8 @@ def test_a_refusal_of_another_node_contains_the_present_revision() -> None:
     """Without it the caller would treat the key as absent."""
     sent = error(Reason.CONDITION_FAILED, "m", revision=7)
 
-    got = error_of(failure(grpc.StatusCode.ABORTED, *errors.status_of(sent).trailers), is_write=True)
+    got = error_of(
+        failure(grpc.StatusCode.ABORTED, *errors.status_of(sent).trailers), "node:1", is_write=True
+    )
 
     assert got.revision == 7

@@ -3,11 +3,12 @@
 import asyncio
 import itertools
 import ssl
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from holdfast._shared.link.direct_dial import DirectDialer, DirectTarget
-from holdfast._shared.network.failures import diagnose
+from holdfast._shared.network.failures import speaks_tls
 from holdfast._shared.network.lookups import Lookups
 
 from tests.certificates import Certificates
@@ -18,8 +19,9 @@ def dial(port, context):
     return DirectDialer(channels).dial(DirectTarget("127.0.0.1", port, (b"a", b"b"), ("test", 1, 1)))
 
 
-def probe(port, context):
-    return diagnose(f"127.0.0.1:{port}", SimpleNamespace(client_context=context, server_name=""))
+def probe(port, _):
+    connect = partial(asyncio.get_running_loop().create_connection, host="127.0.0.1", port=port)
+    return speaks_tls(connect, "127.0.0.1")
 
 
 class Closes(asyncio.Protocol):

@@ -12,7 +12,6 @@ import dns.rrset
 import grpc
 import h2.config
 import h2.connection
-import h2.errors
 import h2.events
 import h2.settings
 import holdfast
@@ -25,6 +24,7 @@ from holdfast._admin.connection import Connection
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.network.endpoints import find_credentials
 from holdfast._shared.network.python_channel import Patience
+from holdfast._shared.network.transport_error import TransportError
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 
@@ -52,7 +52,7 @@ def test_proxy_variables_do_not_divert_the_traffic(proxy):
             async with holdfast.connect(cluster.endpoints, timeout_s=5) as client:
                 await client.put("k", "v")
             async with Connection.to(f"http://{cluster.endpoints[0]}", 5.0) as calls:
-                assert await calls._may_connect(cluster.endpoints[0])
+                await calls._connect(cluster.endpoints[0])
 
     asyncio.run(run())
     with pytest.raises(BlockingIOError):
@@ -70,15 +70,15 @@ def test_a_connection_whose_peer_answers_no_ping_ends():
     async def run():
         async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
             pool = Channels(patience=Patience(connect_s=15, ping_s=0.05, silence_s=0.05))
-            with pytest.raises(grpc.aio.AioRpcError) as ended:
+            with pytest.raises(TransportError) as ended:
                 await pool.call(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", "/any/Method", b"", 15)
             await pool.close()
             return ended.value
 
     failure = asyncio.run(run())
 
-    assert failure.code() is grpc.StatusCode.UNAVAILABLE
-    assert "ping" in failure.details()
+    assert failure.status is grpc.StatusCode.UNAVAILABLE
+    assert "ping" in failure.details
 
 
 def test_a_call_after_the_close_opens_no_connection():
@@ -88,7 +88,7 @@ def test_a_call_after_the_close_opens_no_connection():
         async with ScriptedCluster() as cluster:
             pool = Channels()
             await pool.close()
-            with pytest.raises(grpc.aio.AioRpcError, match="the client is closed"):
+            with pytest.raises(TransportError, match="the client is closed"):
                 await pool.get_map(cluster.endpoints[0], 15)
 
     asyncio.run(run())
@@ -100,8 +100,8 @@ class Peer:
     retires: it says GOAWAY after the first call of each connection, as nginx may.
     """
 
-    def __init__(self, header=b"echo", *, retires=False, refuses=False, streams_max=100):
-        self.header, self.retires, self.refuses, self.streams_max = header, retires, refuses, streams_max
+    def __init__(self, header=b"echo", *, retires=False, streams_max=100):
+        self.header, self.retires, self.streams_max = header, retires, streams_max
 
     async def __call__(self, reader, writer):
         peer = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
@@ -116,9 +116,7 @@ class Peer:
                 writer.write(peer.data_to_send())
 
     def answer(self, peer, writer, stream, text):
-        if self.refuses:
-            peer.reset_stream(stream, h2.errors.ErrorCodes.REFUSED_STREAM)
-        elif stream == 1 or not self.retires:
+        if stream == 1 or not self.retires:
             if self.retires:
                 writer.write(peer.data_to_send())
                 writer.write(b"\0\0\x08\7\0\0\0\0\0" + b"\0\0\0\1\0\0\0\0")  # GOAWAY after stream 1
@@ -146,13 +144,6 @@ def two_calls(header):
 def test_a_goaway_lets_accepted_calls_finish_and_moves_the_others_to_a_new_connection():
     """A proxy retires connections in normal operation. No call fails by that."""
     assert asyncio.run(calls_to(Peer(retires=True), "abc")) == [b"a", b"b", b"c"]
-
-
-def test_a_refused_stream_is_known_to_have_had_no_effect():
-    """So its caller may repeat it, whatever it does."""
-    (failure,) = asyncio.run(calls_to(Peer(refuses=True), "a"))
-
-    assert failure.details().startswith("failed to connect to all addresses")
 
 
 def test_calls_that_wait_for_a_stream_are_not_woken_by_every_answer():
@@ -215,7 +206,7 @@ def test_a_system_without_unix_sockets_says_so():
             stack.push_async_callback((pool := Channels()).close)
             await pool.call("unix:admin.sock", "/any/Method", b"", 10)
 
-    with asyncio.Runner(loop_factory=Loop) as runner, pytest.raises(grpc.aio.AioRpcError, match="Unix sock"):
+    with asyncio.Runner(loop_factory=Loop) as runner, pytest.raises(TransportError, match="Unix sock"):
         runner.run(run())
 
 

@@ -1,0 +1,112 @@
+"""The failure of a gRPC call on any kind of channel, and the error that it means for the caller.
+
+Invariant: `was_sent` is false only if the peer cannot have acted on the request. In doubt it is true.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, Self
+
+from google.protobuf.message import DecodeError
+from grpc import StatusCode, aio
+
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason, error
+from holdfast.types import Outcome
+from holdfast.v1 import types_pb2
+
+_REFUSING_STATUSES: Final = {
+    StatusCode.INVALID_ARGUMENT: Reason.INVALID,
+    StatusCode.NOT_FOUND: Reason.INVALID,
+    StatusCode.ALREADY_EXISTS: Reason.INVALID,
+    StatusCode.FAILED_PRECONDITION: Reason.INVALID,
+    StatusCode.OUT_OF_RANGE: Reason.INVALID,
+    StatusCode.PERMISSION_DENIED: Reason.PERMISSION_DENIED,
+    StatusCode.UNAUTHENTICATED: Reason.UNAUTHENTICATED,
+}
+
+
+class TransportError(Exception):
+    """A call has ended with a status other than OK. `error_of` converts it before it reaches a user.
+
+    Attributes:
+        details: for people. Peers and libraries word it as they like, so it decides nothing.
+        trailers: the binary trailers of the response.
+        cause: the exception that prevented or ended the connection, if there is one.
+        was_sent: whether the peer may have acted on the request.
+    """
+
+    def __init__(
+        self,
+        status: StatusCode,
+        details: str,
+        *,
+        trailers: Mapping[str, bytes] | None = None,
+        cause: BaseException | None = None,
+        was_sent: bool = True,
+    ) -> None:
+        super().__init__(f"{status.name}: {details}")
+        self.status = status
+        self.details = details
+        self.trailers = trailers or {}
+        self.cause = cause
+        self.was_sent = was_sent
+
+    @classmethod
+    def from_grpcio(cls, failure: aio.AioRpcError) -> Self:
+        """The failure of a call that grpcio was given. grpcio does not tell whether it has sent one."""
+        metadata: Any = failure.trailing_metadata() or ()
+        trailers = {name: value for name, value in metadata if isinstance(value, bytes)}
+        return cls(failure.code(), failure.details() or "", trailers=trailers, cause=failure)
+
+    @property
+    def lacks_method(self) -> bool:
+        """Whether the peer does not know the method. Another node may."""
+        return self.status is StatusCode.UNIMPLEMENTED
+
+    @property
+    def node_error(self) -> HoldfastError | None:
+        """The error that a node has attached. None: there is none that can be read."""
+        try:
+            return wire.failure(types_pb2.Error.FromString(self.trailers[wire.ERROR_METADATA]))
+        except (KeyError, DecodeError, ValueError):
+            return None
+
+
+def error_of(
+    failure: TransportError,
+    address: str,
+    *,
+    is_write: bool,
+    if_lost: Reason = Reason.STOPPED,
+    trusts_status: bool = False,
+) -> HoldfastError:
+    """The node's own error, if it has sent one. Otherwise a write that was sent has an unknown outcome.
+
+    Args:
+        failure: of one attempt.
+        address: the node that was called.
+        is_write: whether the call can have an effect.
+        if_lost: the reason for a write whose answer was lost before its deadline.
+        trusts_status: whether a status such as INVALID_ARGUMENT is a refusal even without a node's error.
+    """
+    if failure.lacks_method:
+        message = f"{address} runs an earlier release, which lacks this method: upgrade the cluster"
+        return error(Reason.INVALID, message, field="method")
+    if (attached := failure.node_error) is not None:
+        return attached
+    if trusts_status and failure.status in _REFUSING_STATUSES:
+        return error(_REFUSING_STATUSES[failure.status], f"{address}: {failure}")
+    message = f"{address} did not answer: {failure}"
+    outcome = Outcome.UNKNOWN if is_write and failure.was_sent else Outcome.REFUSED
+    if failure.status is StatusCode.DEADLINE_EXCEEDED:
+        return error(Reason.DEADLINE, message, outcome=outcome)
+    return error(if_lost if outcome is Outcome.UNKNOWN else Reason.STOPPED, message, outcome=outcome)
+
+
+def describe(problem: BaseException) -> str:
+    """A short description of whatever has ended a call or a connection."""
+    if isinstance(problem, TransportError):
+        return str(problem)
+    return f"{type(problem).__name__}: {problem}" if str(problem) else type(problem).__name__
