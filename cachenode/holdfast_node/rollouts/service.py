@@ -20,6 +20,7 @@ from holdfast_node.devices.store import ClusterStore
 from holdfast_node.feature_levels import ROLLOUTS_LEVEL
 from holdfast_node.jobs.listing import read_jobs
 from holdfast_node.node.node import NodeCore
+from holdfast_node.placement.namespaces import NAMESPACES_MAX
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
@@ -102,7 +103,9 @@ class RolloutsService:
                 named = placement_pb2.Namespace(name=JOBS_NAMESPACE)
                 await self._create_namespace(placement_pb2.CreateNamespaceRequest(namespace=named), call)
             except InvalidError as problem:
-                if "already exists" not in problem.message:
+                # The name is refused if it exists, or if there is no room for another.
+                others = self._core.namespaces.keys() - {JOBS_NAMESPACE}
+                if problem.field != "namespace.name" or len(others) >= NAMESPACES_MAX:
                     raise
         while (space := self._core.namespaces.get(JOBS_NAMESPACE)) is None:
             if self._context.now() > call.deadline:

@@ -90,7 +90,8 @@ def revoke_earlier(options: Options, named: Fields, folder: Path) -> None:
     try:
         change(options, lambda admin: admin.revoke_certificate(request), done)
     except CommandError as problem:
-        if "key: must be" not in problem.message:  # an earlier release sees only the empty key
+        # An earlier release sees only the empty key.
+        if problem.cause is None or problem.cause.field != "key":
             raise
         raise CommandError("this needs feature level 5: see `holdfast cluster upgrade`") from None
     _remember(folder, _covered(_revocations(options), (fields for _, fields in _certificates_in(folder))))

@@ -139,7 +139,7 @@ class Jobs:
                 wanted = placement_pb2.Namespace(name=JOBS_NAMESPACE)
                 await self._admin.create_namespace(placement_pb2.CreateNamespaceRequest(namespace=wanted))
         except InvalidError as problem:
-            if "already exists" not in problem.message:
+            if problem.field != "namespace.name" or not await self.exist():  # another client may have won
                 raise
         await learn_namespace(self.client, JOBS_NAMESPACE)
 

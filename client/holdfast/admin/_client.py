@@ -111,12 +111,11 @@ class AdminClient:
         try:
             found = await self._configure(Admin.create_namespace, request, wanted)
         except InvalidError as problem:
-            if "already exists" not in problem.message:
+            existing = await self.get_namespace(name) if problem.field == "namespace.name" else None
+            if existing is None:  # there are too many namespaces, or it was deleted concurrently
                 raise
             if not exist_ok:
                 raise invalid("name", f"{problem.message}: pass exist_ok=True to accept that") from None
-            if (existing := await self.get_namespace(name)) is None:
-                raise  # it was deleted concurrently
             check_serves(found := existing, wanted)
         await self._wait_for_nodes(name, exists=True)
         return found

@@ -45,6 +45,18 @@ _ERROR: Final = re.compile(r"#[¡¿]?[^\W\da-z_]{3,}(/0)?[!?]|#(NV|N/[ABD]|Н/Д
 _FORMULA: Final = re.compile(r"=[-+($]*[\w']")
 
 
+class TextError(RowError):
+    """The cell can be read as text, if its column says so."""
+
+
+class TextOrNumberError(RowError):
+    """The cell can be read as text or as a number, if its column says which."""
+
+
+class DecimalSignError(RowError):
+    """The cell can be read if the user names the decimal sign."""
+
+
 def text_of(cell: str) -> str:
     """The text in a cell. Raises RowError for what a spreadsheet has put in its place."""
     cell = cell.strip(BLANKS)
@@ -77,7 +89,7 @@ def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
             return _json(cell)
     text, digits = text_of(cell), cell.translate(_SIGNS)
     if _ACCOUNTING.fullmatch(digits):
-        raise RowError(
+        raise TextError(
             f"{cell} may be a negative number", "put a minus in front, or end the column's name with :text"
         )
     signs = [sign for sign in decimal or ".," if _NUMBERS[sign].fullmatch(digits)]
@@ -89,7 +101,7 @@ def value_of(cell: str, kind: str, decimal: str, *, has_commas: bool) -> Any:
     if has_commas and not decimal and "," not in digits:
         plain = {_plain(digits, signs[0])}
     if len(plain) > 1:
-        raise RowError(
+        raise DecimalSignError(
             f"the sign in {cell} may separate decimals or thousands",
             "use --decimal point or --decimal comma, or end the column's name with :text",
         )
@@ -111,7 +123,7 @@ def _number(cell: str, plain: str, kind: str) -> int | float:
             f"{number:.{len(plain.partition('.')[2])}f}".rstrip("0"),
         )
     ):
-        raise RowError(  # perhaps a version or a serial number
+        raise TextOrNumberError(  # perhaps a version or a serial number
             f"{cell} would become {number}", "end the column's name with :text or with :number"
         )
     return number
@@ -121,7 +133,7 @@ def _json(cell: str) -> Any:
     try:
         (value,) = patches.parsed(f'{{"cell":{cell}}}', "cell").values()
     except (HoldfastError, ValueError):
-        raise RowError(
+        raise TextError(
             f"{shown(cell)} is not JSON", "correct it, or end the column's name with :text"
         ) from None
     return value

@@ -175,13 +175,13 @@ class Spreadsheet:
 
 def _advice(column: Column, problem: RowError) -> str:
     """The option that reads a refused cell without a change of the file."""
-    if "--" in str(problem).removeprefix(problem.cause) or column.role not in SECTIONS:
+    if isinstance(problem, cells.DecimalSignError) or column.role not in SECTIONS:
         return ""
     if not column.path:
         return f". For one field, use {option(column.title)}"
-    if ":number" in str(problem):
+    if isinstance(problem, cells.TextOrNumberError):
         return f". Or use {column.as_kind('text')} or {column.as_kind('number')}"
-    if ":text" in str(problem) or column.kind == "number":
+    if isinstance(problem, cells.TextError) or column.kind == "number":
         return f". For text, use {column.as_kind('text')}"
     return f". To leave the column out, use {option(column.title, 'skip')}"
 

@@ -13,6 +13,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from holdfast._shared.protocol.argument_types import invalid, wrong_type
+from holdfast.errors import InvalidError, Reason
 
 BYTES_MAX: Final = 64 << 10
 FIELDS_MAX: Final = 1000
@@ -92,12 +93,20 @@ def _object(pairs: list[tuple[str, Any]]) -> Json:
 _decode: Final = json.JSONDecoder(object_pairs_hook=_object).decode
 
 
+class TooDeepError(InvalidError):
+    """A document has more than LEVELS_MAX levels."""
+
+    @classmethod
+    def of(cls, field: str, message: str) -> TooDeepError:
+        return cls(Reason.INVALID, f"{field}: {message}", field=field)
+
+
 def parsed(text: str, section: str) -> Json:
     """Parses a JSON object and checks it as `checked` does."""
     try:
         value = _decode(text)
     except RecursionError:
-        raise invalid(section, f"has more than {LEVELS_MAX} levels") from None
+        raise TooDeepError.of(section, f"has more than {LEVELS_MAX} levels") from None
     except ValueError as problem:
         raise invalid(section, f"is not JSON: {str(problem).partition(';')[0]}") from None
     if not isinstance(value, dict):
@@ -131,7 +140,7 @@ def _copy(value: Any, path: tuple[object, ...], seen: Iterator[int]) -> Any:
     if value is _Twice:
         raise invalid(where(path), "is given twice")
     if len(path) > LEVELS_MAX:
-        raise invalid(where(path), f"is nested beyond {LEVELS_MAX} levels")
+        raise TooDeepError.of(where(path), f"is nested beyond {LEVELS_MAX} levels")
     if isinstance(value, (list, tuple)):
         return [_copy(item, (*path, at), seen) for at, item in enumerate(value)]
     if not isinstance(value, (dict, Mapping)):  # the test for a Mapping is slow
