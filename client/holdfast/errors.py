@@ -55,6 +55,7 @@ __all__ = [
     "HoldfastError",
     "InvalidError",
     "InvalidTypeError",
+    "MethodNotSupportedError",
     "NoQuorumError",
     "OutOfSpaceError",
     "Outcome",

@@ -94,7 +94,7 @@ class GrpcioChannel:
         began = clock()
         try:
             async with asyncio.timeout(timeout_s), self._connecting:
-                await self._connect()
+                await self._connect(metadata)
         except TimeoutError:
             raise TransportError(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", was_sent=False) from None
         except TransportError as failure:
@@ -104,23 +104,23 @@ class GrpcioChannel:
         with self.converting_errors():
             return bytes(await self._channel.unary_unary(method)(request, timeout=left_s, metadata=metadata))
 
-    async def _connect(self) -> None:
+    async def _connect(self, metadata: Metadata) -> None:
         """Waits until the channel is ready. Raises TransportError if it has failed to connect."""
         while self.may_connect:
             state = self._channel.get_state(try_to_connect=True)
             if state is ChannelConnectivity.READY:
                 return
             if state is ChannelConnectivity.TRANSIENT_FAILURE:
-                await self._raise_cause()
+                await self._raise_cause(metadata)
             else:
                 await self._channel.wait_for_state_change(state)
         raise TransportError(StatusCode.UNAVAILABLE, _CLOSED)
 
-    async def _raise_cause(self) -> None:
+    async def _raise_cause(self, metadata: Metadata) -> None:
         """Only a call learns why the channel has failed. This one is harmless if it has just recovered."""
         try:
             with self.converting_errors():
-                await self._channel.unary_unary(HEALTH)(b"")
+                await self._channel.unary_unary(HEALTH)(b"", metadata=metadata)
         except TransportError:
             if self._channel.get_state() is not ChannelConnectivity.READY:
                 raise

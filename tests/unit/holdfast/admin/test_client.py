@@ -42,6 +42,16 @@ def test_a_change_with_an_unknown_outcome_is_sent_once():
     assert len(service.requests("MergeShards")) == 1
 
 
+def test_a_refused_name_is_accepted_only_if_the_namespace_exists():
+    """The limit on namespaces is refused with the same reason and field."""
+    listed = pb.ListNamespacesResponse(namespaces=[pb.Namespace(name="shop", unit_separator=b"/")])
+    service = ScriptedAdmin(CreateNamespace=refusal(field="namespace.name"), ListNamespaces=listed)
+    with connected(service) as admin:
+        assert admin.create_namespace("shop", exist_ok=True).name == "shop"
+        with pytest.raises(holdfast.InvalidError, match="scripted"):
+            admin.create_namespace("other", exist_ok=True)
+
+
 def test_a_wait_for_a_plan_that_is_cancelled_raises_with_the_reason():
     """Also after a node has failed to answer."""
     cancelled = pb.GetPlanResponse(plan=plan(pb.Plan.PHASE_CANCELLED, "asked for"))

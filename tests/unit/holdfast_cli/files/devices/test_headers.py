@@ -160,6 +160,7 @@ def test_options_say_what_each_column_holds():
         ("device,desired/a\na,(12.5)\n", "", "may be a negative number"),
         ("device,desired/a\na,12.5-\n", "", "--column desired/a desired/a:text"),
         ("device,desired/a\na,#N/A\n", "", "--column desired/a skip"),
+        ("device,desired/a\na,=SUM(A1:number)\n", "", "--column desired/a skip"),
         ("device,desired/a,desired.a\n", "", "--column desired.a skip"),
     ],
 )
