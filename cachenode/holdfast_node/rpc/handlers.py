@@ -151,7 +151,7 @@ class Handlers:
         except asyncio.CancelledError:
             if call.is_over:
                 raise
-            # A channel to another node was closed under the handler.
+            # Not the call, but something that its handler awaited was cancelled.
             lost = error(Reason.STOPPED, "the node is shutting down", outcome=Outcome.UNKNOWN)
             self._finish(method, call, lost)
 

@@ -314,11 +314,10 @@ class AdminClient:
             # Each attempt has its full time: a change that is cut short would have an unknown outcome.
             try:
                 return await self._attempt(method, request)
-            except asyncio.CancelledError:  # also if its channel is closed
-                if not self._home.is_closed or ((task := asyncio.current_task()) and task.cancelling()):
-                    raise
-            outcome = Outcome.UNKNOWN if is_change else Outcome.REFUSED
-            raise error(Reason.STOPPED, "the client was closed", outcome=outcome)
+            except HoldfastError as problem:
+                if self._home.is_closed and problem.reason is Reason.STOPPED:
+                    raise error(Reason.STOPPED, "the client was closed", outcome=problem.outcome) from None
+                raise
 
         def endpoints() -> list[str]:  # the connection chooses among them itself
             return [] if self._home.is_closed else ["any"]

@@ -89,6 +89,23 @@ def test_the_copy_of_a_node_that_is_cut_off_is_not_believed():
                 admin.get_namespace("new")
 
 
+def test_a_call_that_the_close_ends_says_so():
+    """It must not blame the cluster."""
+
+    async def work(address):
+        admin = await holdfast.admin.connect(address, timeout_s=30)
+        listing = asyncio.create_task(admin.list_nodes())
+        await asyncio.sleep(0)
+        await admin.aclose()
+        await listing
+
+    with (
+        serving(ScriptedAdmin()) as address,
+        pytest.raises(holdfast.UnavailableError, match=r"STOPPED: the client was closed"),
+    ):
+        asyncio.run(work(address))
+
+
 def test_closing_the_client_ends_a_wait():
     """It would otherwise take the closed client for an outage, and try for a minute."""
 
