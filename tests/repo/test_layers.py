@@ -183,8 +183,8 @@ STOPS_AT = {
         "holdfast.rollouts.*",
         "holdfast._shared.protocol.wire",
         "holdfast._shared.protocol.shard_messages",
-        "holdfast._shared.network.channels",
         "holdfast._shared.network.revoked",  # only as types
+        "holdfast._shared.network.transport_error",
         "holdfast_cli.admin.*",
         "holdfast_cli.namespace.*",
         "holdfast._shared.status.*",  # only as types
