@@ -23,6 +23,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import warm
+from tests.waiting import waiting_tasks
 
 SLOW_FOLDERS = [
     Path(__file__).parent / name for name in ("bench", "console", "planted", "release", "unit/holdfast_chaos")
@@ -113,3 +114,18 @@ def pytest_runtest_makereport(item: pytest.Item):
             report.outcome = "failed"
             report.longrepr = f"{reason}\nThis run allows only skips that match {allowed!r}."
     return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_timeout_set_timer(item: pytest.Item):
+    """Makes the report of a test that has hung show where its asyncio tasks were waiting."""
+    result = yield
+    fail = signal.getsignal(signal.SIGALRM)
+
+    def report_and_fail(number, frame):
+        item.add_report_section("call", "asyncio tasks", waiting_tasks())
+        fail(number, frame)
+
+    if callable(fail):
+        signal.signal(signal.SIGALRM, report_and_fail)
+    return result

@@ -12,6 +12,7 @@ from holdfast_node.config import split_address
 from holdfast_node.network import server
 
 from tests.one_node import config_of, one_node
+from tests.waiting import waiting_until
 
 EMPTY = bytes(5)
 PING, PONG = b"\0\0\x08\x06\0\0\0\0\0", b"\0\0\x08\x06\1\0\0\0\0"  # the headers of their frames
@@ -72,8 +73,9 @@ class Client:
             self.h2.send_data(stream, frame, end_stream=number == len(frames))
             self.socket.send(self.h2.data_to_send())
         self.events.clear()
-        while not self.has_seen(ngh2.StreamClosed):
-            assert await self.exchange(), "the node has closed the connection"
+        async with waiting_until("the stream is closed"):
+            while not self.has_seen(ngh2.StreamClosed):
+                assert await self.exchange(), "the node has closed the connection"
         fields = dict(field for event in self.events for field in getattr(event, "headers", ()))
         return fields.get(b":status", b"").decode(), fields.get(b"grpc-status", b"").decode()
 
@@ -93,11 +95,12 @@ async def connected(folder):
 
     async def stop() -> None:
         stopping.set()
-        while True:
-            with socket.socket() as probe:
-                if probe.connect_ex(split_address("address", config.address)):
-                    return
-            await asyncio.sleep(0.001)
+        async with waiting_until("the port is closed"):
+            while True:
+                with socket.socket() as probe:
+                    if probe.connect_ex(split_address("address", config.address)):
+                        return
+                await asyncio.sleep(0.001)
 
     node = asyncio.create_task(serve())
     await ready.wait()

@@ -27,6 +27,7 @@ from tests.certificates import variables
 from tests.integration.command_line import Holdfast, end
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import command, secured
+from tests.waiting import waiting_until
 
 pytestmark = pytest.mark.slow
 
@@ -287,8 +288,9 @@ def begin(region, namespace, method, role, **fields):
         async with holdfast.connect(cluster.endpoints, **how) as client:
             request = method.request(namespace=namespace, **fields)
             calling = asyncio.create_task(Side(client).admin.call(method, request, timeout_s=500))
-            while (await Side(client).describe()).mirror.role != role:
-                assert not (calling.done() and calling.exception())
+            async with waiting_until("the namespace has its next role"):
+                while (await Side(client).describe()).mirror.role != role:
+                    assert not (calling.done() and calling.exception())
             calling.cancel()
 
     asyncio.run(work())

@@ -25,6 +25,7 @@ from tests.certificates import variables
 from tests.integration.process_cluster import FIRST_GROUP, eventually
 from tests.integration.secured_cluster import secured
 from tests.one_node import config_of, one_node
+from tests.waiting import waiting_until
 
 HEALTHY, DEGRADED = pb.ShardStatus.STATE_HEALTHY, pb.ShardStatus.STATE_DEGRADED
 
@@ -92,10 +93,11 @@ def test_only_a_caller_starts_a_gathering(tmp_path, monkeypatch):
             answers = await asyncio.gather(*calls)
             count = len({answer.gathered_ms for answer in answers})
             assert (count < 10, kinds(answers[0])) == (True, set())
-            while True:  # the key outlasts a refresh
-                if not (await cache.Get(cache_pb2.GetRequest(key=key))).found:
-                    break
-                await asyncio.sleep(0.05)
+            async with waiting_until("the key is gone"):
+                while True:  # the key outlasts a refresh
+                    if not (await cache.Get(cache_pb2.GetRequest(key=key))).found:
+                        break
+                    await asyncio.sleep(0.05)
             assert len(gatherings) == count
 
     asyncio.run(main())

@@ -22,6 +22,7 @@ from tests.certificates import Certificates
 from tests.integration.process_cluster import ProcessCluster, eventually
 from tests.integration.secured_cluster import SecuredCluster, all_connected
 from tests.one_node import config_of, led, one_node
+from tests.waiting import waiting_until
 
 KEY = "/v1/namespaces/default/keys/k"
 PUT_METHOD = "/holdfast.v1.Cache/Put"
@@ -387,8 +388,9 @@ def test_a_stream_counts_until_its_client_leaves_and_a_stop_ends_it(tmp_path, mo
 
     async def upload_during_the_stop(reader, writer):
         with closing(writer):
-            while is_open(config.address):  # noqa: ASYNC110 - the node tells nobody that it has begun to stop
-                await asyncio.sleep(0.005)
+            async with waiting_until("the port is closed"):
+                while is_open(config.address):  # noqa: ASYNC110 - the node tells nobody that it has begun to stop
+                    await asyncio.sleep(0.005)
             writer.write(b"a")
             return await reader.read()
 
@@ -398,8 +400,9 @@ def test_a_stream_counts_until_its_client_leaves_and_a_stop_ends_it(tmp_path, mo
             _, first = await watch()
             assert await watch() is None
             first.close()
-            while not (second := await watch()):
-                pass
+            async with waiting_until("a second watch is admitted"):
+                while not (second := await watch()):
+                    pass
             reader, writer = await opened(config, PUT + b"Expect: 100-continue\r\nContent-Length: 1\r\n\r\n")
             await reader.readuntil(b"\r\n\r\n")
             upload = asyncio.create_task(upload_during_the_stop(reader, writer))

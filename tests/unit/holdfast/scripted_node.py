@@ -27,6 +27,8 @@ from holdfast.types import EventKind, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import placement_pb2, types_pb2
 
+from tests.waiting import waiting_until
+
 CLUSTER = "scripted"
 STAMP_MS = 1_800_000_000_000
 NOT_AFTER_AHEAD_MS_MAX = 600_000
@@ -107,9 +109,10 @@ class ScriptedNode:
 
     async def until(self, holds: Callable[[], bool]) -> None:
         """Waits until `holds` is true, checking after everything this node receives."""
-        while not holds():
-            self._news.clear()
-            await self._news.wait()
+        async with waiting_until("the scripted node has received what the test expects"):
+            while not holds():
+                self._news.clear()
+                await self._news.wait()
 
     async def start(self) -> None:
         self._server = aio.server(options=[("grpc.so_reuseport", 0), ("grpc.http2.max_ping_strikes", 0)])

@@ -8,6 +8,7 @@ from holdfast import InvalidError, Level, Reason, RefusedError
 
 from tests.unit.holdfast.scenarios import SCENARIOS
 from tests.unit.holdfast.scripted_node import ScriptedCluster
+from tests.waiting import waiting_until
 
 
 @pytest.mark.parametrize("cuts", [(), (b"s/0100", b"s/0200")], ids=["one-shard", "three-shards"])
@@ -43,11 +44,13 @@ def test_reads_of_a_weaker_level_are_spread_over_the_replicas(level):
 
     async def run():
         async with ScriptedCluster(3) as cluster, holdfast.connect(cluster.endpoints) as client:
-            while len(client._backend.router.ready) < 3:
-                await client.get("k", level=level)
+            async with waiting_until("the client has a stream to each node"):
+                while len(client._backend.router.ready) < 3:
+                    await client.get("k", level=level)
             found: set[int] = set()
-            while found != {1, 2, 3}:
-                found.add((await client.get("k", level=level)).served.node)
+            async with waiting_until("each replica has served a read"):
+                while found != {1, 2, 3}:
+                    found.add((await client.get("k", level=level)).served.node)
 
     asyncio.run(run())
 

@@ -19,6 +19,7 @@ from tests.unit.holdfast import scripted_node
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 from tests.unit.holdfast.test_blocking import served
 from tests.unit.holdfast.test_connect import closed_port
+from tests.waiting import waiting_until
 
 CALLS = {
     "get": lambda client: client.get("k"),
@@ -55,8 +56,9 @@ def test_calls_without_a_cluster_end_at_their_deadline_and_name_the_cause():
 
     async def run():
         async with holdfast.connect(where, wait=False, timeout_s=0.2, near_cache=NearCache("k")) as client:
-            while "refused" not in str((await failures_of(client, CALLS))[0]):
-                pass
+            async with waiting_until("the error names the refused connection"):
+                while "refused" not in str((await failures_of(client, CALLS))[0]):
+                    pass
             return await failures_of(client, CALLS | UNARY_CALLS)
 
     for failure in asyncio.run(run()):

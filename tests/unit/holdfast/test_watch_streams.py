@@ -9,6 +9,7 @@ from holdfast import EventKind, Level, Mark, MarkKind, Reason, RefusedError, Wat
 from holdfast import watch as watch_module
 
 from tests.unit.holdfast.scripted_node import CLUSTER, ScriptedCluster
+from tests.waiting import waiting_until
 
 
 async def values(watch, count: int) -> list[bytes | None]:
@@ -50,8 +51,9 @@ def test_a_watch_survives_the_loss_of_its_node():
             other = cluster.nodes[1] if serving is cluster.nodes[0] else cluster.nodes[0]
             await serving.until(lambda: serving.watchers)
             await client.put("a", "1")
-            while (await anext(watch)).value != b"1":
-                pass
+            async with waiting_until("the watch delivers the value"):
+                while (await anext(watch)).value != b"1":
+                    pass
             cluster.lead(other.number)
             await serving.stop()
             await client.put("a", "2")
@@ -68,8 +70,9 @@ def test_watches_are_spread_over_the_replicas():
 
     async def run():
         async with ScriptedCluster(3) as cluster, holdfast.connect(cluster.endpoints) as client:
-            while len(client._backend.router.ready) < 3:
-                await client.get("k", level=Level.SESSION)
+            async with waiting_until("the client has a stream to each node"):
+                while len(client._backend.router.ready) < 3:
+                    await client.get("k", level=Level.SESSION)
             watches = [client.watch(prefix=f"k{n}") for n in range(9)]
             begun = lambda: [len(node.watch_starts) for node in cluster.nodes]
             await asyncio.wait(

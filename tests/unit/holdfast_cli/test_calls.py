@@ -15,6 +15,7 @@ from holdfast.v1 import placement_pb2 as pb
 
 from tests.unit.holdfast_cli.console import Console, serving
 from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan, refusal
+from tests.waiting import waiting_until
 
 MERGE = ("shard", "merge", "2", "3", "--no-wait", "--endpoints")
 MERGED = pb.MergeShardsResponse(plan=plan())
@@ -161,13 +162,14 @@ async def find_again(address: str) -> None:
         with pytest.raises(UnreachableError):
             await admin.list_nodes(pb.ListNodesRequest())
         with serving(ScriptedAdmin(), address):
-            while True:
-                try:
-                    await admin.list_nodes(pb.ListNodesRequest())
-                except UnreachableError:
-                    await asyncio.sleep(0.02)
-                else:
-                    return
+            async with waiting_until("the node answers"):
+                while True:
+                    try:
+                        await admin.list_nodes(pb.ListNodesRequest())
+                    except UnreachableError:
+                        await asyncio.sleep(0.02)
+                    else:
+                        return
 
 
 def test_a_poll_finds_a_node_that_starts():

@@ -11,6 +11,7 @@ from holdfast._shared.system import elapsed_ms
 from holdfast.token import TokenEntry
 
 from tests.unit.holdfast.scripted_node import STAMP_MS, Group, ScriptedCluster, refusal
+from tests.waiting import waiting_until
 
 
 def once(said):
@@ -148,8 +149,9 @@ def test_reads_of_an_unresponsive_node_are_hedged():
         async with ScriptedCluster(2) as cluster, holdfast.connect(cluster.endpoints) as client:
             await client.put("k", "1")
             both = cluster.nodes
-            while not all(node.frames for node in both):  # both streams are open
-                await client.get("k", level=Level.ANY)
+            async with waiting_until("both nodes have got a read"):
+                while not all(node.frames for node in both):  # both streams are open
+                    await client.get("k", level=Level.ANY)
             client._backend.streams.by_node[1].liveness.check = lambda _: LivenessAction()  # never suspected
             client._backend.streams.by_node[2].liveness.can_ping = False  # it would hold pongs too
             held = both[1].held = asyncio.Event()
@@ -158,8 +160,9 @@ def test_reads_of_an_unresponsive_node_are_hedged():
             asked_while_silent = len(both[1].frames) - before
             held.set()
             both[1].held = None
-            while len(both[1].frames) == before + asked_while_silent:  # it is asked again
-                await client.get("k", level=Level.ANY, timeout_s=30)
+            async with waiting_until("the node gets reads again"):
+                while len(both[1].frames) == before + asked_while_silent:  # it is asked again
+                    await client.get("k", level=Level.ANY, timeout_s=30)
             return [item.value for item in read], asked_while_silent, [len(node.hellos) for node in both]
 
     values, asked_while_silent, streams = asyncio.run(run())
@@ -404,15 +407,17 @@ def test_a_session_read_leaves_a_lagging_replica():
 
     async def run():
         async with ScriptedCluster(2) as cluster, holdfast.connect(cluster.endpoints) as client:
-            while len(client._backend.router.ready) < 2:
-                await client.get("k", level=Level.SESSION)
+            async with waiting_until("the client has a stream to each node"):
+                while len(client._backend.router.ready) < 2:
+                    await client.get("k", level=Level.SESSION)
             lagging = cluster.nodes[1]
             lagging.script = lambda _: refusal(Reason.LAGGING, applied_index=1)
             lagging.frames.clear()
             served_by = set()
-            while not lagging.operations:  # its turn comes
-                reads = (client.get("k", level=Level.SESSION) for _ in range(10))
-                served_by |= {reading.served.node for reading in await asyncio.gather(*reads)}
+            async with waiting_until("the lagging node has got a read"):
+                while not lagging.operations:  # its turn comes
+                    reads = (client.get("k", level=Level.SESSION) for _ in range(10))
+                    served_by |= {reading.served.node for reading in await asyncio.gather(*reads)}
             return served_by, [op.sequence for op in lagging.operations]
 
     served_by, asked = asyncio.run(run())
@@ -426,8 +431,9 @@ def test_a_refusing_replica_gets_no_more_reads(monkeypatch):
 
     async def run():
         async with ScriptedCluster(3) as cluster, holdfast.connect(cluster.endpoints) as client:
-            while len(client._backend.router.ready) < 3:
-                await client.get("k", level=Level.SESSION)
+            async with waiting_until("the client has a stream to each node"):
+                while len(client._backend.router.ready) < 3:
+                    await client.get("k", level=Level.SESSION)
             lagging = cluster.nodes[(await client.get("k", level=Level.SESSION)).served.node - 1]
             lagging.script = lambda _: refusal(Reason.LAGGING, applied_index=1)
             lagging.frames.clear()

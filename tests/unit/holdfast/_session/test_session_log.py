@@ -13,6 +13,7 @@ from holdfast._session.session_log import REPEAT_S_MAX, RepeatLimit
 from holdfast._shared.link import liveness
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster, refusal
+from tests.waiting import waiting_until
 
 
 class Lines(logging.Handler):
@@ -32,9 +33,10 @@ class Lines(logging.Handler):
 
     async def until(self, start):
         """Waits for a line that starts with this text, and returns it."""
-        while not self.starting(start):
-            self._news.clear()
-            await self._news.wait()
+        async with waiting_until(f"a line of the log starts with {start!r}"):
+            while not self.starting(start):
+                self._news.clear()
+                await self._news.wait()
         return self.starting(start)[0]
 
 

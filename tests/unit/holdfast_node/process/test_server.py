@@ -31,6 +31,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.certificates import Certificates
 from tests.one_node import config_of, led, one_node
+from tests.waiting import waiting_until
 
 
 async def fetch(config: Config, path: str) -> tuple[int, str]:
@@ -45,11 +46,12 @@ async def fetch(config: Config, path: str) -> tuple[int, str]:
 
 async def when_ready(config: Config) -> dict[str, Any]:
     """Waits until the node is ready and returns the page."""
-    while True:
-        status, body = await fetch(config, "/readyz")
-        if status == 200:
-            found: dict[str, Any] = json.loads(body)
-            return found
+    async with waiting_until("the node is ready"):
+        while True:
+            status, body = await fetch(config, "/readyz")
+            if status == 200:
+                found: dict[str, Any] = json.loads(body)
+                return found
 
 
 def refusal(config: Config) -> str:
@@ -134,8 +136,10 @@ def test_every_service_has_a_health_status_on_each_port(tmp_path: Path) -> None:
             for stub, name in itertools.product((HealthStub(port), HealthStub(other)), names):
                 request = health_pb2.HealthCheckRequest(service=name)
                 watch = stub.Watch(request)
-                while (status := (await watch.read()).status) == health_pb2.HealthCheckResponse.NOT_SERVING:
-                    pass
+                status = health_pb2.HealthCheckResponse.NOT_SERVING
+                async with waiting_until("the service is served"):
+                    while status == health_pb2.HealthCheckResponse.NOT_SERVING:
+                        status = (await watch.read()).status
                 watch.cancel()
                 assert status == (await stub.Check(request)).status == health_pb2.HealthCheckResponse.SERVING
 
@@ -163,8 +167,9 @@ def test_a_stopped_replica_restarts_its_node_once(tmp_path: Path, monkeypatch: p
             with pytest.raises(StartRefusedError, match=r"shard/2 has stopped.*a fault"):
                 await asyncio.wait_for(node, 30)
             async with one_node(config):
-                while "holdfast_replicas_stopped 1.0" not in (await fetch(config, "/metrics"))[1]:
-                    pass
+                async with waiting_until("the metrics show the stopped replica"):
+                    while "holdfast_replicas_stopped 1.0" not in (await fetch(config, "/metrics"))[1]:
+                        pass
                 assert [(await fetch(config, path))[0] for path in ("/healthz", "/readyz")] == [200, 503]
         async with one_node(config) as channel:
             await led(channel)

@@ -25,6 +25,7 @@ from tests import counted_time
 from tests.one_node import config_of
 from tests.unit.holdfast_node.requests.gateways import Node
 from tests.unit.holdfast_node.scripted import ENTRY, Replica1
+from tests.waiting import waiting_until
 
 KEY = pb.Key(key=b"k")
 
@@ -111,10 +112,11 @@ def test_a_call_behind_others_for_its_device_keeps_its_deadline(tmp_path: Path, 
             return Started(node, timeout_s).at(handlers, "Devices/Update", request)
 
         first, _ = update(1), update(2)
-        while not replica.group.proposed:
-            await asyncio.sleep(0.001)
-            replica.turn()
-            replica.group.confirm()
+        async with waiting_until("the write is proposed"):
+            while not replica.group.proposed:
+                await asyncio.sleep(0.001)
+                replica.turn()
+                replica.group.confirm()
         replica.group.committed()
         for _ in range(turns):
             await asyncio.sleep(0)

@@ -16,6 +16,7 @@ from holdfast_node import limits
 from holdfast_node.rpc import watch_service
 
 from tests.one_node import config_of, led, one_node
+from tests.waiting import waiting_until
 
 
 def watching(folder: Path, scenario: Callable[[Any, Any], Awaitable[Any]], **raw: Any) -> Any:
@@ -48,11 +49,12 @@ def start(watch: int, prefix: bytes = b"", *, packed: bool = False, **fields: An
 
 
 async def next_with(call: Any, test: Callable[[pb.WatchResponse], bool]) -> pb.WatchResponse:
-    while True:
-        response: pb.WatchResponse = await call.read()
-        assert response is not grpc.aio.EOF
-        if test(response):
-            return response
+    async with waiting_until("the expected response arrives"):
+        while True:
+            response: pb.WatchResponse = await call.read()
+            assert response is not grpc.aio.EOF
+            if test(response):
+                return response
 
 
 def test_changes_of_the_watched_keys_arrive_in_order(tmp_path: Path) -> None:
@@ -65,8 +67,9 @@ def test_changes_of_the_watched_keys_arrive_in_order(tmp_path: Path) -> None:
         await put(stub, "b1", "other")
         await stub.Delete(pb.DeleteRequest(key=pb.Key(key_text="a1")))
         events: list[pb.Event] = []
-        while len(events) < 2:
-            events += (await call.read()).events
+        async with waiting_until("both events have arrived"):
+            while len(events) < 2:
+                events += (await call.read()).events
 
         assert (begun.watch, begun.started) == (1, True)
         assert [(e.kind, e.key) for e in events] == [(1, b"a1"), (2, b"a1")]
@@ -244,9 +247,10 @@ def test_a_cancelled_watch_delivers_nothing_more(tmp_path: Path) -> None:
         await put(stub, "a1", "v")
         await put(stub, "z1", "v")
         seen = []
-        while (1, b"z1") not in seen or (2, b"z1") not in seen:
-            response = await call.read()
-            seen += [(response.watch, event.key) for event in response.events]
+        async with waiting_until("both watches have the last event"):
+            while (1, b"z1") not in seen or (2, b"z1") not in seen:
+                response = await call.read()
+                seen += [(response.watch, event.key) for event in response.events]
 
         assert sorted(seen) == [(1, b"z1"), (2, b"a1"), (2, b"z1")]
 

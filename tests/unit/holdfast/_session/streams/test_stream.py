@@ -12,6 +12,7 @@ from holdfast._shared.link import liveness, pacing
 from holdfast._shared.link.liveness import LivenessAction
 
 from tests.unit.holdfast.scripted_node import ScriptedCluster
+from tests.waiting import waiting_until
 
 
 def frames_of(window: int, act) -> list[int]:
@@ -57,8 +58,9 @@ def frames_under_way(pause_s: float, monkeypatch) -> tuple[list[bytes], list[byt
             if pause_s:
                 await asyncio.sleep(0)
             else:
-                while line._queues:  # noqa: ASYNC110 the stream's own writer takes them
-                    await asyncio.sleep(0)
+                async with waiting_until("the stream has sent its queues"):
+                    while line._queues:  # noqa: ASYNC110 the stream's own writer takes them
+                        await asyncio.sleep(0)
             waiting = [call.key for queue in line._queues.values() for call in queue]
             node.held.set()
             await asyncio.gather(*calls)
@@ -165,8 +167,9 @@ def test_a_call_that_waits_for_several_shards_leaves_when_that_saves_nothing(mon
             calls = [asyncio.ensure_future(client.put(key, "v")) for key in ("a", "a2", "b")]
             await node.until(lambda: node.frames)
             call = session.submit("default", b"k", b"k", b"\x42\x00", 1, 60.0)
-            while line._pause is None:  # noqa: ASYNC110 - the writer has no event for it
-                await asyncio.sleep(0)
+            async with waiting_until("the stream pauses"):
+                while line._pause is None:  # noqa: ASYNC110 - the writer has no event for it
+                    await asyncio.sleep(0)
             if cause == "it is for another namespace":
                 call.namespace = "other"
                 line._queues.clear()

@@ -9,6 +9,8 @@ import pytest
 from holdfast import InvalidError
 from holdfast._shared.documents import schema
 
+from tests.waiting import waiting_until
+
 DRAFT_4 = {"$schema": "http://json-schema.org/draft-04/schema#"}
 DRAFT_7 = {"$schema": "http://json-schema.org/draft-07/schema#"}
 HEAVY_NAMES = {"patternProperties": {rf"\p{{L}}{{{n}}}": {} for n in range(30, 70)}}
@@ -152,9 +154,10 @@ def test_a_stored_schema_is_compiled_between_other_work():
 
     async def count_passes():
         preparing, passes = asyncio.ensure_future(schema.prepare(text, pause)), 0
-        while not preparing.done():
-            passes += 1
-            await asyncio.sleep(0)
+        async with waiting_until("the schema is prepared"):
+            while not preparing.done():
+                passes += 1
+                await asyncio.sleep(0)
         return passes
 
     assert asyncio.run(count_passes()) > 8

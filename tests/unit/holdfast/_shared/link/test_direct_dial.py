@@ -12,6 +12,7 @@ from holdfast._shared.network.failures import speaks_tls
 from holdfast._shared.network.lookups import Lookups
 
 from tests.certificates import Certificates
+from tests.waiting import waiting_until
 
 
 def dial(port, context):
@@ -56,8 +57,9 @@ def test_an_attempt_that_is_cancelled_at_any_moment_closes_its_socket(attempt, t
                 left_open += [passes for each in sockets if each.fileno() >= 0]
                 sockets.clear()
                 # Waits until the server has closed its side too. Polls: the loop has no event for this.
-                while len(loop._selector.get_map()) > 2 or len(asyncio.all_tasks()) > 1:  # noqa: ASYNC110
-                    await asyncio.sleep(0)
+                async with waiting_until("all sockets and tasks have ended"):
+                    while len(loop._selector.get_map()) > 2 or len(asyncio.all_tasks()) > 1:  # noqa: ASYNC110
+                        await asyncio.sleep(0)
                 if not was_running:
                     break
         return left_open

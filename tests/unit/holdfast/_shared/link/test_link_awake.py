@@ -8,6 +8,7 @@ from holdfast._shared.link import link
 
 from tests import counted_time
 from tests.unit.holdfast.scripted_node import ScriptedCluster
+from tests.waiting import waiting_until
 
 
 def test_a_wait_ends_after_its_limit():
@@ -37,8 +38,9 @@ def test_a_program_that_blocks_its_loop_blames_no_node(monkeypatch):
         async with cluster, holdfast.connect(cluster.endpoints[:1]) as client:
             streams = client._backend.streams.by_address
             call = asyncio.ensure_future(client.put("k", "v"))
-            while not any(each.is_connecting for each in streams.values()):  # noqa: ASYNC110 - there is no event to wait for
-                await asyncio.sleep(0)
+            async with waiting_until("a stream connects"):
+                while not any(each.is_connecting for each in streams.values()):  # noqa: ASYNC110 - there is no event to wait for
+                    await asyncio.sleep(0)
             (dialling,) = [each for each in streams.values() if each.is_connecting]
             busy_until = asyncio.get_running_loop().time() + 0.3  # longer than a connection may take
             while asyncio.get_running_loop().time() < busy_until:

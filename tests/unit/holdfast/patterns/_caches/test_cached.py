@@ -31,6 +31,8 @@ from holdfast.patterns._loading import loads, markers
 from holdfast.patterns._locks import leases
 from holdfast.testing import FakeBackend, FakeBlockingClient, FakeClient
 
+from tests.waiting import waiting_until
+
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch):
@@ -155,9 +157,10 @@ async def outdated_reads(seed, monkeypatch):
     monkeypatch.setattr(client.backend, "_carry_out", delayed)
     caches = [Cached(client, prefix="r/", load=load, ttl=1, stale_for=60) for _ in range(2)]
     work = asyncio.gather(*map(act, caches * 2))
-    while not work.done():
-        client.advance(20)
-        await asyncio.sleep(0)
+    async with waiting_until("the work has ended"):
+        while not work.done():
+            client.advance(20)
+            await asyncio.sleep(0)
     await work
     return state["outdated"]
 
@@ -343,8 +346,9 @@ async def test_a_function_may_call_itself_and_its_caller_change_an_argument():
     client.advance(100_000)
     await depth(query)
     query["n"] = 0
-    while others := asyncio.all_tasks() - {asyncio.current_task()}:
-        await asyncio.wait(others)
+    async with waiting_until("all other tasks have ended"):
+        while others := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(others)
     assert await depth({"n": 3}) == 3
 
 

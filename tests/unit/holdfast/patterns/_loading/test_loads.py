@@ -26,6 +26,7 @@ from holdfast.testing import FakeClient
 
 from tests.unit.holdfast.patterns._caches.test_cached import no_pauses  # noqa: F401
 from tests.unit.holdfast.patterns._loading.test_filler import turns
+from tests.waiting import waiting_until
 
 KEYS = (0, 1, 2)
 TAGGED = (1, 2)
@@ -130,9 +131,10 @@ class World:
     async def give_up(self, cache):
         task = asyncio.create_task(self.read(cache))
         await turns(self.rng.randrange(60))
-        while not task.done():  # again and again, as anyio does
-            task.cancel()
-            await turns(1)
+        async with waiting_until("the cancelled task has ended"):
+            while not task.done():  # again and again, as anyio does
+                task.cancel()
+                await turns(1)
         if not task.cancelled():
             task.result()
 
@@ -152,10 +154,11 @@ class World:
     async def run(self):
         """Returns what was read wrongly, or is left over."""
         work = asyncio.gather(*map(self.act, self.caches * 3))
-        while not work.done():
-            for client in self.clients:
-                client.advance(5)
-            await turns(1)
+        async with waiting_until("the work has ended"):
+            while not work.done():
+                for client in self.clients:
+                    client.advance(5)
+                await turns(1)
         await work
         for client, cache in zip(self.clients, self.caches, strict=True):
             await cache.settled()

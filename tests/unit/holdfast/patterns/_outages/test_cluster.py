@@ -20,6 +20,7 @@ from holdfast.testing import FakeBackend, FakeClient
 from tests.unit.holdfast.patterns._caches.test_cached import in_loop, no_pauses  # noqa: F401
 from tests.unit.holdfast.patterns._loading.test_filler import turns
 from tests.unit.holdfast.scripted_node import ScriptedCluster
+from tests.waiting import waiting_until
 
 
 class TwoShards(FakeBackend):
@@ -221,9 +222,10 @@ async def old_reads(seed, monkeypatch):
 
     monkeypatch.setattr(service.backend, "_carry_out", delayed)
     work = asyncio.gather(*(act() for _ in range(4)))
-    while not work.done():
-        service.client.advance(20)
-        await asyncio.sleep(0)
+    async with waiting_until("the work has ended"):
+        while not work.done():
+            service.client.advance(20)
+            await asyncio.sleep(0)
     await work
     await cache.settled()
     return state["old"] + (

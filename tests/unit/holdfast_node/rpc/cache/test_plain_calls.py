@@ -26,6 +26,7 @@ from holdfast_node.rpc.handlers import Handlers
 from tests import counted_time
 from tests.one_node import config_of, led, one_node
 from tests.unit.holdfast_node.requests.test_gateway import DONE, LOST, Peers, holder, shard
+from tests.waiting import waiting_until
 
 RESPONSES = {"Get": pb.GetResponse, "Put": pb.PutResponse}
 FULL = error(Reason.OUT_OF_SPACE, "m")
@@ -264,8 +265,9 @@ def test_a_small_value_is_no_row_while_large_ones_wait(tmp_path: Path, monkeypat
             return asyncio.create_task(together(handlers, "Get", data))
 
         earlier = gets(*[b"large"] * 500)
-        while len(sizes) < 100:  # noqa: ASYNC110 - it counts passes of the loop, not time
-            await asyncio.sleep(0)
+        async with waiting_until("the first hundred calls are answered"):
+            while len(sizes) < 100:  # noqa: ASYNC110 - it counts passes of the loop, not time
+                await asyncio.sleep(0)
         await asyncio.gather(earlier, gets(b"large", b"small", b"large"))
 
     counted_time.run(main())

@@ -25,6 +25,7 @@ from holdfast_node.node.forwarder import FORWARDED_KEY
 from holdfast_node.requests.call import Call, StatusError
 
 from tests.one_node import config_of, error_of, free_ports, led, one_node
+from tests.waiting import waiting_until
 
 KEY = pb.Key(key_text="k")
 
@@ -169,9 +170,10 @@ def test_any_node_answers_a_unary_call(tmp_path: Path) -> None:
             stubs = [CacheStub(channel) for channel in channels]
             await led(channels[0])
             leader = 0
-            while not leader:
-                shards = (await PlacementStub(channels[1]).GetMap(placement.GetMapRequest())).map.shards
-                leader = shards[0].leader
+            async with waiting_until("the shard has a leader"):
+                while not leader:
+                    shards = (await PlacementStub(channels[1]).GetMap(placement.GetMapRequest())).map.shards
+                    leader = shards[0].leader
             followers = [i for i in range(3) if i + 1 != leader]
             put = await stubs[followers[0]].Put(pb.PutRequest(key=KEY, value_text="v"))
             values = [(await stub.Get(pb.GetRequest(key=KEY))).item.value for stub in stubs]

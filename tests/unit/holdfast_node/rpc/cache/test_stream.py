@@ -15,6 +15,7 @@ from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
 
 from tests.one_node import SESSION, config_of, free_ports, one_node, opened_stream, results_of
+from tests.waiting import waiting_until
 
 Scenario = Callable[[Any, pb.Welcome], Awaitable[Any]]
 
@@ -33,10 +34,11 @@ async def stamped(call: Any, welcome: pb.Welcome) -> int:
     for group, probe in enumerate(s.start or b"a" for s in welcome.map.shards):
         sequence = 1000 * (group + 1)
         refused = True
-        while refused:
-            sequence += 1
-            await call.write(frame(get(sequence, probe)))
-            refused = (await results_of(call, 1))[sequence].HasField("error")
+        async with waiting_until("the node serves a read"):
+            while refused:
+                sequence += 1
+                await call.write(frame(get(sequence, probe)))
+                refused = (await results_of(call, 1))[sequence].HasField("error")
     return until
 
 
@@ -332,10 +334,11 @@ def test_keys_of_several_shards_are_served_in_one_frame(tmp_path: Path) -> None:
             frame(*(put(i + 2, key, key, until) for i, key in enumerate((b"a", b"z", b"b", b"y"))))
         )
         groups: dict[int, set[int]] = {}
-        while sum(map(len, groups.values())) < 4:
-            for answers in (await call.read()).answers:
-                groups.setdefault(answers.token.group, set()).update(r.sequence for r in answers.results)
-                assert not any(r.HasField("error") for r in answers.results)
+        async with waiting_until("all operations are answered"):
+            while sum(map(len, groups.values())) < 4:
+                for answers in (await call.read()).answers:
+                    groups.setdefault(answers.token.group, set()).update(r.sequence for r in answers.results)
+                    assert not any(r.HasField("error") for r in answers.results)
 
         assert groups == {2: {2, 4}, 3: {3, 5}}
 
@@ -368,10 +371,11 @@ def test_large_values_are_split_over_responses(tmp_path: Path) -> None:
         await results_of(call, 1)
         await call.write(frame(*(get(i, b"k") for i in range(3, 23))))
         sizes, seen = [], set()
-        while len(seen) < 20:
-            response = await call.read()
-            sizes.append(response.ByteSize())
-            seen |= {r.sequence for a in response.answers for r in a.results}
+        async with waiting_until("all operations are answered"):
+            while len(seen) < 20:
+                response = await call.read()
+                sizes.append(response.ByteSize())
+                seen |= {r.sequence for a in response.answers for r in a.results}
 
         assert seen == set(range(3, 23))
         assert len(sizes) > 1
@@ -440,8 +444,9 @@ def test_answers_repeat_the_tag_of_their_frame(tmp_path: Path) -> None:
         await call.write(frame(get(2, b"k"), tag=7))
         await call.write(frame(get(2, b"k"), tag=8, session=b"short"))
         fields: dict[int, str] = {}
-        while len(fields) < 2:
-            fields |= {each.tag: each.results[0].error.field for each in (await call.read()).answers}
+        async with waiting_until("both frames are answered"):
+            while len(fields) < 2:
+                fields |= {each.tag: each.results[0].error.field for each in (await call.read()).answers}
 
         assert welcome.takes_tags
         assert fields == {7: "", 8: "session"}

@@ -28,6 +28,7 @@ from holdfast_raft.errors import Busy, LeadershipLost, NoQuorum, NotLeader, Raft
 
 from tests.one_node import config_of, error_of, free_ports, led, one_node
 from tests.unit.holdfast_node.statuses import abort
+from tests.waiting import waiting_until
 
 Scenario = Callable[[Any], Awaitable[Any]]
 
@@ -65,11 +66,12 @@ async def refused(call: Awaitable[Any]) -> Any:
 
 
 async def ended(stub: Any, number: int) -> pb.Plan:
-    while True:
-        plan = (await stub.GetPlan(pb.GetPlanRequest(id=number))).plan
-        if plan.ended_ms:
-            return plan  # type: ignore[no-any-return]
-        await asyncio.sleep(0.02)
+    async with waiting_until(f"plan {number} has ended"):
+        while True:
+            plan = (await stub.GetPlan(pb.GetPlanRequest(id=number))).plan
+            if plan.ended_ms:
+                return plan  # type: ignore[no-any-return]
+            await asyncio.sleep(0.02)
 
 
 def test_a_new_namespace_is_reported_when_its_shards_have_leaders(tmp_path: Path, monkeypatch) -> None:
