@@ -103,6 +103,14 @@ def cluster(nodes: int = 3, shards: int = 2, zones: int = 0, replicas: int = 3, 
     return World(names, [Namespace("default", replicas=replicas)], rows)
 
 
+def on_hosts(hosts: str, *shards: tuple[int, ...], replicas: int = 3) -> World:
+    """Node 1 is on the host named by the first letter, and so on. The placement group is on nodes 1 to 3."""
+    nodes = [node(n)._replace(address=f"{host}:{7400 + n}") for n, host in enumerate(hosts, 1)]
+    cuts = [b"", *(bytes([i]) for i in range(1, len(shards))), b""]
+    rows = [ShardRow(2 + i, "default", cuts[i], cuts[i + 1], each, 1) for i, each in enumerate(shards)]
+    return World(nodes, [Namespace("default", replicas=replicas)], rows)
+
+
 def refusal(result: object) -> Refusal:
     """Returns the result, which must be a refusal."""
     assert isinstance(result, Refusal), result

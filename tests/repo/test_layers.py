@@ -21,6 +21,7 @@ PURE = (
     "holdfast.token",
     "holdfast.errors",
     "holdfast._shared.documents.*",
+    "holdfast._shared.hosts",
     "holdfast._shared.retry",
     "holdfast._shared.link.liveness",
     "holdfast._shared.link.group_clocks",

@@ -12,7 +12,7 @@ reports all problems that it finds, each with its line.
 from __future__ import annotations
 
 from holdfast_node.config.addresses import check_grpc_address, local_address, peer_address, split_address
-from holdfast_node.config.first_map import REPLICAS_PER_SHARD, first_map, placement_nodes
+from holdfast_node.config.first_map import first_map, placement_nodes
 from holdfast_node.config.node_config import (
     NODES_MAX,
     SHARDS_MAX,
@@ -26,7 +26,6 @@ from holdfast_node.config.sources import load
 
 __all__ = [
     "NODES_MAX",
-    "REPLICAS_PER_SHARD",
     "SETTINGS",
     "SHARDS_MAX",
     "AuditConfig",

@@ -137,6 +137,7 @@ class Config:
     nodes: tuple[NodeEntry, ...]
     namespaces: tuple[NamespaceConfig, ...]
     founds_with_rights: bool = False  # no setting: process/waiting.py decides it
+    first_map_by_id: bool = False  # no setting: node/initial_cluster.py decides it
 
     @property
     def advertised_http(self) -> str:

@@ -486,7 +486,8 @@ def _check_identity(
     if first_shape != shape:
         raise DirectoryRefusedError(
             f"data directory {path} was created for other shards than the configuration describes. The"
-            " namespaces, splits and node ids in the configuration must stay as they were at the first start"
+            " namespaces, splits and node ids in the configuration must stay as they were at the first start."
+            " If a node has only moved to another host, use a configuration with `seeds`"
         )
 
 

@@ -5,12 +5,12 @@ How it changes later: placement/.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from holdfast.shardmap import ShardMap
 
 from holdfast_node.cache.policy import Eviction
-from holdfast_node.config import REPLICAS_PER_SHARD, Config, first_map, placement_nodes
+from holdfast_node.config import Config, first_map, placement_nodes
 from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import (
     ACCESS_LEVEL,
@@ -19,9 +19,13 @@ from holdfast_node.feature_levels import (
     LEASES_LEVEL,
     VERSIONS_LEVEL,
 )
+from holdfast_node.node.data_directory import DataDirectory, shape_of
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
+
+SPREAD_FIRST_MAP_LEVEL = 5
+"""The lowest `initial_level` at which the first map obeys the host rule."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +39,18 @@ class InitialCluster:
 
     metadata: ClusterMetadata
     bootstrap: Bootstrap | None
+
+
+def as_founded(config: Config) -> Config:
+    """The configuration whose first map is the one that the cluster was founded with, or will be.
+
+    Releases up to 0.4.0 chose the first replicas by id alone. That stays so for their data directories, and
+    for a cluster that is founded at a lower level, so that they can be used.
+    """
+    by_id = replace(config, first_map_by_id=True)
+    if stored := DataDirectory.peek_shape(config.data_dir):
+        return by_id if stored == shape_of(first_map(by_id)) else config
+    return by_id if config.initial_level < SPREAD_FIRST_MAP_LEVEL else config
 
 
 def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCluster:
@@ -74,7 +90,7 @@ def _namespaces(config: Config, level: int) -> tuple[Namespace, ...]:
 
 
 def bootstrap(config: Config) -> Bootstrap:
-    """The first command of the placement group, which is on the nodes with the lowest ids."""
+    """The first command of the placement group."""
     rows = tuple(
         ShardRow(
             shard.group,
@@ -87,10 +103,9 @@ def bootstrap(config: Config) -> Bootstrap:
         )
         for shard in first_map(config).shards
     )
-    ids = sorted(entry.id for entry in config.nodes)
     return Bootstrap(
         nodes=tuple(Node(entry.id, entry.address, entry.http, entry.zone) for entry in config.nodes),
         namespaces=_namespaces(config, 0),
         shards=rows,
-        replicas=tuple(ids[:REPLICAS_PER_SHARD]),
+        replicas=placement_nodes(config),
     )

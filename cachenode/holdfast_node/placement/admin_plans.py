@@ -3,7 +3,7 @@ alternative.
 
 Conditions on the replicated state are checked again when the plan starts (plans.shape_problem). Conditions on
 reports (a node is down or full, a shard has no majority) are checked only here, because reports are not
-replicated. Shapes that policies propose: policies/planner.py.
+replicated. So is the host rule, which older releases lack. Shapes that policies propose: policies/planner.py.
 """
 
 from __future__ import annotations
@@ -242,10 +242,24 @@ class AdminPlanner:
         shape = Shape(kind, sources, parts, self._content.epoch)
         if problem := shape_problem(self._content, shape, self._now_ms):
             return problem
+        if kind is Kind.MOVE and (problem := self._host_problem(sources[0], parts[0].replicas)):
+            return problem
         if why := disk_problem(self._content, self._loads, shape):
             advice = "wait for other plans and for nodes that are down, delete keys, or enlarge the disk"
             return Refusal(Reason.CONDITION_FAILED, f"{why}: {advice}", "group")
         return shape
+
+    def _host_problem(self, group: int, replicas: tuple[int, ...]) -> Refusal | None:
+        hosts = self._content.host_rule()
+        if hosts.allows(self._content.source(group).replicas, replicas):
+            return None
+        return Refusal(
+            Reason.CONDITION_FAILED,
+            f"nodes {ids(replicas)} would put {hosts.majority_text(replicas)}, which would then acknowledge"
+            f" writes alone, and stop the shard if it fails: choose at most {hosts.limit(len(replicas))} on"
+            " each host (see `holdfast node list`)",
+            "nodes",
+        )
 
 
 def _position(cut: bytes) -> str:

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
+from holdfast._shared.hosts import host_of
 from holdfast.errors import Reason
 from holdfast.units import Units
 
@@ -76,7 +77,7 @@ class Node(NamedTuple):
     @property
     def host(self) -> str:
         """The host part of its address."""
-        return self.address.rpartition(":")[0]
+        return host_of(self.address)
 
     def is_cordoned(self, now_ms: int) -> bool:
         return self.cordoned_until_ms > now_ms
@@ -227,7 +228,12 @@ PLANNING_BOUNDS = {
 }
 
 
+def some(names: list[str]) -> str:
+    """Names for a message, at most eight of them."""
+    shown = ", ".join(names[:8])
+    return shown if len(names) <= 8 else f"{shown} and {len(names) - 8} more"
+
+
 def ids(numbers: tuple[int, ...] | list[int]) -> str:
     """Numbers for a message, at most eight of them."""
-    shown = ", ".join(map(str, numbers[:8]))
-    return shown if len(numbers) <= 8 else f"{shown} and {len(numbers) - 8} more"
+    return some([str(number) for number in numbers])

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from holdfast._shared.hosts import HostRule
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 from holdfast.units import Units
@@ -160,6 +161,11 @@ class Content:
     def addresses(self) -> dict[int, str]:
         """The gRPC addresses of the members. The address of a gone node belongs to another one."""
         return {node.id: node.address for node in self.members().values()}
+
+    def host_rule(self) -> HostRule:
+        """For those who propose replicas. Applying a command never asks it: older releases lack it."""
+        staying = (node.id for node in self.members().values() if not node.draining)
+        return HostRule({node.id: node.address for node in self.nodes.values()}, staying)
 
     def at_address(self, address: str) -> Node | None:
         """The node that serves, or is expected, at the address."""

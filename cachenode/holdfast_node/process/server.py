@@ -45,7 +45,7 @@ from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError, bind
 from holdfast_node.network.server import SHARED, check_free
-from holdfast_node.node import joining
+from holdfast_node.node import initial_cluster, joining
 from holdfast_node.node.data_directory import (
     ClusterExistsError,
     DataDirectory,
@@ -200,6 +200,8 @@ async def _started(
             lambda: machine.forwarder(NodeCertificates(config) if config.tls else None),
             _check_usable,
         )
+    if not config.join:
+        config = initial_cluster.as_founded(config)
     shape = [] if config.join else shape_of(first_map(config))
     if config.seeds:  # they describe no shards, so they also serve a directory that a list [[nodes]] has made
         shape = DataDirectory.peek_shape(config.data_dir) or shape

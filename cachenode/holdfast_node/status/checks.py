@@ -6,9 +6,10 @@ The thresholds are those of the alerts in deploy/prometheus-rules.yaml.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
+from holdfast._shared.hosts import REPLICAS_MIN, HostRule
 from holdfast._shared.status import problems
 from holdfast._shared.status.overview import Overview
 from holdfast._shared.status.problems import Problem
@@ -16,8 +17,8 @@ from holdfast._shared.text import age_text, count_text
 from holdfast.shardmap import Shard
 from holdfast.v1 import placement_pb2 as pb
 
-from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_USUAL, Namespace
-from holdfast_node.placement.policies.node_choice import replicas_wanted
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, REPLICAS_USUAL, Namespace, ids, some
+from holdfast_node.placement.policies.node_choice import replicas_permitted
 from holdfast_node.status.picture import DueReplicas, Picture, Report
 
 MEMORY_SHARE_MAX: Final = 0.9  # a node that is full of cached keys holds itself at about 0.85
@@ -65,36 +66,104 @@ def spread_problems(overview: Overview) -> Iterable[Problem]:
                 good.add(shard.replicas)
 
 
+def _host_rule(nodes: Sequence[pb.Node], groups: Iterable[Shard] = ()) -> HostRule:
+    """groups: the map may still name nodes that have lost their data."""
+    addresses = {replica.node: replica.address for shard in groups for replica in shard.replicas}
+    addresses.update((node.id, node.address) for node in nodes)
+    staying = (node.id for node in nodes if not (node.draining or node.expected or node.replaced))
+    return HostRule(addresses, staying)
+
+
+def _nodes_of(shard: Shard) -> list[int]:
+    return [replica.node for replica in shard.replicas]
+
+
+def _named(shards: Sequence[Shard]) -> str:
+    more = f" and {len(shards) - 1} more" if len(shards) > 1 else ""
+    return problems.group_name(shards[0]) + more
+
+
+def host_problems(overview: Overview) -> Iterable[Problem]:
+    """Hosts whose loss would stop a group: they hold too many of its replicas, or others are missing."""
+    hosts = _host_rule(overview.nodes, overview.groups)
+    if not hosts.applies:
+        return
+    up = {node.id for node in overview.nodes if node.state == node.STATE_UP}
+    crowded: dict[str, list[Shard]] = {}
+    weakened: list[Shard] = []
+    needed: set[str] = set()
+    for shard in overview.groups:
+        nodes = _nodes_of(shard)
+        if len(nodes) < REPLICAS_MIN:
+            continue
+        full = _indispensable(hosts, nodes, len(nodes))
+        for host in full:
+            crowded.setdefault(host, []).append(shard)
+        if further := _indispensable(hosts, up.intersection(nodes), len(nodes)) - full:
+            weakened.append(shard)
+            needed |= further
+    for host, shards in sorted(crowded.items()):
+        nodes = _nodes_of(shards[0])
+        share = f"where it has {hosts.counts(nodes)[host]} of {len(nodes)} replicas"
+        more = f", and {len(shards) - 1} more" if len(shards) > 1 else ""
+        text = f"the loss of host {host} would stop {problems.group_name(shards[0])}, {share}{more}"
+        yield Problem("host-crowded", text, group=shards[0].group)
+    if weakened:
+        missing = sorted({node for shard in weakened for node in _nodes_of(shard)} - up)
+        without = f"without {'node' if len(missing) == 1 else 'nodes'} {ids(missing)}"
+        text = f"{without}, the loss of one more host ({some(sorted(needed))}) would stop {_named(weakened)}"
+        yield Problem("host-needed", text, group=weakened[0].group)
+
+
+def _indispensable(hosts: HostRule, running: Collection[int], replicas: int) -> set[str]:
+    """The hosts without which the running replicas of a group are no majority. Empty if it has none now."""
+    spare = len(running) - (replicas // 2 + 1)
+    return {host for host, count in hosts.counts(running).items() if 0 <= spare < count}
+
+
 def drain_problems(overview: Overview) -> Iterable[Problem]:
     """Draining nodes with replicas that no other node can take. A slow move is `plan_problems`' matter."""
-    takers = {
+    draining = [node.id for node in overview.nodes if node.draining]
+    if not draining:
+        return
+    hosts = _host_rule(overview.nodes, overview.groups)
+    takers = [
         node.id
         for node in overview.nodes
         if problems.takes_replicas(node) and not node.memory_full and node.disk not in ("full", "fault")
-    }
-    for node in (node.id for node in overview.nodes if node.draining):
-        held = ((shard, {replica.node for replica in shard.replicas}) for shard in overview.groups)
-        stuck = [
-            shard
-            for shard, holders in held
-            # The placement group gives up its fourth and fifth replica.
-            if node in holders and takers <= holders and (shard.namespace or len(takers) < REPLICAS_USUAL)
-        ]
-        if stuck:
-            more = f" and {len(stuck) - 1} more" if len(stuck) > 1 else ""
-            what = f"no other node can take its replica of {problems.group_name(stuck[0])}{more}"
+    ]
+    unmovable = [
+        shard
+        for shard in overview.groups
+        if not set(draining).isdisjoint(_nodes_of(shard)) and not _can_leave(hosts, shard, draining, takers)
+    ]
+    for node in draining:
+        if stuck := [shard for shard in unmovable if node in _nodes_of(shard)]:
+            what = f"no other node can take its replica of {_named(stuck)}"
+            holders = _nodes_of(stuck[0])
+            if len(set(takers) - set(holders)) >= len(set(draining) & set(holders)):
+                what += " without giving one host the majority"
             yield Problem("drain-stuck", f"node {node} is being drained, but {what}", node)
 
 
+def _can_leave(hosts: HostRule, shard: Shard, draining: Collection[int], takers: Sequence[int]) -> bool:
+    holders = _nodes_of(shard)
+    if hosts.filled([node for node in holders if node not in draining], takers, len(holders), holders):
+        return True
+    # The placement group gives up its fourth and fifth replica.
+    return not shard.namespace and hosts.filled((), takers, REPLICAS_USUAL, holders) is not None
+
+
 def due_replicas(
-    spaces: Iterable[Namespace], nodes: Iterable[pb.Node], *, was_recovered: bool
+    spaces: Iterable[Namespace], nodes: Sequence[pb.Node], *, was_recovered: bool
 ) -> DueReplicas:
     """A cluster may be meant to have few nodes, unless a recovery has left it with them."""
-    takers = sum(map(problems.takes_replicas, nodes))
+    hosts, takers = _host_rule(nodes), [node.id for node in nodes if problems.takes_replicas(node)]
     due = {
-        space.name: space.replicas if was_recovered else replicas_wanted(space, 0, takers) for space in spaces
+        space.name: space.replicas if was_recovered else replicas_permitted(hosts, space, 0, takers)
+        for space in spaces
     }
-    due[PLACEMENT_NAMESPACE] = REPLICAS_USUAL if takers >= REPLICAS_USUAL else 1
+    due[PLACEMENT_NAMESPACE] = replicas_permitted(hosts, Namespace(PLACEMENT_NAMESPACE), 0, takers)
     return DueReplicas(due, was_recovered)
 
 

@@ -191,6 +191,7 @@ class Gatherer:
         yield from checks.node_problems(picture.overview.nodes, picture.reports)
         yield from checks.backup_problems(picture.reports.values(), now_ms)
         yield from checks.spread_problems(picture.overview)
+        yield from checks.host_problems(picture.overview)
         yield from checks.drain_problems(picture.overview)
         if (group := picture.overview.placement) is not None:
             yield from checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], picture)

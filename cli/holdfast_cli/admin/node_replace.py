@@ -77,7 +77,8 @@ async def _advance(admin: Connection, host: str, removed: list[int]) -> Step:
 async def _crowded(admin: Connection, nodes: list[pb.Node], own: list[pb.Node]) -> list[str]:
     """The first group that lacks a replica on the host, and so has two on another one. Raises CommandError.
 
-    The planner puts a replica there if the new node is not up in time, and moves it later.
+    If the new node is not up in time, the planner puts a replica there where that gives no host of three or
+    more the majority, and moves it later.
     """
     mapped = await admin.get_map(pb.GetMapRequest())
     here = {node.id for node in own if not node.replaced}

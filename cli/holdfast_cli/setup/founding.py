@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 from holdfast._shared import retry
+from holdfast._shared.hosts import HostRule, host_of
 from holdfast.errors import HoldfastError, Reason
 from holdfast.types import Outcome
 
@@ -162,11 +163,12 @@ class _Founding:
             return missing
         if len(self._seeds) < REPLICAS:
             return ""
-        hosts = min(REPLICAS, len({seed.rpartition(":")[0] for seed in self._seeds}))
+        hosts = min(REPLICAS, len(set(map(host_of, self._seeds))))
         found = await admin.get_map(pb.GetMapRequest())
         for shard in (found.placement, *found.map.shards):
-            used = {replica.address.rpartition(":")[0] for replica in shard.replicas}
-            if len(shard.replicas) < REPLICAS or len(used) < hosts:
+            addresses = {replica.node: replica.address for replica in shard.replicas}
+            rule = HostRule(addresses, addresses)
+            if len(addresses) < REPLICAS or len(rule.counts(addresses)) < hosts or rule.excess(addresses):
                 return "the replicas are not on all hosts yet"
         return ""
 

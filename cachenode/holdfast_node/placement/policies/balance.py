@@ -185,7 +185,13 @@ def _may_swap(cluster: ProjectedCluster, shard: ProjectedShard, donor: int, take
     ):
         return False
     swapped = [taker if node == donor else node for node in shard.replicas]
-    return cluster.ties.crowding(swapped) <= cluster.ties.crowding(shard.replicas)
+    return _stays_spread(cluster, shard, swapped) and not cluster.awaits_node(swapped)
+
+
+def _stays_spread(cluster: ProjectedCluster, shard: ProjectedShard, swapped: Sequence[int]) -> bool:
+    """Whether the shard is spread at least as well on these nodes."""
+    is_no_worse = cluster.ties.crowding(swapped) <= cluster.ties.crowding(shard.replicas)
+    return is_no_worse and cluster.hosts.allows(shard.replicas, swapped)
 
 
 # ---- leaders -------------------------------------------------------------------------------------------
@@ -384,7 +390,7 @@ def relieve_memory(cluster: ProjectedCluster) -> None:
 
 def _relieving_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[int]] | None:
     """A shard and its new replicas. Shards below a hundredth of the node's keys are not worth a move."""
-    crowding, held = cluster.ties.crowding, cluster.held()
+    held = cluster.held()
     least = cluster.loads.node(donor).memory.keys_bytes // 100
     for shard in sorted(cluster.ordered(), key=lambda each: -each.memory_bytes):
         if donor not in shard.replicas or not shard.may_be_planned or shard.memory_bytes < least:
@@ -393,6 +399,6 @@ def _relieving_move(cluster: ProjectedCluster, donor: int) -> tuple[int, list[in
             if taker.id in shard.replicas or not cluster.stays_roomy(taker.id, shard):
                 continue
             swapped = [taker.id if node == donor else node for node in shard.replicas]
-            if crowding(swapped) <= crowding(shard.replicas):
+            if _stays_spread(cluster, shard, swapped):
                 return shard.row.group, swapped
     return None

@@ -1,12 +1,13 @@
 """Chooses nodes for replicas: distinct zones first, then machines and hosts, then free capacity.
 
 Among nodes with about the same capacity it prefers those that already share shards (ties.py).
+These are preferences. That no host gets the majority of a shard is a rule (holdfast/_shared/hosts.py).
 
 Used for new namespaces and replaced replicas, and by the `spread` policy. That policy gives each shard the
 number of replicas that its namespace wants, and improves their nodes. So the placement group of a cluster
 that started with one or two nodes gets three replicas, then five, as soon as there are nodes for them. It
-ends, because each move reduces the pairs of replicas that can fail together, or brings their number closer to
-the wanted one.
+ends, because each move reduces a host's majority or the pairs of replicas that can fail together, or brings
+their number closer to the wanted one.
 
 Invariant: a choice depends only on ids and figures, never on the order in which nodes joined or reported.
 """
@@ -14,55 +15,64 @@ Invariant: a choice depends only on ids and figures, never on the order in which
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
+from holdfast._shared.hosts import HOST_ADVICE, REPLICAS_MIN, HostRule
+from holdfast._shared.text import count_text
 from holdfast.errors import Reason
 from holdfast.units import even_cuts
 
-from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Refusal, ids
+from holdfast_node.placement.cluster import Namespace, Node, PlannerRule, Refusal, ids, some
 from holdfast_node.placement.commands import CreateNamespace
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.namespaces import creation_problem, shard_count_problem
 from holdfast_node.placement.plan import Part
 from holdfast_node.placement.policies.projection import SHARD_BYTES, ProjectedCluster, ProjectedShard
 from holdfast_node.placement.policies.reported_loads import Loads
-from holdfast_node.placement.policies.ties import Ties
 
 PARTNER_SLACK = 1.05
 """A partner is preferred while it holds at most this much of what the emptiest node holds."""
 
 
 def filled_up(
-    ties: Ties, stays: Sequence[int], takers: Iterable[Node], count: int, held: Mapping[int, int]
+    cluster: ProjectedCluster,
+    stays: Sequence[int],
+    takers: Iterable[Node],
+    count: int,
+    held: Mapping[int, int],
+    before: Collection[int] = (),
 ) -> tuple[int, ...] | None:
-    """`stays` and the best of `takers`, `count` nodes in total; None: there are too few."""
-    chosen = list(stays)
-    free = {node.id: held[node.id] / node.weight for node in takers if node.id not in chosen}
-    while len(chosen) < count:
-        if not free:
-            return None
-        crowded = {node: ties.crowding([*chosen, node]) for node in free}
-        least, emptiest = min((crowded[node], free[node]) for node in free)
-        good = (node for node in free if crowded[node] == least and free[node] <= PARTNER_SLACK * emptiest)
-        chosen.append(min(good, key=lambda node: (-ties.shared(node, chosen), free[node], node)))
-        del free[chosen[-1]]
-    return tuple(chosen)
+    """`stays` and the best of `takers`, `count` nodes in total; None: there are too few, or too few hosts.
+
+    before: the present nodes of the shard.
+    """
+    ties = cluster.ties
+    fullness = {node.id: held[node.id] / node.weight for node in takers}
+
+    def best(chosen: Sequence[int], candidates: Sequence[int]) -> int:
+        crowded = {node: ties.crowding([*chosen, node]) for node in candidates}
+        least, emptiest = min((crowded[node], fullness[node]) for node in candidates)
+        good = (n for n in candidates if crowded[n] == least and fullness[n] <= PARTNER_SLACK * emptiest)
+        return min(good, key=lambda node: (-ties.shared(node, chosen), fullness[node], node))
+
+    return cluster.hosts.filled(stays, list(fullness), count, before, best)
 
 
-def _one_for_each(ties: Ties, takers: Sequence[Node], count: int) -> list[tuple[int, ...]]:
+def _one_for_each(cluster: ProjectedCluster, takers: Sequence[Node], count: int) -> list[tuple[int, ...]]:
     """The replicas of as many shards as there are nodes, each led by another one.
 
     The nodes form teams of `count`, whose members hold each other's shards and no others. Those that are left
     over, and those whose team would be crowded, take the nodes with the fewest of these shards as partners.
     """
-    free = [node.id for node in takers]
+    ties, free = cluster.ties, [node.id for node in takers]
     used = dict.fromkeys(free, 1)
     shards: list[tuple[int, ...]] = []
 
     def best(chosen: Sequence[int], nodes: Sequence[int]) -> int:
         """From the fullest zone and machine first, or their nodes would be left over together."""
         return min(
-            (node for node in nodes if node not in chosen),
+            cluster.hosts.with_room(chosen, nodes, count),
             key=lambda n: (
                 ties.crowding([*chosen, n]),
                 used[n],
@@ -103,6 +113,28 @@ def replicas_wanted(namespace: Namespace, present: int, available: int) -> int:
     return max(odd, min(present, namespace.replicas), 1)
 
 
+def replicas_permitted(hosts: HostRule, namespace: Namespace, present: int, nodes: Collection[int]) -> int:
+    """As `replicas_wanted`, with those of the nodes that can be used without a majority on one host."""
+    return replicas_wanted(namespace, present, hosts.capacity(nodes, namespace.replicas))
+
+
+def shortage_notes(content: Content, loads: Loads, now_ms: int, namespace: Namespace) -> list[str]:
+    """For the operator who sets a number of replicas that the nodes would allow now, but not their hosts."""
+    cluster = ProjectedCluster(content, loads, now_ms)
+    takers = [node.id for node in cluster.with_disk_space()]
+    rows = content.row(namespace.name)
+    present = min((len(row.replicas) for row in rows), default=0)
+    nodes = {node for row in rows for node in row.replicas}.union(takers)
+    count = replicas_permitted(cluster.hosts, namespace, present, nodes)
+    if count == replicas_wanted(namespace, present, len(nodes)):
+        return []
+    warning = (
+        f"Warning: its shards can get only {count} of {namespace.replicas} replicas now, because more would"
+        f" give one host the majority. The planner adds the others when it can. {HOST_ADVICE}"
+    )
+    return [warning]
+
+
 def new_namespace(
     content: Content,
     loads: Loads,
@@ -116,10 +148,11 @@ def new_namespace(
     shards: None: one for each node that can take replicas now.
     """
     cluster = ProjectedCluster(content, loads, now_ms)
-    takers = [node for node in cluster.participants() if not loads.node(node.id).disk_full]
-    count = replicas_wanted(namespace, 0, len(takers))
+    takers = cluster.with_disk_space()
+    count = replicas_permitted(cluster.hosts, namespace, 0, [node.id for node in takers])
     roomy = [node for node in takers if not loads.node(node.id).memory.is_full]
-    takers = roomy if len(roomy) >= count else takers  # an empty replica takes no memory yet
+    if cluster.hosts.filled((), [node.id for node in roomy], count):
+        takers = roomy  # otherwise also the full ones: an empty replica takes no memory yet
     is_even = shards is None or (namespace.hashed and not cuts and len({node.weight for node in takers}) == 1)
     shards = len(takers) if shards is None else shards
     # First, because the work below grows with the number.
@@ -136,10 +169,10 @@ def new_namespace(
     held, ties = cluster.held(), cluster.ties
     # The shards of a hashed namespace get equal shares of its keys and calls.
     rounds = shards // len(takers) if is_even and 1 <= count <= len(takers) else 0
-    even = _one_for_each(ties, takers, count) * rounds if rounds else []
+    even = _one_for_each(cluster, takers, count) * rounds if rounds else []
     parts: list[Part] = []
     for start, end in itertools.pairwise((b"", *cuts, b"")):
-        chosen = even[len(parts)] if len(parts) < len(even) else filled_up(ties, (), takers, count, held)
+        chosen = even[len(parts)] if len(parts) < len(even) else filled_up(cluster, (), takers, count, held)
         if chosen is None:
             members = ids(sorted(content.members()))
             return Refusal(
@@ -160,61 +193,142 @@ def new_namespace(
 # ---- the spread policy ---------------------------------------------------------------------------------
 
 
+class _Change(NamedTuple):
+    """The replicas that a shard should have instead, and why."""
+
+    replicas: tuple[int, ...]
+    why: str
+
+
 def spread(cluster: ProjectedCluster) -> None:
     """Gives each shard the wanted number of replicas, in distinct zones and on distinct hosts."""
     policy, held = PlannerRule.BALANCE, cluster.held()
     able = {node.id for node in cluster.participants()}
     places = cluster.ties.places(able)
+    waiting: dict[str, list[str]] = {}
     for shard in cluster.everything():
         if not shard.may_be_planned:
             continue
-        wanted, why = _better(cluster, shard, able, held, places)
-        if wanted is None:
+        namespace, nodes = cluster.content.space_of(shard.row), able.union(shard.replicas)
+        count = replicas_permitted(cluster.hosts, namespace, len(shard.replicas), nodes)
+        change = _better(cluster, shard, count, held, places)
+        if change is None:
+            if why := _host_obstacle(cluster, shard, count, len(nodes)):
+                waiting.setdefault(why, []).append(shard.name)
             continue
         if cluster.is_full(policy, shard):
-            return
-        cluster.move(policy, shard.row.group, wanted, why)
-        for node in set(wanted) - set(shard.replicas):
+            break
+        cluster.move(policy, shard.row.group, change.replicas, change.why)
+        for node in set(change.replicas) - set(shard.replicas):
             held[node] += shard.size
+    for why, names in waiting.items():
+        cluster.explain_idle(policy, f"{some(names)}: {why}. {HOST_ADVICE}")
+
+
+def _host_obstacle(cluster: ProjectedCluster, shard: ProjectedShard, count: int, available: int) -> str:
+    """Why the hosts keep a shard as it is; '': they do not. available: the nodes that could hold it."""
+    present = shard.replicas
+    if cluster.hosts.excess(present):
+        return f"{cluster.hosts.majority_text(present)}, and no other host can take one now"
+    wanted = replicas_wanted(cluster.content.space_of(shard.row), len(present), available)
+    if wanted > count or count < len(present):
+        have = count_text(len(present), "replica")
+        return f"{have}, because {wanted} would give one host the majority now"
+    return ""
 
 
 def _better(
     cluster: ProjectedCluster,
     shard: ProjectedShard,
-    able: set[int],
+    count: int,
     held: Mapping[int, int],
     places: Sequence[int],
-) -> tuple[tuple[int, ...] | None, str]:
-    """The replicas that a shard should have instead, and why; None: no change.
+) -> _Change | None:
+    """The next step towards `count` replicas that are well spread; None: there is none.
 
     places: how many zones, machines and hosts there are.
     """
-    ties, present = cluster.ties, shard.replicas
-    namespace = cluster.content.space_of(shard.row)
-    count = replicas_wanted(namespace, len(present), len(able | set(present)))
-    if count == len(present) and ties.crowding(present) == tuple(_pairs_min(count, n) for n in places):
-        return None, ""
-    if shard.row.is_placement and count > len(present) and not all(map(cluster.is_up, present)):
-        return None, ""  # the plan would wait for the node that is down, and `replace` would undo it
-    takers = cluster.takers(shard)
+    present = shard.replicas
+    if count != len(present) and (resized := _resized(cluster, shard, count, held)):
+        return _Change(resized, _count_why(shard, count))
+    if cluster.hosts.excess(present):
+        # This move is necessary, so it may fill a node as a replacement may.
+        replicas = _swapped(cluster, shard, cluster.takers(shard), held) or _reduced(cluster, shard, held)
+        return _Change(replicas, f"it has {cluster.hosts.majority_text(present)}") if replicas else None
+    if count != len(present) or cluster.ties.crowding(present) == tuple(_pairs_min(count, n) for n in places):
+        return None
+    roomy = [node for node in cluster.takers(shard) if cluster.stays_roomy(node.id, shard)]
+    replicas = _swapped(cluster, shard, roomy, held)
+    return _Change(replicas, f"nodes {ids(present)} share a zone or host") if replicas else None
+
+
+def _crowding(cluster: ProjectedCluster, replicas: Collection[int]) -> tuple[int, ...]:
+    """Less is better. A majority on one host is worse than any sharing of zones."""
+    return cluster.hosts.excess(replicas), *cluster.ties.crowding(replicas)
+
+
+def _resized(
+    cluster: ProjectedCluster, shard: ProjectedShard, count: int, held: Mapping[int, int]
+) -> tuple[int, ...] | None:
+    """All missing replicas at once, or one surplus replica fewer."""
+    present = shard.replicas
     if count > len(present):
-        return filled_up(ties, present, takers, count, held), _count_why(shard, count)
-    if count < len(present):
-        others = [node for node in present if node != shard.leader]
-        worst = min(others, key=lambda n: (ties.crowding(set(present) - {n}), -held[n], n))
-        return tuple(node for node in present if node != worst), _count_why(shard, count)
-    free = [node.id for node in takers if node.id not in present and cluster.stays_roomy(node.id, shard)]
-    choices = [
-        (ties.crowding(swapped), held[new], new, old)
+        if shard.row.is_placement and not all(map(cluster.is_up, present)):
+            return None  # the plan would wait for the node that is down, and `replace` would undo it
+        return _refilled(cluster, shard, count, held)
+    others = [node for node in present if node != shard.leader]
+    worst = min(others, key=lambda n: (_crowding(cluster, set(present) - {n}), -held[n], n))
+    rest = tuple(node for node in present if node != worst)
+    return rest if cluster.hosts.allows(present, rest) else _refilled(cluster, shard, count, held)
+
+
+def _refilled(
+    cluster: ProjectedCluster, shard: ProjectedShard, count: int, held: Mapping[int, int]
+) -> tuple[int, ...] | None:
+    """`count` nodes, with as many of the present ones as their hosts may keep."""
+    by_value = sorted(shard.replicas, key=lambda node: (node != shard.leader, not cluster.is_up(node)))
+    kept = cluster.hosts.trimmed(by_value, count)
+    stays = [node for node in shard.replicas if node in kept]
+    return filled_up(cluster, stays, cluster.takers(shard), count, held, shard.replicas)
+
+
+def _swapped(
+    cluster: ProjectedCluster, shard: ProjectedShard, takers: Iterable[Node], held: Mapping[int, int]
+) -> tuple[int, ...] | None:
+    """The replicas after the best move of a single one; None: no such move spreads them better."""
+    present = shard.replicas
+    swaps = {
+        (taker.id, old): tuple(taker.id if node == old else node for node in present)
+        for taker in takers
+        if taker.id not in present
         for old in present
-        for new in free
-        if (swapped := [new if node == old else node for node in present])
+    }
+    choices = [
+        (_crowding(cluster, swapped), held[new], new, old)
+        for (new, old), swapped in swaps.items()
+        if cluster.hosts.allows(present, swapped)
     ]
-    if not choices or min(choices)[0] >= ties.crowding(present):
-        return None, ""
-    _, _, new, old = min(choices)
-    why = f"nodes {ids(present)} share a zone or host"
-    return tuple(new if node == old else node for node in present), why
+    if not choices:
+        return None
+    crowding, _, new, old = min(choices)
+    return swaps[new, old] if crowding < _crowding(cluster, present) else None
+
+
+def _reduced(
+    cluster: ProjectedCluster, shard: ProjectedShard, held: Mapping[int, int]
+) -> tuple[int, ...] | None:
+    """Fewer replicas, if the other hosts have too few nodes to end a majority.
+
+    Three replicas on three hosts survive the loss of any host, and five with three on one host do not. Nodes
+    that are only down, cordoned or full never cause this.
+    """
+    present = shard.replicas
+    members = cluster.content.members().values()
+    nodes = {node.id for node in members if node.weight and not node.draining}.union(present)
+    count = cluster.hosts.capacity(nodes, len(present))
+    if not REPLICAS_MIN <= count < len(present) or not all(map(cluster.is_up, present)):
+        return None
+    return _refilled(cluster, shard, count, held)
 
 
 def _count_why(shard: ProjectedShard, count: int) -> str:

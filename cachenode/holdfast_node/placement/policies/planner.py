@@ -38,7 +38,7 @@ class PlanningRound(NamedTuple):
     Attributes:
         proposals: in the order in which to carry them out. They do not conflict.
         idle: why no more is done, one line each for the operator, starting with the policy.
-        cancels: (plan, why) of open plans that wait for a lost node.
+        cancels: (plan, why) of open plans that wait for a lost node, or would give a host the majority.
         memory: for the next round, if the proposals are carried out.
     """
 

@@ -8,6 +8,9 @@ Invariants:
   because all others depend on it.
 - A node gets another copy only while its incoming copies would take no more than a second at the configured
   rate, and only if it has the memory and the disk space.
+- Plans that wait for a node that is down leave one plan free. That node's replicas may have to wait for a new
+  host, and could not move to it otherwise.
+- No move gives a host the majority of a shard. The policies choose by that rule, and `move` checks it.
 What is a useful change: the policies' modules.
 """
 
@@ -100,6 +103,7 @@ class ProjectedCluster:
         proposals: of the policies so far.
         idle: why policies do nothing more, for the operator.
         shards: by group.
+        hosts: the rule that every choice of replicas obeys.
         placement: the placement group. It has replicas, but neither keys nor load.
         recent: the loads of the last rounds, with this one.
         earlier_trials, trials: those that the last round left, and those that this one leaves.
@@ -113,6 +117,7 @@ class ProjectedCluster:
         self.trials: list[Trial] = []
         self.now_ms = now_ms
         self.planning = content.planning
+        self.hosts = content.host_rule()
         self.proposals: list[Proposal] = []
         self.idle: list[str] = []
         self.slots = content.planning.plans_max - len(content.plans)
@@ -158,6 +163,7 @@ class ProjectedCluster:
         shard = self._shard(group)
         wanted = _led_by(shard.leader, tuple(replicas))
         row = shard.row
+        assert self.hosts.allows(row.replicas, wanted), "policies ask the host rule first"
         if not self._propose(policy, why, Kind.MOVE, (group,), (Part(row.start, row.end, wanted),)):
             return
         for node in set(wanted) - set(row.replicas):
@@ -191,7 +197,7 @@ class ProjectedCluster:
     def _propose(
         self, policy: PlannerRule, why: str, kind: Kind, sources: tuple[int, ...], parts: tuple[Part, ...]
     ) -> bool:
-        """False: a node lacks the disk space. No other policy tries these shards in this round."""
+        """False: it must wait, as for disk space. No other policy tries these shards in this round."""
         is_placement = sources == (self.content.placement.group,)
         assert self.slots > 0 or is_placement, "policies check is_full first"
         for group in sources:
@@ -201,9 +207,21 @@ class ProjectedCluster:
         if problem := disk_problem(self.content, self.loads, shape, earlier):
             self.explain_idle(policy, problem)
             return False
+        if not is_placement and self._blocks_replacements(parts, earlier):
+            obstacle = f"a plan for shard {sources[0]} would wait for a node that is down"
+            self.explain_idle(policy, f"{obstacle}, and the last free plan is kept for replacements")
+            return False
         self.slots -= 1
         self.proposals.append(Proposal(policy, why, shape))
         return True
+
+    def _blocks_replacements(self, parts: tuple[Part, ...], earlier: list[Shape]) -> bool:
+        """Whether with this plan, all of several that may be open would wait for nodes that are down."""
+        if not self.awaits_node(parts[0].replicas):
+            return False
+        others = [each.targets[0].replicas for each in self.content.plans.values()]
+        others += [each.targets[0].replicas for each in earlier]
+        return sum(map(self.awaits_node, others)) >= max(1, self.planning.plans_max - 1)
 
     def explain_idle(self, policy: PlannerRule, why: str) -> None:
         """Records why a policy does nothing more."""
@@ -226,6 +244,10 @@ class ProjectedCluster:
     def is_up(self, node: int) -> bool:
         return self.loads.node(node).is_up
 
+    def awaits_node(self, replicas: Iterable[int]) -> bool:
+        """Whether a plan for these nodes could stay open for long: one is down, and may stay in place."""
+        return self.hosts.applies and any(self.loads.node(node).down_ms for node in replicas)
+
     def unknown(self) -> list[int]:
         """The members whose state is unknown."""
         return [node for node in sorted(self.content.members()) if self.loads.node(node).down_ms is None]
@@ -238,9 +260,13 @@ class ProjectedCluster:
             if self.is_up(node.id) and not node.why_no_replica(self.now_ms)
         ]
 
+    def with_disk_space(self) -> list[Node]:
+        """The participants that can take an empty replica."""
+        return [node for node in self.participants() if not self.loads.node(node.id).disk_full]
+
     def takers(self, shard: ProjectedShard) -> list[Node]:
         """The nodes that can copy the shard now. The placement group, which is small, never waits."""
-        able = [node for node in self.participants() if not self.loads.node(node.id).disk_full]
+        able = self.with_disk_space()
         if shard.row.is_placement:
             return able
         return [node for node in able if self.may_take(node.id, shard.size) and self.fits(node.id, shard)]

@@ -1,4 +1,6 @@
-"""Moves replicas away from nodes that are lost or draining, and cancels plans that wait for a lost node.
+"""Moves replicas away from nodes that are lost or draining, and cancels plans that must not go on.
+
+A replica waits where it is, also on a lost node, while any other place would give a host the majority.
 
 A node is lost if its data directory is gone, or if it is down for longer than `replace_after_ms` and not
 cordoned. A node whose state is unknown does not count as lost: a new placement leader waits for reports
@@ -7,12 +9,16 @@ first. Whether a node is down: reported_loads.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 
-from holdfast_node.placement.cluster import REPLICAS_USUAL, START_OR_RECOVER, PlannerRule, ids
+from holdfast._shared.hosts import HOST_ADVICE
+
+from holdfast_node.placement.cluster import REPLICAS_USUAL, START_OR_RECOVER, Node, PlannerRule, ids, some
+from holdfast_node.placement.content import Content
 from holdfast_node.placement.plan import Kind, Phase
 from holdfast_node.placement.policies.node_choice import filled_up
 from holdfast_node.placement.policies.projection import ProjectedCluster, ProjectedShard
+from holdfast_node.placement.policies.reported_loads import Loads
 
 
 def lost_nodes(cluster: ProjectedCluster) -> dict[int, str]:
@@ -70,7 +76,7 @@ def _move_away(
     held = cluster.held()
     hit = [s for s in cluster.everything() if may_be_moved(s) and not leaving.keys().isdisjoint(s.replicas)]
     hit.sort(key=lambda s: (not s.row.is_placement, sum(cluster.is_up(node) for node in s.replicas)))
-    waiting: list[str] = []
+    waiting: dict[str, list[str]] = {}
     for shard in hit:
         group = shard.row.group
         if not shard.is_served or cluster.loads.lacks_majority(shard.row.replicas):
@@ -80,37 +86,89 @@ def _move_away(
             continue
         if cluster.is_full(policy, shard):
             return
-        stays = [node for node in shard.replicas if node not in leaving]
-        takers = cluster.takers(shard)
-        wanted = filled_up(cluster.ties, stays, takers, len(shard.replicas), held)
-        if wanted is None and shard.row.is_placement and len(shard.replicas) > REPLICAS_USUAL:
-            # Too few nodes are left for five. Three that are up survive as many further failures.
-            able = [node for node in takers if node.id not in leaving]
-            wanted = filled_up(cluster.ties, (), able, REPLICAS_USUAL, held)
+        wanted = _successors(cluster, shard, leaving, cluster.takers(shard), held)
         if wanted is None:
-            waiting.append(shard.name)
+            waiting.setdefault(_obstacle(cluster, shard, leaving, held), []).append(shard.name)
             continue
         node = next(node for node in shard.replicas if node in leaving)
         cluster.move(policy, group, wanted, f"node {node} {leaving[node]}")
         for newcomer in set(wanted) - set(shard.replicas):
             held[newcomer] += shard.size
-    if waiting:
-        cluster.explain_idle(
-            policy,
-            f"no node can take the replicas of {_some(waiting)} now: the others are full, busy with copies,"
-            " or have one already",
-        )
+    for why, names in waiting.items():
+        cluster.explain_idle(policy, f"no node can take the replicas of {some(names)} now: {why}")
 
 
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:8]) + (f" and {len(names) - 8} more" if len(names) > 8 else "")
+def _successors(
+    cluster: ProjectedCluster,
+    shard: ProjectedShard,
+    leaving: Collection[int],
+    takers: list[Node],
+    held: Mapping[int, int],
+) -> tuple[int, ...] | None:
+    """The nodes of the shard without those that are leaving; None: the takers do not suffice."""
+    present = shard.replicas
+    stays = [node for node in present if node not in leaving]
+    able = [node for node in takers if node.id not in leaving]
+    wanted = filled_up(cluster, stays, able, len(present), held, present)
+    if wanted is None and shard.row.is_placement and len(present) > REPLICAS_USUAL:
+        # Too few nodes are left for five. Three that are up survive as many further failures.
+        return filled_up(cluster, (), able, REPLICAS_USUAL, held, present)
+    return wanted
+
+
+def _are_enough(takers: list[Node], shard: ProjectedShard, leaving: Collection[int]) -> bool:
+    """Whether the takers could replace the leaving nodes if each had a host of its own."""
+    free = [node for node in takers if node.id not in shard.replicas]
+    return len(free) >= sum(node in leaving for node in shard.replicas)
+
+
+def _obstacle(
+    cluster: ProjectedCluster, shard: ProjectedShard, leaving: Collection[int], held: Mapping[int, int]
+) -> str:
+    """Why the shard has no successors."""
+    if not _are_enough(cluster.takers(shard), shard, leaving):
+        return "the others are full, busy with copies, or have one already"
+    if _successors(cluster, shard, leaving, cluster.participants(), held):
+        return "the nodes that would give no host the majority are full, or busy with copies"
+    return f"one host would get the majority. {HOST_ADVICE}"
+
+
+def drain_notes(content: Content, loads: Loads, now_ms: int, node: int) -> list[str]:
+    """For the operator who drains a node: what that means for the hosts."""
+    drained = Content()
+    content.copy_into(drained)
+    drained.nodes[node] = content.nodes[node]._replace(draining=True)
+    cluster = ProjectedCluster(drained, loads, now_ms)
+    able = cluster.participants()
+    if not cluster.hosts.applies:
+        ends_rule = content.host_rule().applies and len(able) >= REPLICAS_USUAL
+        warning = "Warning: only two hosts remain, so the loss of one can stop shards and lose writes"
+        return [warning] if ends_rule else []
+    held = cluster.held()
+    leaving = {each.id for each in drained.nodes.values() if each.draining}
+    own = [shard for shard in cluster.everything() if node in shard.replicas]
+    waiting = [
+        shard.name
+        for shard in own
+        if _are_enough(able, shard, leaving) and _successors(cluster, shard, leaving, able, held) is None
+    ]
+    if not waiting:
+        return []
+    return [f"Those of {some(waiting)} must wait, because one host would get the majority. {HOST_ADVICE}"]
 
 
 def stuck_plans(cluster: ProjectedCluster) -> Iterator[tuple[int, str]]:
-    """(plan, why) of open plans that wait for a lost node."""
+    """(plan, why) of open plans that wait for a lost node, or that would give a host the majority.
+
+    The latter began before a third host joined or its drain was ended, or under a leader of an older release.
+    """
     lost = lost_nodes(cluster)
     for plan in cluster.content.plans.values():
         if plan.phase not in (Phase.PREPARE, Phase.SEAL):
+            continue
+        wanted = plan.targets[0].replicas
+        if not cluster.hosts.allows(plan.sources[0].replicas, wanted):
+            yield plan.id, f"it would put {cluster.hosts.majority_text(wanted)}"
             continue
         if plan.kind is Kind.MERGE:
             needed = sorted({node for source in plan.sources for node in source.replicas})

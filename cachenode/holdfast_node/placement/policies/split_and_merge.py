@@ -206,6 +206,7 @@ def _mover_and_stayer(
     """(moves, stays): prefers to move the smaller one, if the nodes of the other can take it."""
     for mover, stayer in sorted(((left, right), (right, left)), key=lambda pair: pair[0].size):
         takers = {node.id for node in cluster.takers(mover) if cluster.stays_roomy(node.id, mover)}
-        if set(stayer.replicas) - set(mover.replicas) <= takers:
+        has_room = set(stayer.replicas) - set(mover.replicas) <= takers
+        if has_room and cluster.hosts.allows(mover.replicas, stayer.replicas):
             return mover, stayer
     return None

@@ -27,8 +27,9 @@ from holdfast_node.placement.content import Answer
 from holdfast_node.placement.nodes import address_taken, removal_problem, too_old
 from holdfast_node.placement.plan import Shape
 from holdfast_node.placement.plans import as_plan
-from holdfast_node.placement.policies.node_choice import new_namespace
+from holdfast_node.placement.policies.node_choice import new_namespace, shortage_notes
 from holdfast_node.placement.policies.planner import propose
+from holdfast_node.placement.policies.replacement import drain_notes
 from holdfast_node.placement.state import PlacementState
 from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
@@ -254,8 +255,11 @@ class PlacementAdmin:
             labels_of(request.set_labels),
             tuple(request.drop_labels),
         )
+        notes = []
+        if request.draining and request.node in leading.state.nodes:
+            notes = drain_notes(leading.state, leading.loads, leading.now_ms, request.node)
         answer = await self._leader.propose(leading, command, request.dry_run)
-        state, explanation = leading.state, answer.explanation
+        state, explanation = leading.state, ". ".join([answer.explanation, *notes])
         held = state.groups_on(request.node) if request.draining else ()
         if stuck := [group for group in held if leading.loads.lacks_majority(state.shards[group].replicas)]:
             explanation += f". Shards {ids(stuck)} have no majority, and cannot move. {START_OR_RECOVER}"
@@ -322,6 +326,7 @@ class PlacementAdmin:
         message = placement_convert.namespace_message(namespace, (), {})
         message.shards = len(command.shards)
         notes = placement_convert.budget_notes(message, request.namespace.budget_bytes)
+        notes += shortage_notes(leading.state, leading.loads, leading.now_ms, namespace)
         notes += _rights_notes(leading, namespace.name)
         if not (request.dry_run or namespace.eviction.evicts):  # a new shard evicts until it has its policy
             remedy = f"run `holdfast namespace set {namespace.name} --noevict`"
@@ -366,6 +371,8 @@ class PlacementAdmin:
         )
         notes = placement_convert.excess_notes(answer.namespace, message)
         notes += placement_convert.budget_notes(message, request.budget_bytes)
+        if request.HasField("replicas"):
+            notes += shortage_notes(leading.state, leading.loads, leading.now_ms, answer.namespace)
         if _decides_eviction(command) and not request.dry_run:  # also without a change: it may be a repeat
             notes += await confirm_settings(leading, request.name, self._context.now)
         return pb.SetNamespaceResponse(

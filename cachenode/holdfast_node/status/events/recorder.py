@@ -46,8 +46,15 @@ LOOK_S_MIN, LOOK_FACTOR = 15.0, 15
 """The pause between two looks at the findings is at least so long, and so many times `refresh_ms`."""
 OF_A_KIND_MAX: Final = 20
 """Of the findings of one look. The rest of a kind are one event."""
-_NOT_RECORDED: Final = frozenset(("node-down", "node-cut-off", "unchecked"))  # the first two are node-lost
-_OF_NODES: Final = FOUND_KINDS | {"no-redundancy", "replicas-pending", "few-replicas", "spread"}
+_NOT_RECORDED: Final = frozenset(("node-down", "node-cut-off", "host-needed", "unchecked"))
+"""The event node-lost tells of the first three."""
+_OF_NODES: Final = FOUND_KINDS | {
+    "no-redundancy",
+    "replicas-pending",
+    "few-replicas",
+    "spread",
+    "host-crowded",
+}
 """Findings that need no answer of the placement leader or about the jobs."""
 _NEED_NO_FIGURES: Final = _OF_NODES | {"plan-overdue", "worker-lost"}
 """As those of jobs, these are checked although a node does not answer."""

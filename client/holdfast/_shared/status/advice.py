@@ -47,6 +47,14 @@ _WARNINGS: Final = {
     "node-silent": "It may be starting, overloaded or suspended. Check its machine and its log.",
     "node-cut-off": "Check the network to its peer port.",
     "replicas-pending": "The planner adds them: stop no node meanwhile. See `holdfast plan explain`.",
+    "host-crowded": (
+        "Do not stop that host. The planner moves replicas to other hosts if it can: see"
+        " `holdfast plan explain`. Four replicas need four hosts; otherwise choose odd `--replicas`."
+    ),
+    "host-needed": (
+        "Stop no host until these nodes are back or replaced. No replacement gives a host the majority of a"
+        " shard, so it may wait for another host: see `holdfast plan explain`."
+    ),
     "replica-stopped": "Read the log of node {node}, and remove the cause. Then restart the node.",
     "disk-low": "Delete keys or a namespace, free space on its disk or enlarge it, or add a node.",
     "memory-full": "Delete keys, give the node more memory, or add a node. See `holdfast node show {node}`.",
@@ -91,14 +99,16 @@ _WARNINGS: Final = {
     "clock": "Repair the time synchronization of its machine.",
     "plan-overdue": "`holdfast plan list` shows what it waits for.",
     "drain-stuck": (
-        "Add a node, or lower the `--replicas` of the namespace: see `holdfast plan explain`."
+        "Add a node or a host, or lower the `--replicas` of the namespace: see `holdfast plan explain`."
         " `holdfast node uncordon {node}` ends the drain."
     ),
     "backup-old": "Find out why the scheduled backup fails, and make one now.",
 }
 _NOTICES: Final = {
     "unchecked": "",
-    "few-replicas": "Add nodes, or lower the `--replicas` of the namespace. See `holdfast plan explain`.",
+    "few-replicas": (
+        "Add nodes or hosts, or lower the `--replicas` of the namespace. See `holdfast plan explain`."
+    ),
     "spread": "`holdfast plan explain` shows why the planner has not moved them.",
 }
 ADVICE: Final = _CRITICAL | _WARNINGS | _NOTICES

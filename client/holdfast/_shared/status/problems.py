@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from holdfast._shared.hosts import host_of
 from holdfast._shared.status.overview import (
     NodeReplica,
     Overview,
@@ -144,7 +145,7 @@ def _zone(node: Node) -> str:
 
 
 def _host(node: Node) -> str:
-    return node.address.rpartition(":")[0]
+    return host_of(node.address)
 
 
 def plan_problems(plans: Iterable[Plan], now_ms: float) -> Iterable[Problem]:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from dataclasses import replace
+
+import pytest
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import first_map, from_mapping
-from holdfast_node.node.initial_cluster import bootstrap
+from holdfast_node.node.data_directory import DataDirectory, shape_of
+from holdfast_node.node.initial_cluster import as_founded, bootstrap
 from holdfast_node.placement.state import PlacementState
 
 
@@ -34,6 +39,53 @@ def test_the_first_map_follows_the_configuration():
     assert state.shard_map().shards == first_map(config()).shards
     assert (state.placement.replicas, state.next_node, state.next_group) == ((1, 2, 3), 5, 5)
     assert state.nodes[3].zone == "z3"
+
+
+def on_hosts(hosts, **settings):
+    """Node 1 is on the host named by the first letter, and so on. There are as many shards as nodes."""
+    nodes = [
+        {"id": n, "address": f"127.0.0.{ord(host)}:74{n:02}", "http": f"127.0.0.1:75{n:02}"}
+        for n, host in enumerate(hosts, 1)
+    ]
+    spaces = [{"name": "default", "splits": list("bcdefgh"[: len(hosts) - 1])}]
+    return from_mapping(
+        {"cluster_id": "c", "node": 1, "data_dir": "d", "nodes": nodes, "namespaces": spaces, **settings}
+    )
+
+
+def first_groups(config):
+    first = bootstrap(config)
+    return [first.replicas, *(row.replicas for row in first.shards)]
+
+
+@pytest.mark.parametrize("hosts", ["aabbcc", "aaaabc", "abca", "aabbccdd"])
+def test_no_host_has_the_majority_of_a_first_group(hosts):
+    groups = first_groups(on_hosts(hosts))
+
+    assert {len({hosts[node - 1] for node in group}) for group in groups} == {3}
+    assert Counter(group[0] for group in groups[1:]) == dict.fromkeys(range(1, len(hosts) + 1), 1)
+
+
+@pytest.mark.parametrize("hosts", ["abcabc", "aabb", "abcde"])
+def test_other_lists_keep_the_first_map_of_earlier_releases(hosts):
+    assert first_groups(on_hosts(hosts))[:3] == [(1, 2, 3), (1, 2, 3), (2, 3, 4)]
+
+
+@pytest.mark.parametrize(("by_id", "placement"), [(True, (1, 2, 3)), (False, (1, 3, 5))])
+def test_a_data_directory_keeps_the_first_map_that_it_was_made_with(tmp_path, by_id, placement):
+    config = on_hosts("aabbcc", data_dir=str(tmp_path))
+    shape = shape_of(first_map(replace(config, first_map_by_id=by_id)))
+    with DataDirectory.open(tmp_path, cluster_id="c", node=1, shape=shape, init=True):
+        pass
+
+    assert shape_of(first_map(as_founded(config))) == shape
+    assert bootstrap(as_founded(config)).replicas == placement
+
+
+def test_a_cluster_for_older_releases_starts_with_their_first_map(tmp_path):
+    config = on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=4)
+
+    assert bootstrap(as_founded(config)).replicas == (1, 2, 3)
 
 
 def test_namespaces_keep_their_policies_and_cuts():

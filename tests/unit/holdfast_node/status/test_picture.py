@@ -129,6 +129,62 @@ def test_a_drain_is_stuck_if_no_node_can_take_a_replica(fourth, is_stuck):
     assert [(each.kind, each.node) for each in found] == [("drain-stuck", 1)] * is_stuck
 
 
+def overview_on(hosts, holders, down=(), draining=()):
+    """Node 1 is on the host named by the first letter, and so on."""
+    nodes = [
+        pb.Node(
+            id=n,
+            address=f"{host}:{n}",
+            state="STATE_DOWN" if n in down else "STATE_UP",
+            draining=n in draining,
+        )
+        for n, host in enumerate(hosts, 1)
+    ]
+    shard = SHARD._replace(replicas=tuple(Replica(n, nodes[n - 1].address) for n in holders))
+    return Overview("test", 1, [shard], nodes, [], None, {})
+
+
+@pytest.mark.parametrize(
+    ("overview", "texts"),
+    [
+        (overview_on("abcabc", (1, 2, 3, 4, 5)), []),
+        (overview_on("abab", (1, 2, 3)), []),
+        (overview_on("abca", (1, 4)), []),
+        (overview_on("abca", (1, 2, 4), draining=[3]), []),
+        (overview_on("abcde", (1, 2, 3, 4, 5), down=[5]), []),
+        (overview_on("abc", (1, 2, 3), down=[2, 3]), []),
+        (
+            overview_on("abca", (1, 2, 4), down=[3]),
+            ["the loss of host a would stop shard 2, where it has 2 of 3 replicas"],
+        ),
+        (
+            overview_on("abca", (1, 2, 3, 4)),
+            ["the loss of host a would stop shard 2, where it has 2 of 4 replicas"],
+        ),
+        (
+            overview_on("abcab", (1, 2, 3, 4, 5), down=[5]),
+            ["without node 5, the loss of one more host (a) would stop shard 2"],
+        ),
+    ],
+)
+def test_health_names_the_hosts_whose_loss_would_stop_a_shard(overview, texts):
+    """With three hosts and three replicas or more. A shard that has stopped has a graver finding."""
+    assert [problem.text for problem in checks.host_problems(overview)] == texts
+
+
+def test_a_drain_is_stuck_if_it_would_give_a_host_the_majority():
+    (problem,) = checks.drain_problems(overview_on("abcac", (1, 2, 3), down=[5], draining=[3]))
+
+    assert problem.text.endswith("its replica of shard 2 without giving one host the majority")
+    assert not list(checks.drain_problems(overview_on("abcac", (1, 2, 3), draining=[3, 5])))
+
+
+def test_no_replica_is_due_that_would_give_a_host_the_majority():
+    nodes = overview_on("abcab", (), down=[3]).nodes
+
+    assert checks.due_replicas([Namespace("shop")], nodes, was_recovered=False).counts == {"shop": 1, "": 1}
+
+
 @pytest.mark.parametrize(
     ("members", "holders", "wanted", "was_recovered", "kinds"),
     [

@@ -10,6 +10,7 @@ from holdfast_node.placement import commands as c
 from holdfast_node.placement.cluster import Namespace, PlannerRule, ShardRow
 from holdfast_node.placement.content import Answer
 from holdfast_node.placement.policies.node_choice import filled_up, new_namespace, replicas_wanted
+from holdfast_node.placement.policies.projection import ProjectedCluster
 from holdfast_node.placement.policies.reported_loads import Loads, NodeLoad
 from holdfast_node.placement.policies.ties import Ties
 
@@ -18,6 +19,14 @@ from tests.placement_world import World, cluster, node, refusal
 NODES = {i: node(i, zone) for i, zone in enumerate("aabbc", 1)}
 TIES = Ties(NODES, Loads())
 HELD = dict.fromkeys(NODES, 0)
+
+
+def projected(nodes=NODES, replicas=(2,)):
+    """A cluster of these nodes with one shard."""
+    world = World(
+        list(nodes.values()), [Namespace("default")], [ShardRow(2, "default", b"", b"", replicas, 1)]
+    )
+    return ProjectedCluster(world.state, world.loads, world.now_ms)
 
 
 def test_crowding_counts_pairs_that_can_fail_together():
@@ -30,19 +39,19 @@ def test_crowding_counts_pairs_that_can_fail_together():
 
 def test_zones_matter_before_capacity():
     """A node in a new zone is chosen although others hold less."""
-    assert filled_up(TIES, (1,), NODES.values(), 3, {**HELD, 3: 9, 4: 8, 5: 99}) == (1, 4, 5)
+    assert filled_up(projected(), (1,), NODES.values(), 3, {**HELD, 3: 9, 4: 8, 5: 99}) == (1, 4, 5)
 
 
 def test_capacity_is_relative_to_the_weight():
     """Among equal zones, the node that holds the least for its weight."""
     heavy = {**NODES, 3: node(3, "b", weight=400)}
 
-    assert filled_up(Ties(heavy, Loads()), (1,), heavy.values(), 2, {**HELD, 3: 8, 4: 4, 5: 9}) == (1, 3)
+    assert filled_up(projected(heavy), (1,), heavy.values(), 2, {**HELD, 3: 8, 4: 4, 5: 9}) == (1, 3)
 
 
 def test_too_few_nodes_give_no_choice():
     """There is no partial result."""
-    assert filled_up(TIES, (1,), [NODES[1], NODES[2]], 3, HELD) is None
+    assert filled_up(projected(), (1,), [NODES[1], NODES[2]], 3, HELD) is None
 
 
 def test_small_clusters_have_an_odd_number_of_replicas():
@@ -221,10 +230,10 @@ def test_pods_of_a_single_machine_still_count_as_hosts():
 
 def test_a_partner_is_preferred_only_while_it_holds_about_as_much():
     """Node 4 shares a shard with node 1, and node 3 does not."""
-    ties, takers = Ties(NODES, Loads(), [(1, 4, 5)]), [NODES[3], NODES[4]]
+    outlook, takers = projected(replicas=(1, 4, 5)), [NODES[3], NODES[4]]
 
-    assert filled_up(ties, (1,), takers, 2, {3: 100, 4: 104}) == (1, 4)
-    assert filled_up(ties, (1,), takers, 2, {3: 100, 4: 110}) == (1, 3)
+    assert filled_up(outlook, (1,), takers, 2, {3: 100, 4: 104}) == (1, 4)
+    assert filled_up(outlook, (1,), takers, 2, {3: 100, 4: 110}) == (1, 3)
 
 
 @pytest.mark.parametrize("sizes", [(1, 1, 1), (4, 4, 4), (14, 14, 14), (3, 3, 3, 3), (1, 1, 1, 1), (16,) * 4])

@@ -1,0 +1,162 @@
+"""The host is the unit of failure: no change gives one host the majority of a group's replicas.
+
+Such a host would acknowledge writes alone, and its loss would stop the group. The rule holds in a cluster of
+three or more hosts, for groups of three or more replicas. Everything that chooses replicas asks `HostRule`
+before it proposes them, and so do the findings that tell why something waits.
+
+A host is the host part of an address. Unlike a machine, it is known while its nodes are down.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Final
+
+HOSTS_MIN: Final = 3
+REPLICAS_MIN: Final = 3
+"""With fewer hosts or replicas, no placement survives the loss of every host."""
+HOST_ADVICE: Final = (
+    "Start, uncordon or add a node on another host, or make room there. A host that is gone for good counts"
+    " until all its nodes are drained or removed"
+)
+"""For a change that waits because of the rule."""
+
+Pick = Callable[[Sequence[int], Sequence[int]], int]
+"""Given the nodes chosen so far and the candidates, returns the best candidate."""
+
+
+def host_of(address: str) -> str:
+    """The host of HOST:PORT, in one spelling."""
+    return address.rpartition(":")[0].strip("[]").lower().removesuffix(".")
+
+
+def _first(_chosen: Sequence[int], candidates: Sequence[int]) -> int:
+    return candidates[0]
+
+
+class HostRule:
+    """The rule for the nodes of one cluster at one moment.
+
+    Attributes:
+        applies: whether the cluster has enough hosts.
+    """
+
+    def __init__(self, addresses: Mapping[int, str], staying: Iterable[int]) -> None:
+        """Counts the hosts.
+
+        Args:
+            addresses: of all nodes that hold a replica or could get one, by id.
+            staying: the members that are not being drained, whether they are up or down.
+        """
+        self._hosts = {node: host_of(address) for node, address in addresses.items()}
+        self.applies = len({self._hosts[node] for node in staying}) >= HOSTS_MIN
+
+    def host(self, node: int) -> str:
+        return self._hosts[node]
+
+    def counts(self, nodes: Iterable[int]) -> Counter[str]:
+        """How many of these nodes each host has."""
+        return Counter(self._hosts[node] for node in nodes)
+
+    def limit(self, count: int) -> int:
+        """How many of a group's `count` replicas one host may hold."""
+        return count // 2 if self.applies and count >= REPLICAS_MIN else count
+
+    # ---- judging replicas ------------------------------------------------------------------------------
+
+    def excess(self, replicas: Collection[int]) -> int:
+        """How many replicas the fullest host holds above the limit; 0: the group obeys the rule."""
+        limit = self.limit(len(replicas))
+        if limit == len(replicas):
+            return 0
+        return max(0, self._most(replicas) - limit)
+
+    def majority_host(self, replicas: Collection[int]) -> str | None:
+        """The host that holds more replicas than the limit."""
+        if not self.excess(replicas):
+            return None
+        counts = self.counts(replicas)
+        return max(counts, key=counts.__getitem__)
+
+    def allows(self, before: Collection[int], after: Collection[int]) -> bool:
+        """Whether a group may change its nodes like this. before: empty for a new group.
+
+        A group that already breaks the rule may become less crowded, or keep its majority where it is.
+        """
+        host = self.majority_host(after)
+        if host is None:
+            return True
+        if self._most(after) > self._most(before):
+            return False
+        if self.excess(after) != self.excess(before):
+            return self.excess(after) < self.excess(before)
+        if len(after) == len(before) and self._pairs(after) < self._pairs(before):
+            return True
+        return host == self.majority_host(before)
+
+    def _most(self, replicas: Iterable[int]) -> int:
+        return max(self.counts(replicas).values(), default=0)
+
+    def _pairs(self, replicas: Iterable[int]) -> int:
+        return sum(math.comb(count, 2) for count in self.counts(replicas).values())
+
+    def majority_text(self, replicas: Collection[int]) -> str:
+        """Such as `2 of 3 replicas on host cache-1`, for replicas that break the rule."""
+        ((host, count),) = self.counts(replicas).most_common(1)
+        return f"{count} of {len(replicas)} replicas on host {host}"
+
+    # ---- choosing replicas -----------------------------------------------------------------------------
+
+    def capacity(self, nodes: Collection[int], wanted: int) -> int:
+        """How many of these nodes count as places for a group that wants so many replicas.
+
+        All of them, if the rule permits as many replicas as their number does. Otherwise the highest odd
+        number of replicas that it permits.
+        """
+        if not self.applies or not nodes:
+            return len(nodes)
+        sizes = self.counts(nodes).values()
+        possible = [count for count in range(min(wanted, len(nodes)), 0, -1) if count == wanted or count % 2]
+        permitted = next(
+            count for count in possible if sum(min(size, self.limit(count)) for size in sizes) >= count
+        )
+        return len(nodes) if permitted == possible[0] else permitted
+
+    def with_room(self, chosen: Iterable[int], candidates: Iterable[int], count: int) -> list[int]:
+        """The candidates that are not chosen yet, and whose host may hold another of `count` replicas."""
+        taken = set(chosen)
+        counts, limit = self.counts(taken), self.limit(count)
+        return [node for node in candidates if node not in taken and counts[self._hosts[node]] < limit]
+
+    def trimmed(self, replicas: Iterable[int], count: int) -> list[int]:
+        """The first of these nodes that can stay in a group of `count` replicas."""
+        kept: list[int] = []
+        for node in replicas:
+            if len(kept) < count:
+                kept += self.with_room(kept, (node,), count)
+        return kept
+
+    def filled(
+        self,
+        stays: Sequence[int],
+        takers: Sequence[int],
+        count: int,
+        before: Collection[int] = (),
+        pick: Pick = _first,
+    ) -> tuple[int, ...] | None:
+        """`stays` and some of `takers`, `count` nodes in total; None: the rule allows no such choice.
+
+        before: the present nodes of the group.
+        """
+        chosen, crowded_host = list(stays), self.majority_host(before)
+        while len(chosen) < count:
+            candidates = self.with_room(chosen, takers, count)
+            if not candidates:  # a host that has the majority already may keep it
+                free = [node for node in takers if node not in chosen]
+                candidates = [node for node in free if self._hosts[node] == crowded_host] or free
+            if not candidates:
+                return None
+            chosen.append(pick(chosen, candidates))
+        return tuple(chosen) if self.allows(before, chosen) else None
