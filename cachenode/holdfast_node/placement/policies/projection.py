@@ -231,7 +231,12 @@ class ProjectedCluster:
         """Whether the limit of plans allows no other one, for `shard`. Explains it if so."""
         if self.slots > 0 or (shard is not None and shard.row.is_placement):
             return False
-        self.explain_idle(policy, f"{self.planning.plans_max} plans are open or proposed, which is the limit")
+        why = f"{self.planning.plans_max} plans are open or proposed, which is the limit"
+        plans = self.content.plans.values()
+        if sum(self.awaits_node(plan.targets[0].replicas) for plan in plans) >= self.planning.plans_max:
+            command = f"holdfast plan limits --plans-max {len(plans) + 1}"
+            why += f". They wait for nodes that are down: start these, or run `{command}`"
+        self.explain_idle(policy, why)
         return True
 
     # ---- queries ---------------------------------------------------------------------------------------

@@ -206,6 +206,19 @@ def test_plans_that_wait_for_a_host_leave_room_for_its_replacement():
     assert world.propose().proposals[0].policy is PlannerRule.REPLACE
 
 
+def test_the_operator_learns_the_way_out_if_all_plans_wait_for_a_host():
+    """They were open when it failed."""
+    world = without_host_c(*[(1, 2, 3)] * 5)
+    for group in (2, 3, 4, 5):
+        world.state.apply(move(world, group, 4, 2, 3))
+    join(world, "d:7400")
+    world.state.placement = world.state.placement._replace(replicas=(1, 2, 7))
+    assert "run `holdfast plan limits --plans-max 5`" in idle(world, "replace")
+
+    world.state.planning = world.state.planning._replace(plans_max=5)
+    assert world.propose().proposals[0].policy is PlannerRule.REPLACE
+
+
 def test_bytes_are_not_balanced_by_plans_that_would_wait_for_a_host():
     assert [each for each in without_host_c(*[(1, 2, 3)] * 8).propose().proposals if each.shape] == []
 
