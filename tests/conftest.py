@@ -29,7 +29,7 @@ SLOW_FOLDERS = [
     Path(__file__).parent / name for name in ("bench", "console", "planted", "release", "unit/holdfast_chaos")
 ]
 SLOW_FILE = re.compile(rb"(?m)^pytestmark = .*pytest\.mark\.(slow|skipif)\b")
-FIRST_FOLDERS = ("clients", "release", "sim", "console", "integration", "property")
+FIRST_FOLDERS = ("clients", "release", "sim", "console", "integration", "virtual", "property")
 QUICK = "not slow"
 GC_OBJECTS = 10_000  # as in a node: with Python's 700, collections take a tenth of a simulation
 

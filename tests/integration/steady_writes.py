@@ -8,12 +8,12 @@ with the cluster. No check depends on the timing of the writes.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 import holdfast
+from holdfast._shared import system
 from holdfast.errors import HoldfastError
 from holdfast.types import Outcome
 
@@ -44,12 +44,12 @@ class SteadyWrites:
         self._open: set[asyncio.Task[None]] = set()
         self._acknowledged = asyncio.Condition()
 
-    async def run(self) -> None:
+    async def run(self, per_second: int = PER_SECOND) -> None:
         """Writes until cancelled."""
         began = asyncio.get_running_loop().time()
         issued = 0
         while True:
-            due = int((asyncio.get_running_loop().time() - began) * PER_SECOND)
+            due = int((asyncio.get_running_loop().time() - began) * per_second)
             for _ in range(
                 min(due - issued, 200)
             ):  # no burst of thousands of writes after a stall of this process
@@ -69,7 +69,7 @@ class SteadyWrites:
         is_addition = number % 10 == 9
         key = self._prefix + (COUNTER if is_addition else str(number))
         record = self.added if is_addition else self.writes
-        began = time.monotonic()
+        began = system.monotonic()
         outcome, error = None, None
         try:
             if is_addition:
@@ -78,7 +78,7 @@ class SteadyWrites:
                 await self._client.put(key, key)
         except HoldfastError as problem:
             outcome, error = problem.outcome, problem
-        record.append(Write(key, began, time.monotonic(), outcome, error))
+        record.append(Write(key, began, system.monotonic(), outcome, error))
         if outcome is None:
             async with self._acknowledged:
                 self._acknowledged.notify_all()
@@ -132,10 +132,12 @@ class SteadyWrites:
 
 
 @asynccontextmanager
-async def under_way(client: holdfast.Client, prefix: str = "w/") -> AsyncIterator[SteadyWrites]:
+async def under_way(
+    client: holdfast.Client, prefix: str = "w/", per_second: int = PER_SECOND
+) -> AsyncIterator[SteadyWrites]:
     """Writes continue inside the block. After it, every write has its outcome."""
     writes = SteadyWrites(client, prefix)
-    running = asyncio.create_task(writes.run())
+    running = asyncio.create_task(writes.run(per_second))
     try:
         yield writes
     finally:

@@ -17,6 +17,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2
 from holdfast.v1.cache_pb2_grpc import CacheStub, WatchStub
 from holdfast.v1.changes_pb2_grpc import ChangesStub
+from holdfast.v1.cluster_pb2_grpc import ClusterStub
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 from holdfast.v1.mirrors_pb2_grpc import MirrorsStub
 from holdfast.v1.placement_pb2_grpc import PlacementStub
@@ -113,6 +114,7 @@ class Stubs:
         self.cache = CacheStub(self.channel)
         self.watch = WatchStub(self.channel)
         self.placement = PlacementStub(self.channel)
+        self.cluster = ClusterStub(self.channel)
         self.changes = ChangesStub(self.channel)
         self.devices = DevicesStub(self.channel)
         self.mirrors = MirrorsStub(self.channel)
