@@ -1,4 +1,4 @@
-"""The direct path and columns between the SDK and real nodes."""
+"""The direct path between the SDK and real nodes."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from holdfast_node.network.direct_connection import AcceptedDirect
 from holdfast_node.network.listener import Listener
 
 from bench import exposition
-from tests.integration.process_cluster import eventually, running, verified
-from tests.integration.secured_cluster import command, secured
+from tests.integration.process_cluster import eventually, running
+from tests.integration.secured_cluster import secured
 from tests.one_node import config_of, one_node, opened_stream
 from tests.sockets import PREFACE, answer_to, dialled
 
@@ -213,23 +213,6 @@ def test_blocking_increments_count_once_when_the_leader_fails(cluster, client, t
     cluster.start()
 
 
-def test_columns_span_shards_large_values_and_an_outdated_map(cluster, client):
-    """Every row has its own result, the replicas agree, and nothing stays counted as in flight."""
-    items = {
-        f"{letter}/{n:03}": bytes([n]) * (n * 900 if n % 2 else n) for letter in "bnx" for n in range(100)
-    }
-    command(cluster, "shard split 3 --at t")
-    written = client.put_many(items)
-    *found, absent = client.get_many([*items, "x/absent"])
-
-    assert [(r.value, r.revision) for r in found] == [
-        (v, w.revision) for v, w in zip(items.values(), written, strict=True)
-    ]
-    assert absent.value is None
-    eventually(lambda: not metric(cluster, "holdfast_in_flight_operations"), "nothing in flight")
-    verified(cluster)
-
-
 @pytest.mark.parametrize(
     ("data", "first_line"),
     [
@@ -282,25 +265,6 @@ def test_tls_and_rights_are_those_of_grpc(tmp_path):
             cluster.settle()
             with pytest.raises(UnauthenticatedError):
                 by_token.get("a")
-
-
-def test_rows_keep_their_place_among_writes_after_a_split_and_when_full(cluster):
-    """A row that was sent again would land behind a later write of its key."""
-    command(cluster, "plan pause split-by-size merge")
-    command(cluster, "namespace create order --noevict --budget 1MiB")
-
-    async def run():
-        async with holdfast.connect(cluster.endpoints, namespace="order", timeout_s=30) as client:
-            await client.put("big", bytes((1 << 20) - 2000))
-            puts = [client.put("a", bytes(4000)), *(client.put(key, "new") for key in "xyza")]
-            outcomes = await asyncio.gather(*puts, client.delete("big"), return_exceptions=True)
-            assert isinstance(outcomes[0], holdfast.OutOfSpaceError)
-            group = client._backend.map.locate("order", b"a").group
-            await asyncio.to_thread(command, cluster, f"shard split {group} --at m --wait")
-            await asyncio.gather(*(client.put(key, "old") for key in "axyz"), client.delete("a"))
-            assert [found.value for found in await client.get_many(["a", "x"])] == [None, b"old"]
-
-    asyncio.run(run())
 
 
 SIGNALLED = """

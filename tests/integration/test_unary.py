@@ -1,4 +1,4 @@
-"""Unary calls as programs in other languages make them: through stubs, to any node, while leaders fail."""
+"""Unary calls of grpcio, with its limits and retries. tests/virtual/test_unary.py has the operations."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ import json
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import grpc
 import pytest
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1 import cache_pb2_grpc, placement_pb2, types_pb2
+from holdfast.v1 import cache_pb2_grpc, types_pb2
 
 from tests.integration.direct import Node, error_of, text_key
-from tests.integration.process_cluster import FIRST_GROUP, ProcessCluster, eventually, running
+from tests.integration.process_cluster import ProcessCluster, running
 
 # The longest possible keys: each shard in an error has two of them.
 CUTS = tuple(letter * 1024 for letter in "gmt")
@@ -71,49 +70,6 @@ def test_a_failed_condition_returns_the_revision_through_any_node(cluster: Proce
         assert error_of(refusal.value).revision == revision
 
 
-def test_a_leadership_can_be_transferred_through_any_node(cluster: ProcessCluster) -> None:
-    """Any node accepts TransferLeader."""
-    reasons: set[int] = set()
-    for target in (1, 2, 3):
-        with Node(cluster.nodes[target].address) as node:
-            request = placement_pb2.TransferLeaderRequest(group=FIRST_GROUP, to_node=target)
-
-            def handed_over(ask: Node = node, request: placement_pb2.TransferLeaderRequest = request) -> bool:
-                try:
-                    return ask.placement.TransferLeader(request, timeout=10).leader == request.to_node
-                except grpc.RpcError as failure:  # nodes may not know the result of the last election yet
-                    reasons.add(error_of(failure).reason)
-                    return False
-
-            eventually(handed_over, f"node {target} leads", within=20)
-    assert reasons <= {types_pb2.REASON_NO_QUORUM, types_pb2.REASON_BUSY}
-
-
-@pytest.mark.parametrize("number", [1, 2, 3])
-def test_a_suspended_node_does_not_block_calls_to_others(cluster: ProcessCluster, number: int) -> None:
-    """Reads, writes and placement changes through the other nodes succeed.
-
-    Even if the suspended node was a leader.
-    """
-    cluster.wait_ready()
-    suspended = cluster.nodes[number]
-    others = [Node(place.address) for place in cluster.nodes.values() if place is not suspended]
-    suspended.signal(signal.SIGSTOP)
-    try:
-        for count, node in enumerate(others, 1):
-            for shard in "ahnx":
-                key = text_key(f"{shard}/suspended/{number}")
-                request = pb.IncrementRequest(key=key, increment=pb.Increment(by=1))
-                assert node.cache.Increment(request, timeout=8).number == count
-                assert node.cache.Get(pb.GetRequest(key=key), timeout=8).item.value == str(count).encode()
-            weight = placement_pb2.SetNodeRequest(node=number, weight=100 + count)
-            assert node.placement.SetNode(weight, timeout=8).node.weight == 100 + count
-    finally:
-        suspended.signal(signal.SIGCONT)
-        for node in others:
-            node.channel.close()
-
-
 def test_increments_repeated_by_grpc_are_applied_once(cluster: ProcessCluster) -> None:
     """With a request id, every increment succeeds and is applied once.
 
@@ -144,24 +100,6 @@ def test_increments_repeated_by_grpc_are_applied_once(cluster: ProcessCluster) -
         cluster.start()
 
 
-def test_the_token_of_a_put_many_covers_all_its_shards(cluster: ProcessCluster) -> None:
-    """A SESSION read of all keys through the next node sees the rows."""
-    cluster.wait_ready()
-    keys = [f"{shard}/many/{number}" for number in range(25) for shard in "xnha"]
-    for number, place in cluster.nodes.items():
-        rows = [pb.PutRow(key_text=key, value_text=f"{key} {number}") for key in keys]
-        with Node(place.address) as writer, Node(cluster.nodes[number % 3 + 1].address) as reader:
-            token = writer.cache.PutMany(pb.PutManyRequest(rows=rows), timeout=10).header.token
-            request = pb.GetManyRequest(
-                keys_text=keys, get={"level": "LEVEL_SESSION"}, token=token, text=True
-            )
-            got = reader.cache.GetMany(request, timeout=10)
-
-        assert [entry.start for entry in token.entries] == [f"default\0{cut}".encode() for cut in ("", *CUTS)]
-        assert got.header.level == types_pb2.LEVEL_SESSION
-        assert [result.value_text for result in got.results] == [row.value_text for row in rows]
-
-
 def test_rows_are_applied_once_while_their_leader_dies(cluster: ProcessCluster) -> None:
     """A row that was applied twice would fail its condition. gRPC sends and repeats calls at all nodes."""
     cluster.wait_ready()
@@ -189,23 +127,3 @@ def test_rows_are_applied_once_while_their_leader_dies(cluster: ProcessCluster) 
 
     assert [result.error.message for result in results if not result.revision or result.error.reason] == []
     assert [result.sequence for result in results] == list(range(1, 1201))
-
-
-def test_a_node_without_replicas_forwards_calls_during_a_split(tmp_path: Path) -> None:
-    """Calls through a node that has just joined reach the shard before, during and after the split."""
-    with running(tmp_path) as cluster:
-        joined = cluster.join()
-        key = text_key("n")
-        request = pb.IncrementRequest(key=key, increment=pb.Increment(by=1))
-        with Node(joined.address) as node:
-            calls = [node.cache.Increment.future(request, timeout=30) for _ in range(100)]
-            split = placement_pb2.SplitShardRequest(group=FIRST_GROUP, key_text="m")
-            plan = node.placement.SplitShard(split, timeout=10).plan.id
-
-            def is_over() -> bool:
-                calls.append(node.cache.Increment.future(request, timeout=30))
-                asked = placement_pb2.GetPlanRequest(id=plan)
-                return node.placement.GetPlan(asked, timeout=10).plan.ended_ms > 0
-
-            eventually(is_over, "the shard is split")
-            assert sorted(call.result().number for call in calls) == list(range(1, len(calls) + 1))
