@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 
 import holdfast
 import pytest
@@ -15,10 +14,7 @@ import sqlalchemy as sql
 from click.testing import CliRunner
 from holdfast.patterns import (
     BlockingCached,
-    BlockingLock,
-    BlockingRateLimit,
     LoadError,
-    NamespaceEvictsError,
     StoreError,
 )
 from holdfast_cli.app import root
@@ -105,53 +101,6 @@ def test_a_process_is_killed_while_it_loads(cluster, client):
     assert BlockingCached(client, prefix="k/", load=str, ttl=9).get(1) == "1"
 
 
-def test_locks_and_limits_are_exact_while_the_leader_is_killed(cluster, client):
-    """They refuse a namespace that evicts."""
-    with pytest.raises(NamespaceEvictsError, match="--noevict"):
-        BlockingLock(client, "lock").hold().__enter__()
-    with holdfast.connect_blocking(cluster.endpoints, namespace="locks", timeout_s=30) as safe:
-        lock, limit = (
-            BlockingLock(safe, "lock", ttl=60),
-            BlockingRateLimit(safe, prefix="r/", limit=50, per=600),
-        )
-        leader = cluster.leader(safe._client._backend.map.locate("locks", b"lock").group)
-
-        def work(number):
-            with lock.hold(wait=100):
-                count = int(safe.get("count").value or 0)
-                if number == 10:
-                    leader.kill()
-                safe.put("count", str(count + 1))
-            return limit.take("user", 2)
-
-        with ThreadPoolExecutor(4) as pool:
-            decisions = list(pool.map(work, range(40)))
-        assert (safe.get("count").value, sum(map(bool, decisions))) == (b"40", 25)
-        assert 400 < limit.take("user").retry_after_s <= 600
-    cluster.start()
-
-
-def test_limits_do_not_wait_for_a_cluster_that_is_known_to_be_down(cluster):
-    """Their client would wait for longer than the test may take. They count again when it is back."""
-    with holdfast.connect_blocking(cluster.endpoints, namespace="locks", timeout_s=600, wait=False) as safe:
-        strict = BlockingRateLimit(safe, prefix="down/", limit=1, per=600)
-        lenient = BlockingRateLimit(safe, prefix="down/", limit=1, per=600, fail_open=True)
-        assert strict.take("anna")
-        for node in cluster.nodes.values():
-            node.kill()
-        try:
-            assert lenient.take("anna").failed_open
-            with pytest.raises(holdfast.HoldfastError, match="does not answer"):
-                strict.take("anna")
-            with holdfast.connect_blocking(cluster.endpoints, timeout_s=600, wait=False) as late:
-                assert (
-                    BlockingRateLimit(late, prefix="down/", limit=1, per=1, fail_open=True).take().failed_open
-                )
-        finally:
-            cluster.start()
-        eventually(lambda: not lenient.take("anna"), "it counts again")
-
-
 def test_warming_continues_after_a_kill_and_spares_newer_values(cluster, client, url, tmp_path):
     """`Cached` takes the rows as fresh."""
     client.put("d/299", '"newer"', ttl=600)
@@ -199,18 +148,6 @@ def test_no_invalidation_is_lost_under_faults(tmp_path):
     assert proofs_of_valid_run(
         tmp_path / "run", "--workload cache --nemesis isolate-leader,reshape,kill-leader"
     )
-
-
-@pytest.mark.parametrize("near", [None, holdfast.NearCache(), holdfast.NearCache(prefixes=["own/"])], ids=str)
-def test_bounded_reads_see_the_own_invalidation(cluster, near):
-    """Also when a follower answers, because no near cache has the prefix."""
-    table = {}
-    with holdfast.connect_blocking(cluster.endpoints, timeout_s=30, near_cache=near) as client:
-        rows = BlockingCached(client, prefix="own/", load=table.get, ttl=600, bound_ms=5000, cache_timeout=30)
-        for number in range(100):
-            with rows.writing(1):
-                table[1] = number
-            assert rows.get(1) == number
 
 
 def test_warming_does_not_guess_what_text_means(cluster, client, tmp_path):

@@ -1,26 +1,21 @@
-"""Watch.WatchPrefix on four nodes, so that each shard has a node without a replica."""
+"""Watch.WatchPrefix with the flow control of grpcio and HTTP, and at a node that stops.
+
+There are four nodes, so that each shard has one without a replica.
+"""
 
 from __future__ import annotations
 
-import itertools
-import signal
-import threading
-from collections import defaultdict
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 
 import grpc
 import holdfast
 import pytest
-from holdfast.v1 import devices_pb2
 from holdfast.v1 import placement_pb2 as pb
-from holdfast.v1.devices_pb2_grpc import DevicesStub
-from holdfast_node.v1.prefix_point_pb2 import PrefixPoint
 
 from bench import exposition
 from tests.integration.http_channel import HttpChannel
 from tests.integration.placement_calls import Placement
-from tests.integration.prefix_client import WITHIN_S, PrefixClient
+from tests.integration.prefix_client import PrefixClient
 from tests.integration.process_cluster import eventually, running
 from tests.integration.secured_cluster import all_connected
 
@@ -89,86 +84,6 @@ def watchers(cluster, shard):
         number: exposition.parsed(cluster.nodes[number].ask("/metrics")[1]) for number in nodes_of(shard)
     }
     return [number for number, page in pages.items() if any(page["holdfast_watches"].values())]
-
-
-def parts_of(point):
-    return len(PrefixPoint.FromString(point[:-4]).groups)
-
-
-@contextmanager
-def frozen(*nodes):
-    for node in nodes:
-        node.signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for node in nodes:
-            node.signal(signal.SIGCONT)
-
-
-@contextmanager
-def steady_writes(client):
-    """Writes keys inside and outside of the prefix p/. Gives the values of each one inside, in order."""
-    written, stop = defaultdict(list), threading.Event()
-
-    def write():
-        for count in itertools.count():
-            values = {b"p/%c" % letter: b"%d" % count for letter in b"agntz"}
-            client.put_many({**values, b"o": b"", b"q": b""})
-            for key, value in values.items():
-                written[key].append(value)
-            if stop.wait(0.03):
-                return
-
-    with ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(write)
-        try:
-            yield written
-        finally:
-            stop.set()
-        writer.result()
-
-
-@pytest.mark.parametrize("hashed", [False, True], ids=["ordered", "hashed"])
-def test_each_change_arrives_once_through_a_split_a_move_a_merge_and_a_kill(
-    cluster, placement, channels, hashed
-):
-    """At every node. The killed node's client continues elsewhere, as does one that was away meanwhile."""
-    name = f"reshaped-{int(hashed)}"
-    layout = {"hashed": True, "shards": 2} if hashed else {"cuts": [b"p/m"]}
-    with created(cluster, placement, name, **layout) as client:
-        away, *watches = [
-            PrefixClient(namespace=name, prefix_text="p/").open(channels[number]) for number in (1, *channels)
-        ]
-        for watch in (away, *watches):
-            assert parts_of(watch.take().point) == 2
-        away.close()
-        with steady_writes(client) as written:
-            cut = {"place": b"\x40"} if hashed else {"key": b"p/d"}
-            carry_out(placement, "SplitShard", group=shards_of(placement, name)[0].group, **cut)
-            _, middle, last = shards_of(placement, name)
-            nodes = [outside(last), *nodes_of(last)[1:]]
-            for shard in (middle, last):  # a merge needs both on the same nodes
-                if set(nodes_of(shard)) != set(nodes):
-                    carry_out(placement, "MoveShard", group=shard.group, nodes=nodes)
-            _, middle, last = shards_of(placement, name)
-            carry_out(placement, "MergeShards", group=middle.group, other=last.group)
-            _, last = shards_of(placement, name)
-            victim = nodes_of(last)[0]
-            cluster.nodes[victim].kill()
-            assert watches[victim - 1].end()[0] == "UNAVAILABLE"
-            watches[victim - 1].open(channels[outside(last)])
-            before = len(written[b"p/z"])
-            eventually(lambda: len(written[b"p/z"]) > before + 3, "writes continue")
-        client.put("p/z", "end")
-        written[b"p/z"].append(b"end")
-
-        count = sum(map(len, written.values()))
-        for watch in watches:
-            watch.until(lambda watch=watch: sum(map(len, watch.changes.values())) >= count)
-            assert watch.changes == written
-        assert away.open(channels[outside(last)]).catch_up().changes == written
-        away.until(lambda: parts_of(away.point) == 2)
 
 
 def test_a_stalled_client_is_ended_with_its_point_and_misses_nothing(cluster, placement, channels):
@@ -252,60 +167,6 @@ def test_a_snapshot_starts_again_if_a_split_or_the_client_interrupts_it(cluster,
 
         for watch in (staying, leaving.open(channels[outside(shard)])):
             assert (watch.catch_up().resets, watch.table.keys()) == (2, stored.keys())
-
-
-def test_a_frozen_replica_is_left_and_a_node_that_is_cut_off_sends_its_client_away(
-    cluster, placement, channels
-):
-    """Both with a replica of its own and without one."""
-    with created(cluster, placement, "frozen") as client:
-        (shard,) = shards_of(placement, "frozen")
-        far = PrefixClient(namespace="frozen").open(channels[outside(shard)]).catch_up()
-        (serving,) = watchers(cluster, shard)
-        with frozen(cluster.nodes[serving]):
-            client.put("k", "1")
-            assert far.until(lambda: far.table).changes == {b"k": [b"1"]}
-
-        lonely, *others = sorted(nodes_of(shard), key=lambda number: number == serving)
-        near = PrefixClient(namespace="frozen").open(channels[lonely]).catch_up()
-        with frozen(*(cluster.nodes[number] for number in others)):
-            for status, message in (near.end(), far.end()):
-                assert (status, f"no changes of group {shard.group}" in message) == ("UNAVAILABLE", True)
-
-
-@pytest.mark.parametrize("has_replica", [True, False])
-def test_a_node_that_hears_no_other_ends_its_watches(cluster, placement, channels, has_replica):
-    """Of keys, of a device and of a fleet; open ones and new ones. A snapshot gets what the node has."""
-    name = f"alone-{int(has_replica)}"
-    with created(cluster, placement, name, eviction="EVICTION_NOEVICT") as client:
-        client.put("k", "1")
-    (shard,) = shards_of(placement, name)
-    lonely = nodes_of(shard)[0] if has_replica else outside(shard)
-    channel, devices = channels[lonely], DevicesStub(channels[lonely])
-    resumed = PrefixClient(namespace=name, or_snapshot=True).open(channel).catch_up()
-    starts = (
-        lambda: resumed.open(channel).call,
-        lambda: PrefixClient(namespace=name).open(channel).call,
-        lambda: devices.Watch(devices_pb2.DevicesWatchRequest(namespace=name, device="d"), timeout=WITHIN_S),
-        lambda: devices.WatchFleet(devices_pb2.DevicesWatchFleetRequest(namespace=name), timeout=WITHIN_S),
-    )
-
-    def check_end(read, call):
-        with pytest.raises(grpc.RpcError, match="hears no other node") as ended:
-            read(call)
-        assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
-
-    calls = [start() for start in starts]
-    for call in calls:
-        next(call)
-    with frozen(*(node for node in cluster.nodes.values() if node.number != lonely)):
-        for call in calls:
-            check_end(list, call)
-        for start in starts:
-            check_end(next, start())
-        late = PrefixClient(namespace=name, or_snapshot=True).open(channel)
-        assert (late.end()[0], late.is_caught_up) == ("UNAVAILABLE", False)
-        assert late.table == ({b"k": b"1"} if has_replica else {})
 
 
 @pytest.mark.parametrize("has_replica", [True, False])

@@ -1,4 +1,4 @@
-"""Watch.WatchPrefix on one real node. tests/integration/test_prefix_watch.py has several."""
+"""Watch.WatchPrefix on one real node. tests/virtual/test_prefix_watch.py has several."""
 
 from __future__ import annotations
 
