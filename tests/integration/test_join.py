@@ -1,8 +1,7 @@
-"""Nodes that join a running cluster: their identity, and what happens when they lose their disk."""
+"""Processes that join a running cluster by their flags. tests/virtual/test_join.py has their identity."""
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from holdfast.v1 import placement_pb2_grpc
 from holdfast_chaos.cluster.layout import free_ports
 
 from tests.integration.placement_calls import Placement
-from tests.integration.process_cluster import ProcessCluster, eventually, running
+from tests.integration.process_cluster import ProcessCluster, running
 
 
 @pytest.fixture
@@ -28,22 +27,6 @@ def known(placement: Placement) -> dict[int, tuple[str, int]]:
     """The address and incarnation of each node that has not been removed, by id."""
     nodes = placement.patiently("ListNodes", pb.ListNodesRequest()).nodes
     return {node.id: (node.address, node.incarnation) for node in nodes}
-
-
-def test_a_joined_node_keeps_its_id_over_a_restart(cluster: ProcessCluster) -> None:
-    """The id is in its data directory. It needs no other node for it."""
-    placement = Placement(cluster)
-    joined = cluster.join()
-    placement.hear_of(joined.number)
-    before = known(placement)
-    joined.kill()
-    cluster.nodes[1].kill()  # the node through which it joined
-    joined.start()
-    eventually(joined.is_ready, "the node serves again")
-    placement.hear_of(joined.number)
-
-    assert known(placement)[joined.number] == before[joined.number]
-    placement.close()
 
 
 def test_other_nodes_use_the_advertised_address(cluster: ProcessCluster) -> None:
@@ -59,33 +42,6 @@ def test_other_nodes_use_the_advertised_address(cluster: ProcessCluster) -> None
             placement_pb2_grpc.PlacementStub(channel).ListNodes(pb.ListNodesRequest(), timeout=5).nodes
         )
     assert {node.id: node.address for node in by_itself}[joined.number] == joined.address
-    placement.close()
-
-
-def test_a_node_that_lost_its_disk_is_a_new_node(cluster: ProcessCluster) -> None:
-    """It gets a new id. The old id is removed, and its replicas are replaced."""
-    placement = Placement(cluster)
-    joined = cluster.join()
-    placement.hear_of(joined.number)
-    placement.pause()
-    (shard,) = placement.shards()
-    first = shard.replicas[0].node
-    request = pb.MoveShardRequest(group=shard.group, from_node=first, to_node=joined.number)
-    placement.finish(placement.patiently("MoveShard", request).plan.id)
-    joined.kill()
-    shutil.rmtree(joined.config.parent / "data")
-    joined.start()
-    eventually(joined.is_ready, "the node serves again")
-    placement.hear_of(joined.number + 1)
-    limits = pb.Planning(replace_after_ms=1000)
-    placement.patiently("SetPlanning", pb.SetPlanningRequest(resume=[5], limits=limits))
-
-    def healed() -> bool:
-        (now,) = placement.shards()
-        return joined.number not in {replica.node for replica in now.replicas}
-
-    eventually(healed, "the lost replica is replaced")
-    assert known(placement)[joined.number + 1][0] == joined.address
     placement.close()
 
 
