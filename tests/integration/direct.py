@@ -1,6 +1,6 @@
 """Calls one node through the generated stubs, as a program without the SDK does.
 
-`ask_here` forbids the node to forward a call, so that the node itself must answer.
+`ASK_HERE` forbids the node to forward a call, so that the node itself must answer.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ class Node:
         request = pb.PutRequest(key=text_key(key), put=pb.Put(value=value.encode(), **fields))
         return self.cache.Put(request, timeout=TIMEOUT_S)
 
-    def get(self, key: str, *, ask_here: bool = False, token: Any = None, **fields: Any) -> pb.GetResponse:
-        request = pb.GetRequest(key=text_key(key), get=pb.Get(**fields), token=token)
-        return self.cache.Get(request, timeout=TIMEOUT_S, metadata=ASK_HERE if ask_here else ())
+    def get(self, key: str, **fields: Any) -> pb.GetResponse:
+        request = pb.GetRequest(key=text_key(key), get=pb.Get(**fields))
+        return self.cache.Get(request, timeout=TIMEOUT_S)
 
     def stream(self, *, greets: bool = True) -> RawStream:
         """Opens a stream with a new session. greets: sends the hello and waits for the welcome."""

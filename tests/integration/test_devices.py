@@ -7,7 +7,6 @@ import os
 import re
 import runpy
 import shutil
-import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +18,6 @@ import grpc
 import holdfast
 import pytest
 from holdfast._shared.documents.document import Document
-from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.errors import Reason, error
 from holdfast.testing import FakeBlockingClient
 from holdfast.v1 import devices_pb2 as pb
@@ -89,53 +87,6 @@ def test_a_device_is_not_told_to_wait_for_a_full_queue(cluster, stubs):
     assert stubs[0].Sync(sync(), timeout=60).patch == '{"mode":"eco"}'
 
 
-def test_all_nodes_update_and_watch_one_device_through_a_split(cluster, stubs):
-    """No update is lost, and each watch gets each field once."""
-    point = call(stubs[0], "Sync", "shared").point
-    watches = [call(stub, "Watch", "shared", since=point) for stub in stubs]
-    assert [next(watch).patch for watch in watches] == [""] * 4
-    for numbers in (range(40), range(40, 80)):
-        with ThreadPoolExecutor(8) as pool:
-            list(
-                pool.map(lambda n: call(stubs[n % 4], "Update", "shared", desired=f'{{"f{n}":{n}}}'), numbers)
-            )
-        for watch in watches:
-            seen = []
-            while len(seen) < 40:
-                seen += json.loads(next(watch).patch).values()
-            assert sorted(seen) == list(numbers)
-        if not numbers.start:
-            shard = command(cluster, "shard locate shared -n fleet")
-            command(
-                cluster, f"shard split {shard['group']} --at-hash {'c0' if shard['start'] else 40} --wait"
-            )
-
-
-def test_a_repeat_does_not_undo_a_later_update(stubs, devices):
-    """At another node it gets the first answer. When its receipt is gone, the outcome is unknown."""
-    request = {"desired": '{"a":0}', "request_id": "x", "if_revision": 0}
-    first = call(stubs[0], "Update", "twice", **request)
-    devices.update("twice", {"a": 1})
-    again = call(stubs[1], "Update", "twice", **request)
-    assert (again.revision, again.created, again.repeated) == (first.revision, True, True)
-    for number in range(2, 70):
-        devices.update("twice", {"a": number})
-    with pytest.raises(grpc.RpcError, match="TOO_LATE"):
-        call(stubs[2], "Update", "twice", **request, waited_ms=58_000)
-    answer = call(stubs[3], "Sync", "twice", request_id="mine")
-    assert (answer.patch, answer.request_id) == ('{"a":69}', "mine")
-
-
-@pytest.mark.parametrize(
-    "text", ["[]", "null", "{", '{"a":1,"a":2}', '{"a":1e999}', "[" * 9999, " " * 70_000], ids=len
-)
-def test_bad_text_is_refused(stubs, devices, text):
-    """The SDK would not send it."""
-    with pytest.raises(grpc.RpcError, match="INVALID: reported"):
-        call(stubs[0], "Sync", "bad", reported=text)
-    assert devices.get("bad") is None
-
-
 @pytest.mark.slow
 def test_the_guides_work(cluster, stubs):
     """Their commands and their program. The schema then holds on every node."""
@@ -182,22 +133,6 @@ def test_the_command_line_reads_what_it_has_printed(cluster, devices, tmp_path):
     assert "unset" in command(cluster, "device set original net/mtu=null -n fleet", 2)["error"]
 
 
-def test_a_watch_leaves_a_frozen_node(cluster, devices):
-    """The client of the watch makes no other call that could notice."""
-    group = command(cluster, "shard locate frozen -n fleet")["group"]
-    with holdfast.connect_blocking(cluster.endpoints, namespace="fleet") as watching:
-        leader = watching._client._backend.map.group(group).leader or cluster.leader(group).number
-        with watching.devices.watch("frozen") as watch:
-            assert watch.next(30).missing
-            os.kill(cluster.nodes[leader].pid, signal.SIGSTOP)
-            try:
-                devices.update("frozen", {"a": 1})
-                assert watch.next(10).patch == {"a": 1}  # gRPC's keepalive takes 15 s
-            finally:
-                os.kill(cluster.nodes[leader].pid, signal.SIGCONT)
-    cluster.wait_ready()
-
-
 def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, devices, tmp_path):
     """Although the restored document has moved on since."""
     devices.update("restored", {"a": 1})
@@ -212,22 +147,6 @@ def test_a_restore_takes_back_what_a_device_got_after_the_backup(cluster, device
         assert restored.devices.get("restored").version > ahead.version
 
 
-def test_bytes_that_are_put_back_are_a_copy(cluster, devices):
-    """The shard has sealed the document with its revision. With a bridge, the version outlasts a deletion."""
-    devices.update("put back", {"a": 1})
-    point = devices.sync("put back").point
-    assert not devices.sync("put back", point)
-    with holdfast.connect_blocking(cluster.endpoints, namespace="fleet") as client:
-        saved = client.get("put back").value
-        assert devices.update("put back", {"a": 2}, if_version=1).version == 2
-        client.put("put back", saved)
-        client.put(DELETED_PREFIX, b"")  # as a bridge does
-    found = devices.sync("put back", point)
-    assert (found.full, found.patch, found.version > 2) == (True, {"a": 1}, True)
-    assert devices.delete("put back")
-    assert devices.sync("put back").version == found.version + 1
-
-
 @pytest.mark.slow
 def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
     """Every device ends with the settings of its document."""
@@ -239,54 +158,6 @@ def test_a_simulated_fleet_survives_a_killed_node(cluster, devices):
         cluster.nodes[1].start()
     cluster.wait_ready()
     assert json.loads(fleet.result())["wrong"] == 0
-
-
-def test_a_count_and_a_watch_see_each_device_once_while_shards_change(cluster, stubs):
-    """Between two pages, shards are split and merged, and a node is lost. One node has no replica."""
-    command(cluster, "namespace create many --hashed --noevict")
-    names = {f"d{n}" for n in range(1500)}
-    with holdfast.connect_blocking(cluster.endpoints, namespace="many", timeout_s=60) as client:
-        for version in range(3):
-            client.devices.update("model", reported={"v": f"1.{9 + version}"})
-            value = client.get("model").value
-            client.put_many({name: value for name in names if int(name[1:]) % 3 == version})
-        asked = {"namespace": "many", "selection": {"prefix": "d", "where": ['reported/v>"1.9"']}}
-
-        def groups():
-            return [shard["group"] for shard in command(cluster, "shard list -n many")]
-
-        steps = [
-            lambda: command(cluster, f"shard split {groups()[0]} --at-hash 80 --wait"),
-            lambda: command(cluster, "shard merge {} {} --wait".format(*groups())),
-            cluster.nodes[4].kill,
-        ]
-        found, request = [], pb.DevicesFindRequest(**asked, limit=250)
-        with client.devices.watch_fleet("model") as watch:
-            for number, step in enumerate([*steps, cluster.nodes[4].start]):
-                page = stubs[number % 3].Find(request, timeout=100, wait_for_ready=True)
-                found, request.page = found + [each.device for each in page.documents], page.next
-                step()
-                client.devices.sync("model")
-                client.devices.update("model", {"step": number})
-                assert watch.next(60).fields == {"desired/step": number}
-                counts = client.devices.count("d", by="reported/v")
-                assert counts.groups == [("1.10", 500), ("1.11", 500), ("1.9", 500)]
-        cluster.wait_ready()
-        while request.page:
-            page = stubs[0].Find(request, timeout=100)
-            found, request.page = found + [each.device for each in page.documents], page.next
-        assert sorted(found) == sorted(name for name in names if int(name[1:]) % 3)
-        for stub in stubs:
-            assert stub.Count(pb.DevicesCountRequest(**asked), timeout=100, wait_for_ready=True).total == 1000
-        client.devices.delete("model")
-        with client.devices.watch_fleet("model", watch.point) as resumed:
-            assert resumed.next(60).deleted
-        with pytest.raises(holdfast.InvalidError, match="watch of this fleet"):
-            client.devices.watch_fleet("other", watch.point)
-        command(cluster, "namespace delete many --confirm many")
-        command(cluster, "namespace create many --noevict")
-        with pytest.raises(holdfast.RefusedError, match="list the devices"):
-            client.devices.watch_fleet("model", watch.point)
 
 
 @pytest.fixture(scope="module")

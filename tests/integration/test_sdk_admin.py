@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import re
-import signal
 import subprocess
 import sys
 
@@ -81,59 +79,6 @@ def test_the_first_example_of_the_guide_creates_its_namespace(cluster, admin):
     assert admin.get_namespace("sensors") is not None
 
 
-def test_every_node_knows_a_namespace_when_its_creation_returns(cluster):
-    """So a client can use it at once, whichever node it asks."""
-
-    async def work():
-        async with holdfast.admin.connect(**arguments(cluster)) as admin:
-            views = [await holdfast.admin.connect(**arguments(cluster, endpoints=n.address)) for n in nodes]
-            for name in (f"fresh-{number}" for number in range(5)):
-                await admin.create_namespace(name)
-                assert all(await asyncio.gather(*(view.list_shards(name) for view in views)))
-                async with holdfast.connect(**arguments(cluster), namespace=name) as client:
-                    await client.put("k", "v")
-                await admin.delete_namespace(name)
-            await asyncio.gather(*(view.aclose() for view in views))
-
-    nodes = cluster.nodes.values()
-    asyncio.run(work())
-
-
-def test_a_namespace_is_created_changed_and_deleted(admin):
-    """A change keeps the settings that it does not name, and `limits` replaces all limits."""
-    made = admin.create_namespace(
-        "shop", eviction="noevict", hashed=True, shards=2, unit_parts=1, limits=Limits(keys=9, watches=2)
-    )
-    assert (made.eviction, made.hashed, made.shards, made.unit_parts) == ("noevict", True, 2, 1)
-    assert admin.change_namespace("shop", eviction="lru").limits == Limits(keys=9, watches=2)
-    admin.change_namespace("shop", limits=Limits(keys=5))
-
-    found = admin.get_namespace("shop")
-    assert (found.eviction, found.limits, found.replicas) == ("lru", Limits(keys=5), 3)
-    assert admin.change_namespace("shop", limits=Limits()).limits == Limits()
-    with pytest.raises(dataclasses.FrozenInstanceError):
-        found.name = "other"
-
-    admin.delete_namespace("shop")
-    assert admin.get_namespace("shop") is None
-    with pytest.raises(holdfast.RefusedError, match="UNKNOWN_NAMESPACE"):
-        admin.delete_namespace("shop")
-    with pytest.raises(holdfast.RefusedError, match="UNKNOWN_NAMESPACE"):
-        admin.list_shards("missing")
-
-
-def test_a_second_creation_is_refused_unless_it_is_accepted(admin):
-    """The namespace keeps its settings, so it must have the guarantees that are asked for."""
-    admin.create_namespace("twice", eviction="lfu")
-
-    with pytest.raises(holdfast.InvalidError, match="already exists: pass exist_ok=True"):
-        admin.create_namespace("twice")
-    assert admin.create_namespace("twice", eviction="lru", exist_ok=True).eviction == "lfu"
-    for asked in ({"eviction": "noevict"}, {"strict_ttl": True}, {"hashed": True}, {"unit_parts": 1}):
-        with pytest.raises(holdfast.InvalidError, match="already exists without"):
-            admin.create_namespace("twice", exist_ok=True, **asked)
-
-
 def test_a_namespace_that_inherits_rights_is_warned_of(cluster, admin, caplog):
     """The next tenant of a name may be another. The administrator of one namespace can change it."""
     admin.create_namespace("tenant")
@@ -148,37 +93,6 @@ def test_a_namespace_that_inherits_rights_is_warned_of(cluster, admin, caplog):
     admin.create_namespace("tenant")
 
     assert "have rights to this one, by the roles former" in caplog.text
-
-
-def test_shards_are_split_merged_and_moved_by_plans(admin):
-    """A plan names the shards that it creates."""
-
-    def done(plan):
-        ended = admin.wait_for_plan(plan.id)
-        assert (ended.phase, ended.has_ended) == ("done", True)
-        return ended
-
-    admin.create_namespace("shaped", replicas=1, cuts=["t"])
-    first, _ = admin.list_shards("shaped")
-    left, right = done(admin.split_shard(first.group, at="m")).targets
-    assert [shard.range.start for shard in admin.list_shards("shaped")] == [b"", b"m", b"t"]
-
-    (merged,) = done(admin.merge_shards(left.group, right.group)).targets
-    other = next(node.id for node in admin.list_nodes() if node.id != merged.replicas[0].node)
-    move = done(admin.move_shard(merged.group, [other]))
-
-    assert [replica.node for replica in admin.list_shards("shaped")[0].replicas] == [other]
-    assert [plan.kind for plan in admin.list_plans(include_ended=True)[:3]] == ["move", "merge", "split"]
-    assert admin.list_plans() == []
-    with pytest.raises(holdfast.InvalidError):
-        admin.get_plan(move.id + 1000)
-
-
-def test_any_node_can_be_made_the_leader(admin):
-    """The client follows the node that names the present one."""
-    group = admin.list_shards("default")[0].group
-
-    assert [admin.transfer_leader(group, node) for node in (1, 2, 3)] == [1, 2, 3]
 
 
 def test_sizes_that_the_user_may_not_see_are_none(cluster, admin):
@@ -269,33 +183,3 @@ def test_the_blocking_client_has_every_method():
         return {name for name in vars(kind) if not name.startswith("_")}
 
     assert names(AdminClient) ^ names(BlockingAdminClient) == {"aclose", "close"}
-
-
-def test_a_move_to_a_frozen_node_is_cancelled(cluster, admin):
-    """The calls pass by that node, although it was the last to answer."""
-    admin.create_namespace("stuck", replicas=1)
-    (shard,) = admin.list_shards("stuck")
-    frozen = cluster.nodes[next(node for node in (1, 2, 3) if node != shard.replicas[0].node)]
-    admin.transfer_leader(cluster.run("cluster status")["placement"]["shard"], shard.replicas[0].node)
-
-    with holdfast.admin.connect_blocking(**arguments(cluster, endpoints=frozen.address)) as own:
-        frozen.signal(signal.SIGSTOP)
-        try:
-            move = own.move_shard(shard.group, [frozen.number])
-            assert own.cancel_plan(move.id).phase == "cancelled"
-        finally:
-            frozen.signal(signal.SIGCONT)
-
-    assert [each.group for each in admin.list_shards("stuck")] == [shard.group]
-    with pytest.raises(holdfast.ConditionFailedError, match="cancelled by an administrator"):
-        admin.wait_for_plan(move.id)
-
-
-def test_work_goes_on_when_the_only_endpoint_is_lost(cluster):
-    """The client has learnt the other nodes. This test is the last, as the node stays down."""
-    lost = cluster.nodes[3]
-    with holdfast.admin.connect_blocking(**arguments(cluster, endpoints=lost.address)) as admin:
-        lost.kill()
-        eventually(lambda: [node.is_up for node in admin.list_nodes()] == [True, True, False], "it is down")
-
-        assert admin.list_plans() == []

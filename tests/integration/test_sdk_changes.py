@@ -6,7 +6,6 @@ import asyncio
 import dataclasses
 import datetime as dt
 import gc
-import itertools
 import json
 import re
 import threading
@@ -26,7 +25,6 @@ from tests.integration.process_cluster import ROOT, ProcessCluster, eventually
 from tests.integration.secured_cluster import command
 
 PUT, DELETED = EventKind.PUT, EventKind.DELETED
-NUMBERS = itertools.count()
 
 
 @pytest.fixture(scope="module")
@@ -510,55 +508,3 @@ def test_the_program_of_the_guide_works(cluster, capsys):
     exec(program.replace("127.0.0.1:7400", cluster.endpoints), {})
 
     assert "PUT b'order/7'" in capsys.readouterr().out
-
-
-# ---- faults ----
-
-
-def test_the_loop_outlasts_a_split_a_merge_and_a_lost_node(cluster):
-    """When all is complete up to a time after the last write, the copy equals the keys."""
-    command(cluster, "namespace create busy --hashed --shards 2")
-    copy, written, rounds, stop = {}, {}, [], threading.Event()
-
-    def handle(page):
-        copy.update((change.key, change.value) for change in page.changes)
-
-    def on_round(done):
-        rounds.append(done)
-        if stop.is_set():
-            raise InterruptedError
-
-    def follow():
-        with pytest.raises(InterruptedError):
-            client.changes.follow("c", handle, on_round=on_round, limit=50)
-
-    def write():
-        written.update({b"%d" % key: b"%d" % next(NUMBERS) for key in range(300)})
-        client.put_many(written)
-
-    def reshape(line):
-        write()
-        eventually(lambda: "error" not in command(cluster, f"{line} --wait", None), line)
-        write()
-
-    def groups():
-        return [shard["group"] for shard in command(cluster, "shard list -n busy")]
-
-    with holdfast.connect_blocking(cluster.endpoints, namespace="busy", timeout_s=60) as client:
-        client.changes.create("c")
-        (thread := threading.Thread(target=follow)).start()
-        try:
-            reshape(f"shard split {groups()[0]} --middle")
-            eventually(lambda: len({each.places.start for each in rounds}) == 3, "a range for the new shard")
-            reshape("shard merge {1} {2}".format(*groups()))
-            cluster.nodes[command(cluster, "shard list -n busy")[0]["leader"] or 1].kill()
-            write()
-            written_ms = max(client.changes.take("c", limit=1, peek=True).complete_ms, rounds[-1].complete_ms)
-            eventually(lambda: rounds[-1].all_complete_ms > written_ms, "complete rounds")
-            assert copy == written
-        finally:
-            stop.set()
-            thread.join()
-            for node in cluster.nodes.values():
-                if not node.is_running():
-                    node.start()

@@ -1,4 +1,4 @@
-"""Limits on bytes and keys on real nodes, as the SDK, the stubs and the command line meet them."""
+"""A full namespace on real nodes, as the SDK, the stubs and the command line meet it."""
 
 from __future__ import annotations
 
@@ -74,29 +74,3 @@ def test_a_full_namespace_refuses_every_kind_of_client_and_keeps_its_keys(cluste
             f"holds {kept} keys, more than the limit of 1" in placement.ask("SetNamespace", lower).explanation
         )
         assert len(list(client.scan(prefix="", keys_only=True))) == kept
-
-
-def test_a_cache_evicts_at_its_limit_under_a_bulk_load(cluster, placement):
-    """No write fails, and most of the limit is used."""
-    create(placement, "cache", limits={"keys": 1000})
-    with holdfast.connect_blocking(cluster.endpoints, namespace="cache", timeout_s=30) as client:
-        client.put_many({f"k{i:05}": b"v" for i in range(6000)})
-
-        eventually(lambda: 850 <= len(list(client.scan(prefix=""))) <= 1000, "it holds about its limit")
-
-
-@pytest.mark.parametrize(
-    ("fields", "text"),
-    [
-        ({"limits": {"keys": 0}}, "must not be 0"),
-        ({"limits": {"bytes": 100}}, "must be 1024.."),
-        ({"drop_limits": ["size"]}, "is none of bytes, keys"),
-        ({"limits": {"keys": 5}, "drop_limits": ["keys"]}, "names keys"),
-    ],
-)
-def test_a_stub_cannot_set_a_limit_without_a_meaning(placement, fields, text):
-    """Zero could mean nothing or everything."""
-    with pytest.raises(grpc.RpcError) as refused:
-        placement.ask("SetNamespace", pb.SetNamespaceRequest(name="default", **fields))
-
-    assert (refused.value.code(), text in refused.value.details()) == (grpc.StatusCode.INVALID_ARGUMENT, True)

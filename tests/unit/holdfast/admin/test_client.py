@@ -1,4 +1,4 @@
-"""What `holdfast.admin` repeats, and how its waits end. tests/integration/test_sdk_admin.py has the rest."""
+"""What `holdfast.admin` repeats, and how its waits end. tests/virtual/test_sdk_admin.py has the rest."""
 
 from __future__ import annotations
 

@@ -1,0 +1,197 @@
+"""Device documents through stubs and the SDK. With four nodes, each shard has one without a replica."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import grpc
+import holdfast
+import pytest
+from holdfast._shared.documents.store import DELETED_PREFIX
+from holdfast.v1 import devices_pb2 as pb
+from holdfast.v1.devices_pb2_grpc import DevicesStub
+
+from tests.virtual.scenarios import paused, with_cluster
+from tests.virtual.stubs import StubChannel
+
+SPACE = "fleet"
+DEVICE_PORT = 7600
+WITH_DEVICE_PORT = f"device_port = {DEVICE_PORT}"
+
+
+async def fleet(cluster):
+    """Creates the namespace, and returns a client."""
+    admin = await cluster.admin_client()
+    await admin.create_namespace(SPACE, hashed=True, shards=1, eviction="noevict")
+    return await cluster.client(SPACE, timeout_s=60)
+
+
+def device_stubs(cluster):
+    """One for the device port of each node."""
+    channels = [StubChannel(f"{node.spec.public_host}:{DEVICE_PORT}") for node in cluster.nodes.values()]
+    for channel in channels:
+        cluster.at_end.push_async_callback(channel.close)
+    return [DevicesStub(channel) for channel in channels]
+
+
+def call(stub, method, device, **fields):
+    request = getattr(pb, f"Devices{method}Request")(namespace=SPACE, device=device, **fields)
+    return getattr(stub, method)(request)
+
+
+@with_cluster(4, settings=WITH_DEVICE_PORT)
+async def test_all_nodes_update_and_watch_one_device_through_a_split(cluster):
+    """No update is lost, and each watch gets each field once."""
+    await fleet(cluster)
+    stubs = device_stubs(cluster)
+    point = (await call(stubs[0], "Sync", "shared")).point
+    watches = [call(stub, "Watch", "shared", since=point) for stub in stubs]
+    assert [(await watch.read()).patch for watch in watches] == [""] * 4
+
+    async def update_and_watch(numbers):
+        await asyncio.gather(
+            *(call(stubs[n % 4], "Update", "shared", desired=f'{{"f{n}":{n}}}') for n in numbers)
+        )
+        for watch in watches:
+            seen = []
+            while len(seen) < len(numbers):
+                seen += json.loads((await watch.read()).patch).values()
+            assert sorted(seen) == list(numbers)
+
+    await update_and_watch(range(8))
+    (shard,) = await cluster.shards(SPACE)
+    await cluster.carry_out("SplitShard", group=shard.group, place=b"\x80")
+    await update_and_watch(range(8, 16))
+
+
+@with_cluster(4, settings=WITH_DEVICE_PORT)
+async def test_a_repeat_does_not_undo_a_later_update(cluster):
+    """At another node it gets the first answer. When its receipt is gone, the outcome is unknown."""
+    devices, stubs = (await fleet(cluster)).devices, device_stubs(cluster)
+    request = {"desired": '{"a":0}', "request_id": "x", "if_revision": 0}
+    first = await call(stubs[0], "Update", "twice", **request)
+    await devices.update("twice", {"a": 1})
+    again = await call(stubs[1], "Update", "twice", **request)
+    assert (again.revision, again.created, again.repeated) == (first.revision, True, True)
+
+    for number in range(2, 70):
+        await devices.update("twice", {"a": number})
+    with pytest.raises(grpc.RpcError, match="TOO_LATE"):
+        await call(stubs[2], "Update", "twice", **request, waited_ms=58_000)
+    answer = await call(stubs[3], "Sync", "twice", request_id="mine")
+    assert (answer.patch, answer.request_id) == ('{"a":69}', "mine")
+
+
+@with_cluster(1, settings=WITH_DEVICE_PORT)
+async def test_bad_text_is_refused(cluster):
+    """The SDK would not send it."""
+    devices, (stub,) = (await fleet(cluster)).devices, device_stubs(cluster)
+    for text in ("[]", "null", "{", '{"a":1,"a":2}', '{"a":1e999}', "[" * 9999, " " * 70_000):
+        with pytest.raises(grpc.RpcError, match="INVALID: reported"):
+            await call(stub, "Sync", "bad", reported=text)
+        assert await devices.get("bad") is None
+
+
+@with_cluster()
+async def test_a_watch_leaves_a_frozen_node(cluster):
+    """The client of the watch makes no other call that could notice."""
+    devices = (await fleet(cluster)).devices
+    (shard,) = await cluster.shards(SPACE)
+    leader = cluster.nodes[await cluster.leader(shard.group)]
+    watching = await cluster.client(SPACE)
+
+    async with watching.devices.watch("frozen") as watch:
+        assert (await anext(watch)).missing
+        with paused(leader):
+            await devices.update("frozen", {"a": 1})
+            async with asyncio.timeout(10):  # the keepalive of a channel takes 15 s
+                assert (await anext(watch)).patch == {"a": 1}
+
+
+@with_cluster(1)
+async def test_bytes_that_are_put_back_are_a_copy(cluster):
+    """The shard has sealed the document with its revision. With a bridge, the version outlasts a deletion."""
+    client = await fleet(cluster)
+    devices = client.devices
+    await devices.update("lamp", {"a": 1})
+    point = (await devices.sync("lamp")).point
+    assert not await devices.sync("lamp", point)
+    saved = (await client.get("lamp")).value
+    assert (await devices.update("lamp", {"a": 2}, if_version=1)).version == 2
+    await client.put("lamp", saved)
+    await client.put(DELETED_PREFIX, b"")  # as a bridge does
+
+    found = await devices.sync("lamp", point)
+    assert (found.full, found.patch, found.version > 2) == (True, {"a": 1}, True)
+    assert await devices.delete("lamp")
+    assert (await devices.sync("lamp")).version == found.version + 1
+
+
+@with_cluster(4, settings=WITH_DEVICE_PORT)
+async def test_a_count_and_a_watch_see_each_device_once_while_shards_change(cluster):
+    """Between two pages, shards are split and merged, and a node is lost."""
+    client, stubs = await fleet(cluster), device_stubs(cluster)
+    devices = client.devices
+    names = {f"d{n}": n % 3 for n in range(300)}
+    for version in range(3):
+        await devices.update("model", reported={"v": f"1.{9 + version}"})
+        value = (await client.get("model")).value
+        await client.put_many({name: value for name in names if names[name] == version})
+    asked = {"namespace": SPACE, "selection": {"prefix": "d", "where": ['reported/v>"1.9"']}}
+    found, request = [], pb.DevicesFindRequest(**asked, limit=45)
+
+    async def find_page(stub):
+        page = await stub.Find(request)
+        found.extend(each.device for each in page.documents)
+        request.page = page.next
+
+    async def split():
+        (whole,) = await cluster.shards(SPACE)
+        await cluster.carry_out("SplitShard", group=whole.group, place=b"\x80")
+
+    async def merge():
+        left, right = await cluster.shards(SPACE)
+        await cluster.carry_out("MergeShards", group=left.group, other=right.group)
+
+    async def kill():
+        cluster.nodes[4].kill()
+
+    async with devices.watch_fleet("model") as watch:
+        for number, step in enumerate([split, merge, kill, cluster.start]):
+            await find_page(stubs[number % 3])
+            await step()
+            await devices.sync("model")
+            await devices.update("model", {"step": number})
+            assert (await anext(watch)).fields == {"desired/step": number}
+            counts = await devices.count("d", by="reported/v")
+            assert counts.groups == [("1.10", 100), ("1.11", 100), ("1.9", 100)]
+    while request.page:
+        await find_page(stubs[0])
+    assert sorted(found) == sorted(name for name in names if names[name])
+    for stub in stubs:
+        assert (await stub.Count(pb.DevicesCountRequest(**asked))).total == 200
+
+
+@with_cluster()
+async def test_a_point_resumes_only_the_watch_of_its_own_fleet(cluster):
+    """Not that of another prefix, nor that of a namespace which was created again."""
+    devices = (await fleet(cluster)).devices
+
+    async def first_change(prefix, point):
+        async with devices.watch_fleet(prefix, point) as resumed:
+            return await anext(resumed)
+
+    async with devices.watch_fleet("model") as watch:
+        await devices.update("model", {"a": 1})
+        await anext(watch)
+    await devices.delete("model")
+
+    assert (await first_change("model", watch.point)).deleted
+    with pytest.raises(holdfast.InvalidError, match="watch of this fleet"):
+        await first_change("other", watch.point)
+    admin = await cluster.admin_client()
+    await admin.delete_namespace(SPACE)
+    await admin.create_namespace(SPACE, eviction="noevict")
+    with pytest.raises(holdfast.RefusedError, match="list the devices"):
+        await first_change("model", watch.point)

@@ -1,0 +1,367 @@
+"""A namespace follows another one by the pages of generated stubs, and is promoted.
+
+Source and mirror are in one cluster here: a node knows nothing of the other side but its pages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from functools import partial
+
+import grpc
+import holdfast
+import pytest
+from holdfast import Level, Reason
+from holdfast._shared.cached_values import LOADING
+from holdfast._shared.protocol import wire
+from holdfast.patterns import Cached
+from holdfast.v1 import cache_pb2, changes_pb2
+from holdfast.v1 import mirrors_pb2 as pb
+from holdfast.v1.types_pb2 import Mirror
+
+from tests.virtual.scenarios import with_cluster
+from tests.virtual.stubs import error_in
+from tests.virtual.world import until
+
+PRIMARY = "eu at eu-1:7400"
+PUT, DELETED = cache_pb2.Event.KIND_PUT, cache_pb2.Event.KIND_DELETED
+
+
+class Pair:
+    """The clients of a source and of its mirror, and what a job does between them."""
+
+    def __init__(self, cluster, source, mirror):
+        self.source = source
+        self.mirror = mirror
+        self._cluster = cluster
+        self._stubs = cluster.stubs(max(cluster.nodes))
+
+    def reversed(self):
+        return Pair(self._cluster, self.mirror, self.source)
+
+    async def call(self, method, namespace=None, **fields):
+        request = getattr(pb, f"Mirrors{method}Request")(
+            namespace=namespace or self.mirror.namespace, **fields
+        )
+        return await getattr(self._stubs.mirrors, method)(request, timeout=60)
+
+    async def consume(self, **how):
+        return (await self._cluster.ask("SetNamespace", name=self.source.namespace, **how)).namespace
+
+    async def follow(self, **more):
+        space = await self.consume(set_consumer={"name": "mirror", "copies": True})
+        page = (await self.take())["page"]
+        identity = {"consumer_id": space.consumers[0].id, "incarnation": page.incarnation}
+        return await self.call("Follow", **{"peer": PRIMARY, "hashed": space.hashed} | identity | more)
+
+    async def take(self, start=b""):
+        """The fields of an Apply."""
+        asked_ms = (await self.call("Status")).clock_ms
+        request = changes_pb2.ChangesTakeRequest(
+            namespace=self.source.namespace, consumer="mirror", **{"from": start}
+        )
+        return {"page": await self._stubs.changes.Take(request), "from": start, "asked_ms": asked_ms}
+
+    async def apply_late(self, late_ms):
+        """Applies a page as if it had been asked for this long ago."""
+        taken = await self.take()
+        await self.call("Apply", **taken | {"asked_ms": taken["asked_ms"] - late_ms})
+
+    async def round(self):
+        """Returns the last page."""
+        start = b""
+        while True:
+            taken = await self.take(start)
+            await self.call("Apply", **taken)
+            if receipt := taken["page"].receipt:
+                request = changes_pb2.ChangesConfirmRequest(namespace=self.source.namespace, receipt=receipt)
+                await self._stubs.changes.Confirm(request)
+            if not (start := taken["page"].next):
+                return taken["page"]
+
+
+async def pair_in(cluster, mirror_shards=None, **settings):
+    """Creates the source `eu`, and `us` for its mirror."""
+    admin = await cluster.admin_client()
+    await admin.create_namespace("eu", **settings)
+    await admin.create_namespace("us", **settings | ({"shards": mirror_shards} if mirror_shards else {}))
+    return Pair(cluster, await cluster.client("eu"), await cluster.client("us"))
+
+
+async def content(client):
+    return {item.key: item.value async for item in client.scan()}
+
+
+async def refusal(call):
+    """The error of a call of the SDK or of a stub."""
+    with pytest.raises((grpc.RpcError, holdfast.HoldfastError)) as raised:
+        await asyncio.wait_for(call, 60)
+    problem = raised.value
+    return problem if isinstance(problem, holdfast.HoldfastError) else wire.failure(error_in(problem))
+
+
+@pytest.mark.slow
+@with_cluster()
+async def test_a_mirror_with_other_shards_follows_and_is_promoted(cluster):
+    """It refuses writers, tells readers its age, ignores a late page, and renumbers its keys."""
+    pair = await pair_in(cluster, hashed=True, shards=2, mirror_shards=3)
+    source, mirror = pair.source, pair.mirror
+    await source.put_many({f"k{number}": b"old" for number in range(200)})
+    await source.put_many({f"large{number}": bytes(700_000 + 100_000 * number) for number in range(4)})
+    await pair.follow()
+    assert "copy of these keys is not complete" in (await refusal(mirror.get("k1", timeout_s=0.5))).message
+    assert (await refusal(pair.call("Promote"))).field == "incomplete"
+    late = await pair.take()
+    await source.put_many({f"k{number}": b"new" for number in range(100)})
+    await source.delete("k150")
+    await pair.round()
+    for shard in await cluster.shards("us"):
+        await cluster.carry_out("SplitShard", group=shard.group, middle=True)
+    await pair.call("Apply", **late)
+    assert await content(mirror) == await content(source)
+    for write in (mirror.put("k1", "mine"), mirror.put_many({"a": "", "b": ""})):
+        problem = await refusal(write)
+        assert (problem.reason, PRIMARY in problem.message) == (Reason.READ_ONLY, True)
+
+    page = await pair.round()
+    await asyncio.sleep(0.1)
+    served = (await mirror.get("k1")).served
+    assert (served.level, served.age_ms >= 100) == (Level.BOUNDED, True)
+    assert (await refusal(mirror.get("k1", bound_ms=50, timeout_s=0.5))).reason is Reason.LAGGING
+    assert (await mirror.get("k1", bound_ms=600_000)).value == b"new"
+
+    lost = (await source.put("k1", "lost")).revision
+    status, again = await pair.call("Promote"), await pair.call("Promote")
+    assert status.mirror.role == Mirror.ROLE_PROMOTED
+    assert max(each.complete_ms for each in status.ranges) == page.complete_ms
+    assert [each.complete_ms for each in again.ranges] == [each.complete_ms for each in status.ranges]
+    assert (await refusal(pair.call("Apply", **await pair.take()))).field == "role"
+    assert min([item.revision async for item in mirror.scan()]) > lost + 2**31
+    assert (await mirror.get("k1")).served.level is Level.LINEARIZABLE
+    await mirror.put("k1", "mine")
+
+
+@with_cluster()
+async def test_what_cannot_become_a_mirror_is_refused(cluster):
+    """Keys, another layout, the source itself, a circle and a chain each have their own refusal."""
+    pair = await pair_in(cluster, hashed=True, shards=2)
+    await pair.mirror.put("precious", "")
+    assert "has 1 key" in (await refusal(pair.follow())).message
+    await pair.mirror.delete("precious")
+    assert (await refusal(pair.follow(hashed=False))).field == "hashed"
+    assert "mirror of itself" in (await refusal(pair.follow(namespace="eu"))).message
+    assert (await refusal(pair.call("Promote"))).field == "role"
+    await pair.mirror.put("still writable", "", ttl_ms=10)
+    await asyncio.sleep(0.5)
+    assert not await content(pair.mirror)
+    await pair.call("SetSuccessor", peer="eu")  # as a rebuilt primary is told by its successor
+    assert (await pair.follow()).mirror == (await pair.follow()).mirror
+    assert (await refusal(pair.follow(consumer_id=999))).field == "role"
+    assert (await refusal(pair.follow(namespace="eu", consumer_id=999))).field == "consumers"
+    assert PRIMARY in (await refusal(pair.reversed().follow())).message
+    taken = await pair.take()
+    assert (await refusal(pair.call("Apply", **taken | {"asked_ms": 2**61}))).field == "asked_ms"
+    taken["page"].is_copy = False
+    assert "never copied" in (await refusal(pair.call("Apply", **taken))).message
+    assert PRIMARY in (await refusal(pair.mirror.put("key", "value"))).message
+
+
+@with_cluster()
+async def test_expiry_watches_and_near_caches_of_a_mirror(cluster):
+    """Keys outlive their time until the promotion, which ends watches. A near cache adds the mirror's age."""
+    pair = await pair_in(cluster)
+    await pair.follow()
+    await cluster.verify()
+    request = cache_pb2.WatchRequest(watch=1, start={"namespace": "us", "range": {}, "or_snapshot": True})
+    assert (await cluster.stubs(1).watch.Watch(request).read()).cancelled.reason == Reason.LAGGING
+    await pair.source.put("kept", "1")
+    await pair.source.put("brief", "1", ttl_ms=60_000)
+    taken = await pair.take()
+    taken["page"].changes[0].ttl_ms = 1
+    taken["asked_ms"] -= 5000
+    await pair.call("Apply", **taken)
+
+    async with await cluster.client("us", near_cache=holdfast.NearCache(prefixes=["k"])) as near:
+        for _ in range(20):
+            assert (await near.get("kept", bound_ms=600_000)).served.age_ms >= 5000
+            await asyncio.sleep(0.02)
+        assert (await refusal(near.get("kept", bound_ms=1000, timeout_s=1))).reason is Reason.LAGGING
+    assert float(re.findall(r'mirror_age_seconds{.*namespace="us"} (.+)', await cluster.metrics())[0]) >= 5
+    assert not (await pair.mirror.get("brief")).found, "it is hidden, although no page has removed it"
+    assert list(await content(pair.mirror)) == [b"kept"]
+    await pair.source.touch("brief", ttl_ms=600_000)
+    await pair.call("Apply", **await pair.take())
+    assert (await pair.mirror.get("brief")).value == b"1"
+
+    async with pair.mirror.watch(prefix="kept") as watch:
+        ending = asyncio.ensure_future(anext(watch))
+        await asyncio.sleep(0.1)
+        await pair.call("Promote")
+        assert (await refusal(ending)).reason is Reason.COMPACTED
+    await pair.mirror.touch("brief", ttl_ms=10)
+    await asyncio.sleep(0.02)
+    assert not (await pair.mirror.get("brief")).found
+
+
+class Valve:
+    """A device that checks after each sync that it has the settings of its document."""
+
+    def __init__(self):
+        self.point = None
+        self._settings = {}
+        self._version = 0
+
+    async def sync(self, devices):
+        changes = await devices.sync("valve", self.point)
+        self._settings, self.point = changes.applied_to(self._settings), changes.point
+        assert self._settings == (await devices.get("valve")).desired
+        if changes:
+            assert changes.version > self._version
+            self._version = changes.version
+        return changes
+
+
+@with_cluster()
+async def test_devices_miss_nothing_in_the_mirror_or_on_the_way_back(cluster):
+    """The two sides count the same small revisions, so a point of one also looks like one of the other."""
+    pair = await pair_in(cluster, eviction="noevict")
+    eu, us, valve = pair.source.devices, pair.mirror.devices, Valve()
+    await pair.follow()
+    for number in range(4):
+        await eu.update("valve", {f"field{number}": number})
+        await valve.sync(eu)
+        await eu.update("valve", {f"field{number}": None, "mode": number})
+        await pair.round()
+        assert (await valve.sync(us)).age_ms > 0
+        assert (await valve.sync(us)).patch == {}
+    assert (await refusal(us.update("valve", {"mode": 3}))).reason is Reason.READ_ONLY
+    assert (await refusal(us.sync("valve", valve.point, {"mode": 3}))).reason is Reason.READ_ONLY
+    await eu.update("valve", {"mode": "lost"})
+    await pair.source.put("only-here", "lost")
+    await valve.sync(eu)
+    async with us.watch("valve") as watch, asyncio.timeout(30):
+        assert (await anext(watch)).age_ms
+        await pair.call("Promote")
+        await us.update("valve", {"mode": "promoted"})
+        while (await anext(watch)).patch.get("mode") != "promoted":
+            pass
+    assert (await valve.sync(us)).full
+    await us.update("valve", {"more": 1})
+    assert (await valve.sync(us)).patch == {"more": 1}
+
+    async with eu.watch("valve") as watch:
+        await anext(watch)
+        await pair.call("SetSuccessor", namespace="eu", peer="us")
+        assert (await refusal(anext(watch))).reason is Reason.READ_ONLY
+    assert (await pair.source.get("only-here")).served.age_ms is None
+    await pair.consume(drop_consumer="mirror", discard_changes=True)
+    back = pair.reversed()
+    await back.follow(overwrite=True)
+    replaced = (await back.call("Apply", **await back.take(), dry_run=True)).replaced
+    assert [(each.key, each.kind) for each in replaced] == [(b"only-here", DELETED), (b"valve", PUT)]
+    await back.round()
+    await back.call("Promote")
+    assert await content(pair.source) == await content(pair.mirror)
+    assert (await valve.sync(eu)).full
+
+
+@with_cluster()
+async def test_a_source_refuses_writes_while_its_mirror_is_silent(cluster):
+    """A renewal opens it again, but not one that is itself too old, and none after it has a successor."""
+    pair = await pair_in(cluster)
+    at_source = partial(pair.call, namespace="eu")
+
+    async def check_refusal():
+        assert (await refusal(pair.source.put("key", ""))).reason is Reason.READ_ONLY
+
+    await at_source("SetSuccessor", peer="us", silence_ms=1000)
+    long_ago_ms = (await at_source("Status")).clock_ms
+    await pair.source.put("key", "")
+    await asyncio.sleep(1.1)
+    await check_refusal()
+    await cluster.finds("", kind="source-fenced", namespace="eu")
+    await at_source("Renew", complete_ms=long_ago_ms - 1000)
+    await check_refusal()
+    await at_source("SetSuccessor", peer="us", silence_ms=600_000)
+    await pair.source.put("key", "")
+    await at_source("SetSuccessor", peer="us")
+    await check_refusal()
+    assert (await refusal(at_source("SetSuccessor", peer="us", silence_ms=600_000))).field == "role"
+    await at_source("SetSuccessor")
+    await pair.source.put("key", "")
+
+
+@with_cluster()
+async def test_the_age_of_a_mirror_is_a_finding_without_any_worker(cluster):
+    """Before its first copy, and when its latest page is ten minutes old."""
+    pair = await pair_in(cluster)
+    await pair.follow()
+    await cluster.finds("not complete", namespace="us")
+    await pair.apply_late(600_000)
+    await cluster.finds("10 min behind", namespace="us")
+
+
+@with_cluster(1)
+async def test_a_page_with_more_changes_than_an_entry_takes_is_applied(cluster):
+    """A Take may return 4000."""
+    pair = await pair_in(cluster)
+    await pair.follow()
+    await pair.round()
+    await pair.source.put_many({f"k{number}": b"v" for number in range(1500)})
+
+    assert len((await pair.round()).changes) == 1500
+    assert await content(pair.mirror) == await content(pair.source)
+
+
+@with_cluster()
+async def test_a_source_with_a_successor_is_no_measure_of_age_and_reopens_with_higher_fences(cluster):
+    """Another of its mirrors may take the writes, and may have given out locks."""
+    pair = await pair_in(cluster)
+    await pair.follow()
+    await pair.round()
+    before_ms = (await pair.call("Status")).clock_ms
+    await pair.call("SetSuccessor", namespace="eu", peer="another mirror")
+    await asyncio.sleep(0.1)
+    page = await pair.round()
+    status = await pair.call("Status")
+    assert status.ranges[0].complete_ms == page.complete_ms
+    assert status.clock_ms - status.ranges[0].age_ms <= before_ms
+
+    await pair.call("Promote")
+    fence = (await pair.mirror.put("lock", "")).revision
+    async with pair.source.watch(prefix="lock") as watch:
+        change = asyncio.ensure_future(anext(watch))
+        await until(lambda: watch.points, "the watch has begun")
+        await pair.call("SetSuccessor", namespace="eu")
+        assert (await pair.source.put("lock", "")).revision > fence
+        assert (await change).revision > fence
+
+
+def loading(value):
+    async def load(_):
+        return value
+
+    return load
+
+
+@with_cluster()
+async def test_a_cache_loads_what_a_mirror_or_an_old_primary_cannot_give(cluster):
+    """It waits for no load in the other region, and serves nothing that a successor may have invalidated."""
+    pair = await pair_in(cluster)
+    cache = partial(Cached, prefix="c/", ttl=600, cache_timeout=2, load_timeout=10)
+    await cache(pair.source, load=loading("old")).get("hit")
+    await pair.source.put("c/claimed", LOADING, ttl_ms=6000)
+    await pair.follow()
+    await pair.apply_late(5000)
+    async with asyncio.timeout(1):
+        assert await cache(pair.mirror, load=loading("new")).get_many(["hit", "claimed"]) == ["old", "new"]
+
+    bounded = cache(pair.mirror, load=loading("new"), bound_ms=1000, cache_timeout=0.2)
+    assert await bounded.get("hit") == "new"
+    await pair.call("SetSuccessor", namespace="eu", peer="us")
+    old = cache(pair.source, load=loading("new"))
+    assert [await old.get("hit"), *await old.get_many(["hit", "other"]), await bounded.get("hit")] == [
+        "new"
+    ] * 4
+    assert "in use again" not in "\n".join(cluster.world.log)
