@@ -110,10 +110,7 @@ class Rollouts:
         usual_s = min(self._client._timeout(timeout_s), self._client.timeout_s)
         await self._call(pb.RolloutsListRequest(), usual_s)
         request = pb.RolloutsStartRequest(
-            name=text(name, "name"),
-            plan=plan,
-            dry_run=flag(dry_run, "dry_run"),
-            request_id=system.random_bytes(8).hex(),
+            name=text(name, "name"), plan=plan, dry_run=flag(dry_run, "dry_run"), request_id=_random_id()
         )
         return rollout_of((await self._call(request, timeout_s)).rollout)
 
@@ -258,3 +255,7 @@ class BlockingRollouts(Adapter[Rollouts]):
     undo = blocking(Rollouts.undo)
     wait = blocking(Rollouts.wait)
     devices = iterating(Rollouts.devices)
+
+
+def _random_id() -> str:
+    return system.random_bytes(8).hex()
