@@ -10,6 +10,7 @@ import holdfast
 import pytest
 from holdfast._shared import system
 from holdfast.types import EventKind, MarkKind
+from holdfast_chaos.cluster.admin import RETIRE
 
 from tests.integration.steady_writes import under_way
 from tests.virtual.scenarios import nodes_of, with_cluster
@@ -114,4 +115,23 @@ async def test_a_plan_survives_a_crash_of_any_node(cluster, kind):
             await cluster.start()
             await cluster.admin.wait_for_plan(plan)
     assert await load.problems(client) == []
+    await cluster.verify()
+
+
+@with_cluster()
+async def test_a_node_that_has_missed_a_new_shard_and_its_split_gets_the_parts(cluster):
+    """The map no longer has the shard that the node must create first, to learn of its end."""
+    admin = await cluster.admin_client()
+    await cluster.hear_of(3)
+    cluster.nodes[3].lose_power()
+    await cluster.create("new")
+    client = await cluster.client("new")
+    await client.put("key", "value")
+    (whole,) = await admin.list_shards("new")
+    plan = await admin.split_shard(whole.group, at="m")
+    assert await cluster.admin.wait_for_phase(plan.id, [RETIRE], 30)
+
+    await cluster.start()
+
+    await admin.wait_for_plan(plan.id, timeout_s=10)
     await cluster.verify()

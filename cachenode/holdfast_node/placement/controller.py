@@ -37,7 +37,7 @@ from holdfast_node.cache.seal import Target
 from holdfast_node.feature_levels import POLICY_ORDERS_LEVEL
 from holdfast_node.namespace_limits import NO_LIMITS
 from holdfast_node.placement import node_messages, plan_steps
-from holdfast_node.placement.cluster import Refusal
+from holdfast_node.placement.cluster import PLACEMENT_NAMESPACE, Refusal, ShardRow
 from holdfast_node.placement.commands import CancelPlan, Command, JoinNode, StartPlan
 from holdfast_node.placement.content import Content
 from holdfast_node.placement.node_messages import (
@@ -46,7 +46,7 @@ from holdfast_node.placement.node_messages import (
     Order,
     Report,
 )
-from holdfast_node.placement.plan import Kind, Phase, Plan
+from holdfast_node.placement.plan import Kind, Phase, Plan, Source
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
 from holdfast_node.placement.policies.planner import propose
 from holdfast_node.placement.policies.reported_loads import DOWN_AFTER, NO_MEMORY, Loads, NodeLoad, ShardLoad
@@ -378,14 +378,29 @@ class PlacementController:
         replica never had it.
         """
         held = {node: {r.group for r in last.report.replicas} for node, last in self.last_reports.items()}
-        for row in self.replica.state.shards.values():
-            if row.plan:
-                continue
-            for node in row.replicas:
-                if node in held and row.group not in held[node]:
-                    target = Target(row.group, row.start, row.end, row.replicas)
-                    units = self.replica.state.hashed_by(row.namespace)
-                    yield node, node_messages.CreateOrder(row.namespace, target, units)
+        for namespace, shard in self._started_empty():
+            for node in shard.replicas:
+                if node in held and shard.group not in held[node]:
+                    target = Target(shard.group, shard.start, shard.end, shard.replicas)
+                    units = self.replica.state.hashed_by(namespace)
+                    yield node, node_messages.CreateOrder(namespace, target, units)
+
+    def _started_empty(self) -> Iterator[tuple[str, ShardRow | Source]]:
+        """Such shards with their namespaces, also those that a plan has taken out of the map.
+
+        A node needs the source to get its targets. A source that was made by a plan is missing on a node only
+        while that plan is open, so any other missing one has started empty.
+        """
+        state = self.replica.state
+        for row in state.shards.values():
+            if not row.plan:
+                yield row.namespace, row
+        targets = {target.group for plan in state.plans.values() for target in plan.targets}
+        for plan in state.plans.values():
+            if plan.phase is Phase.RETIRE and plan.namespace != PLACEMENT_NAMESPACE:
+                yield from (
+                    (plan.namespace, source) for source in plan.sources if source.group not in targets
+                )
 
     def loads(self) -> Loads:
         """The latest reports in the form that the policies use."""
