@@ -82,6 +82,8 @@ sim: setup #: simulated clusters under seeded faults: SEEDS=3000 or FIRST:END, P
 	  $(if $(REPLICAS),--replicas $(REPLICAS)) $(if $(RESULTS),--results $(RESULTS))
 sim-planted: setup #: find every planted bug by the simulator (ARGS=--recorded: at its recorded seed, a minute)
 	$(PY) -m tests.planted.search $(ARGS)
+virtual: setup #: whole nodes and the real SDK in virtual time, under seeded faults: SEEDS=100 or FIRST:END (ARGS=--help)
+	$(PY) -m tests.virtual run --seeds $(or $(SEEDS),100) $(ARGS)
 differential: setup #: generated programs through write-behind and as plain SQL: SEEDS=200 or FIRST:END, DATABASE=, RESULTS=file
 	$(PY) -m tests.differential --seeds $(or $(SEEDS),200) $(if $(DATABASE),--database $(DATABASE)) \
 	  $(if $(RESULTS),--results $(RESULTS)) $(ARGS)
@@ -144,6 +146,6 @@ bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes,
 	@for half in tests/unit --ignore=tests/unit; do $(PY) -m pytest --collect-only -m "not slow" $$half >/dev/null 2>&1 & done; wait
 	@touch $@
 
-.PHONY: help help-all dist dist-cluster test-all test-slow test-stress vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted chaos \
+.PHONY: help help-all dist dist-cluster test-all test-slow test-stress vendor pictures readme-picture setup run demo test test-unit test-lowest coverage check lint lint-proto types format proto docs sim sim-planted virtual chaos \
   chaos-hosts chaos-upgrade bench bench-scale chaos-cache chaos-fleet chaos-time chaos-unary chaos-recover example outages conformance fuzz-http \
   differential chaos-write-behind chaos-rollout chaos-mqtt chaos-zoo example-write-behind example-regions clients lint-clients

@@ -16,6 +16,7 @@ from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
 from tests.planted.job_bugs import MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
 from tests.planted.lease_bugs import LEASE_BUGS, REQUEST_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS, READER_BUGS
+from tests.planted.race_bugs import RACE_BUGS
 from tests.planted.raft_bugs import RAFT_BUGS
 from tests.planted.read_bugs import READ_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
@@ -30,5 +31,6 @@ BUGS = {
     for bug in (*QUEUE_BUGS, *READER_BUGS, *TIME_BUGS, *IDEMPOTENCY_BUGS, *LEASE_BUGS, *REQUEST_BUGS)
 }
 EVERY_BUG = BUGS | {
-    bug.name: bug for bug in (*BATCH_BUGS, *MIRROR_BUGS, *WRITE_BEHIND_BUGS, *ROLLOUT_BUGS, *MQTT_BUGS)
+    bug.name: bug
+    for bug in (*BATCH_BUGS, *MIRROR_BUGS, *WRITE_BEHIND_BUGS, *ROLLOUT_BUGS, *MQTT_BUGS, *RACE_BUGS)
 }
