@@ -55,6 +55,7 @@ FEATURES: Final = {
         "whether MQTT devices are connected, and why their requests were rejected",
         "leases, by which a namespace can have faster reads",
     ),
+    6: ("a cluster that starts from a list of nodes spreads its first shards over their hosts",),
 }
 """What each level brings, for `holdfast cluster upgrade`."""
 
@@ -90,6 +91,8 @@ LEASES_LEVEL: Final = 5
 FIRST_RIGHTS_LEVEL: Final = 5
 POLICY_ORDERS_LEVEL: Final = 5
 """Of the receiver's program, as MEMORY_REPORTS_LEVEL."""
+
+SPREAD_FIRST_MAP_LEVEL: Final = 6
 
 
 def known(level: int) -> int:

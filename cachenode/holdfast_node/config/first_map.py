@@ -10,6 +10,7 @@ from holdfast.keys import KeyRange
 from holdfast.shardmap import Replica, Shard, ShardMap
 
 from holdfast_node.config.node_config import Config
+from holdfast_node.feature_levels import SPREAD_FIRST_MAP_LEVEL
 
 REPLICAS_PER_SHARD = 3
 # Group 1 is the placement group. Group ids are never reused.
@@ -40,18 +41,25 @@ def placement_nodes(config: Config) -> tuple[int, ...]:
     return next(iter(_rotation(config)), ())
 
 
-def _rotation(config: Config) -> list[tuple[int, ...]]:
-    """For each node, the replicas of a shard that it leads.
+def addresses_to_spread_over(config: Config) -> tuple[str, ...]:
+    """For a new cluster: the addresses of its nodes by id, if their hosts must decide the first map.
 
-    Nodes follow each other by id, as in every release, unless that gives a host the majority of a shard.
+    Empty: the order of the ids gives no host a majority, or the cluster must admit earlier releases, which
+    know only that order. The data directory keeps the result, because a node may change its address later.
     """
+    addresses = dict(sorted((entry.id, entry.address) for entry in config.nodes))
+    hosts = HostRule(addresses, addresses)
+    is_crowded = any(hosts.excess(order[:REPLICAS_PER_SHARD]) for order in _turns(list(addresses)))
+    return tuple(addresses.values()) if is_crowded and config.initial_level >= SPREAD_FIRST_MAP_LEVEL else ()
+
+
+def _rotation(config: Config) -> list[tuple[int, ...]]:
+    """For each node, the replicas of a shard that it leads."""
     nodes = sorted(entry.id for entry in config.nodes)
-    count = min(REPLICAS_PER_SHARD, len(nodes))
-    hosts = HostRule({entry.id: entry.address for entry in config.nodes}, nodes)
-    by_id = [tuple(order[:count]) for order in _turns(nodes)]
-    if config.first_map_by_id or not any(map(hosts.excess, by_id)):
-        return by_id
-    return [tuple(hosts.trimmed(order, count)) for order in _turns(_alternating(hosts, nodes))]
+    if len(config.spread_over) != len(nodes):  # none, or those of another list: then the start is refused
+        return [tuple(order[:REPLICAS_PER_SHARD]) for order in _turns(nodes)]
+    hosts = HostRule(dict(zip(nodes, config.spread_over, strict=True)), nodes)
+    return [tuple(hosts.trimmed(order, REPLICAS_PER_SHARD)) for order in _turns(_alternating(hosts, nodes))]
 
 
 def _turns(nodes: list[int]) -> list[list[int]]:

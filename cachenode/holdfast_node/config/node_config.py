@@ -137,7 +137,7 @@ class Config:
     nodes: tuple[NodeEntry, ...]
     namespaces: tuple[NamespaceConfig, ...]
     founds_with_rights: bool = False  # no setting: process/waiting.py decides it
-    first_map_by_id: bool = False  # no setting: node/initial_cluster.py decides it
+    spread_over: tuple[str, ...] = ()  # no setting: see `first_map.addresses_to_spread_over`
 
     @property
     def advertised_http(self) -> str:

@@ -35,6 +35,7 @@ import logging
 import os
 import shutil
 import threading
+from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self
@@ -139,6 +140,7 @@ class Founding(NamedTuple):
 
     for_restore: bool = False
     with_rights: bool = False
+    spread_over: Sequence[str] = ()  # feature level 6: see config/first_map.py
 
 
 class DataDirectory:
@@ -265,6 +267,12 @@ class DataDirectory:
     def peek_shape(path: Path) -> Any:
         """The initial shards of a directory's node, see `shape_of`. Empty: it has joined."""
         return (_read(path / NODE) or {}).get("shape")
+
+    @staticmethod
+    def peek_founding(path: Path) -> Founding | None:
+        """None: the directory has no node yet."""
+        document = _read(path / NODE)
+        return None if document is None else Founding(**document.get("founding", {}))
 
     @staticmethod
     def restore_metadata(path: Path) -> bool:
@@ -486,8 +494,7 @@ def _check_identity(
     if first_shape != shape:
         raise DirectoryRefusedError(
             f"data directory {path} was created for other shards than the configuration describes. The"
-            " namespaces, splits and node ids in the configuration must stay as they were at the first start."
-            " If a node has only moved to another host, use a configuration with `seeds`"
+            " namespaces, splits and node ids in the configuration must stay as they were at the first start"
         )
 
 
@@ -541,8 +548,9 @@ def _make(
         "node": node,
         "incarnation": f"{incarnation or new_incarnation():016x}",
         "shape": shape,
-        **({"founding": founding._asdict()} if founding and any(founding) else {}),
     }
+    if founding and any(founding):  # without the defaults: earlier releases know only some of the fields
+        document["founding"] = {name: value for name, value in founding._asdict().items() if value}
     _write_durably(path / NODE, document)
     for folder in path.resolve().parents:  # their names must survive power loss too; any may be new
         if os.access(folder, os.R_OK | os.W_OK):

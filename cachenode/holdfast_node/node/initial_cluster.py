@@ -11,6 +11,7 @@ from holdfast.shardmap import ShardMap
 
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import Config, first_map, placement_nodes
+from holdfast_node.config.first_map import addresses_to_spread_over
 from holdfast_node.eviction.policies import POLICIES
 from holdfast_node.feature_levels import (
     ACCESS_LEVEL,
@@ -19,13 +20,10 @@ from holdfast_node.feature_levels import (
     LEASES_LEVEL,
     VERSIONS_LEVEL,
 )
-from holdfast_node.node.data_directory import DataDirectory, shape_of
+from holdfast_node.node.data_directory import DataDirectory
 from holdfast_node.placement.cluster import PLACEMENT_GROUP, Namespace, Node, ShardRow
 from holdfast_node.placement.commands import Bootstrap
 from holdfast_node.placement.node_messages import ClusterMetadata, NodeMetadata
-
-SPREAD_FIRST_MAP_LEVEL = 5
-"""The lowest `initial_level` at which the first map obeys the host rule."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,15 +40,10 @@ class InitialCluster:
 
 
 def as_founded(config: Config) -> Config:
-    """The configuration whose first map is the one that the cluster was founded with, or will be.
-
-    Releases up to 0.4.0 chose the first replicas by id alone. That stays so for their data directories, and
-    for a cluster that is founded at a lower level, so that they can be used.
-    """
-    by_id = replace(config, first_map_by_id=True)
-    if stored := DataDirectory.peek_shape(config.data_dir):
-        return by_id if stored == shape_of(first_map(by_id)) else config
-    return by_id if config.initial_level < SPREAD_FIRST_MAP_LEVEL else config
+    """The configuration whose first map is the one that the cluster was founded with, or will be."""
+    founding = DataDirectory.peek_founding(config.data_dir)
+    addresses = addresses_to_spread_over(config) if founding is None else tuple(founding.spread_over)
+    return replace(config, spread_over=addresses)
 
 
 def of_config(config: Config, level: int = 0, incarnation: int = 0) -> InitialCluster:

@@ -214,7 +214,7 @@ async def _started(
             init=config.init or joined is not None,
             incarnation=joined.incarnation if joined is not None else 0,
             level=joined.news.level if joined is not None else config.initial_level,
-            founding=Founding(config.restore, config.founds_with_rights),
+            founding=Founding(config.restore, config.founds_with_rights, config.spread_over),
         )
     )
     restore = config.restore or directory.founding.for_restore

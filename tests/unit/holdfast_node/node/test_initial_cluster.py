@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
 
 import pytest
 from holdfast_node.cache.policy import Eviction
 from holdfast_node.config import first_map, from_mapping
-from holdfast_node.node.data_directory import DataDirectory, shape_of
+from holdfast_node.node.data_directory import DataDirectory, Founding, shape_of
 from holdfast_node.node.initial_cluster import as_founded, bootstrap
 from holdfast_node.placement.state import PlacementState
 
@@ -54,7 +53,7 @@ def on_hosts(hosts, **settings):
 
 
 def first_groups(config):
-    first = bootstrap(config)
+    first = bootstrap(as_founded(config))
     return [first.replicas, *(row.replicas for row in first.shards)]
 
 
@@ -71,19 +70,21 @@ def test_other_lists_keep_the_first_map_of_earlier_releases(hosts):
     assert first_groups(on_hosts(hosts))[:3] == [(1, 2, 3), (1, 2, 3), (2, 3, 4)]
 
 
-@pytest.mark.parametrize(("by_id", "placement"), [(True, (1, 2, 3)), (False, (1, 3, 5))])
-def test_a_data_directory_keeps_the_first_map_that_it_was_made_with(tmp_path, by_id, placement):
-    config = on_hosts("aabbcc", data_dir=str(tmp_path))
-    shape = shape_of(first_map(replace(config, first_map_by_id=by_id)))
-    with DataDirectory.open(tmp_path, cluster_id="c", node=1, shape=shape, init=True):
+@pytest.mark.parametrize(("level", "placement"), [(5, (1, 2, 3)), (6, (1, 3, 5))])
+def test_a_data_directory_keeps_its_first_map_when_nodes_change_their_hosts(tmp_path, level, placement):
+    first = as_founded(on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=level))
+    shape, founding = shape_of(first_map(first)), Founding(spread_over=first.spread_over)
+    with DataDirectory.open(tmp_path, cluster_id="c", node=1, shape=shape, init=True, founding=founding):
         pass
 
-    assert shape_of(first_map(as_founded(config))) == shape
-    assert bootstrap(as_founded(config)).replicas == placement
+    later = as_founded(on_hosts("abbacc", data_dir=str(tmp_path)))
+
+    assert shape_of(first_map(later)) == shape
+    assert bootstrap(later).replicas == placement
 
 
 def test_a_cluster_for_older_releases_starts_with_their_first_map(tmp_path):
-    config = on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=4)
+    config = on_hosts("aabbcc", data_dir=str(tmp_path), initial_level=5)
 
     assert bootstrap(as_founded(config)).replicas == (1, 2, 3)
 
