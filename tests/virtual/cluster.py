@@ -87,6 +87,9 @@ class VirtualNode:
         assert not self.is_running, f"node {self.number} is already running"
         self._world.say(f"node {self.number} starts")
         self._world.network.unpowered.discard(self.number)
+        for port in (self.spec.port, self.spec.port + layout.PEERS_ABOVE):
+            # Or no cut would hit a connection that is dialled just before the port opens.
+            self._world.network.parties[self.spec.public_host, port] = self.number
         self.starts += 1
         self.status = None
         self.refusal = ""
