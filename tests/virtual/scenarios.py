@@ -30,6 +30,8 @@ from tests.virtual.stubs import Stubs
 from tests.virtual.world import VirtualWorld, run, until
 
 SEED = int(os.environ.get("HOLDFAST_TEST_SEED", "1"))
+NOTED_S = 2.0
+"""By then each replica has noted on its disk how far its log is committed."""
 
 
 def with_cluster(nodes: int = 3, *, splits: Sequence[str] = (), settings: str = "", is_started: bool = True):
@@ -72,7 +74,7 @@ def nodes_of(shard: types_pb2.Shard) -> list[int]:
 
 
 class ScenarioCluster(VirtualCluster):
-    """A cluster with the clients and the observations that tests share. It closes the clients at its end."""
+    """A cluster with the clients and the observations that tests share. at_end: closes the clients."""
 
     def __init__(self, *arguments) -> None:
         super().__init__(*arguments)

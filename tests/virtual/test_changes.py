@@ -390,6 +390,7 @@ async def test_a_wait_during_a_copy_does_not_vouch_for_a_key_with_a_deadline(clu
     assert (await error_of(waiting)).reason == Reason.UNKNOWN_CONSUMER
 
 
+@pytest.mark.slow
 @with_cluster()
 async def test_the_loop_outlasts_a_split_a_merge_and_a_lost_node(cluster):
     """When all is complete up to a time after the last write, the copy equals the keys."""

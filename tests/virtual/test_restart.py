@@ -6,10 +6,9 @@ import asyncio
 
 from holdfast import Level
 
-from tests.virtual.scenarios import with_cluster
+from tests.virtual.scenarios import NOTED_S, with_cluster
 
 KEYS = [f"any/{n:02}" for n in range(20)]
-NOTED_S = 2.0  # by then each replica has noted on its disk how far the log is committed
 
 
 @with_cluster()

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from holdfast import Level
 
-from tests.virtual.scenarios import with_cluster
+from tests.virtual.scenarios import NOTED_S, with_cluster
 
 REPORT = "two clusters are named 'chaos'"
 
 
 async def survivor_of_two_lost_disks(cluster):
     await cluster.stubs(2).put("k", "old")
-    await cluster.verify()
+    await asyncio.sleep(NOTED_S)
     for node in cluster.others(2):
         cluster.wipe(node)
     return cluster.nodes[2]
