@@ -241,6 +241,7 @@ class Parts(NamedTuple):
     monitor: ReplicaMonitor
     users: Users | None
     labels_every_s: float = label_operator.EVERY_S
+    watchers: int = WATCHERS
 
 
 def _parts_of(options: RunOptions, cluster: Cluster, recorder: Recorder) -> Parts:
@@ -298,6 +299,7 @@ class Run:
             parts.labels_every_s,
         )
         self._users = parts.users
+        self._watchers = parts.watchers
         self._is_over = False
 
     async def execute(self) -> None:
@@ -312,7 +314,7 @@ class Run:
                 beginning = await self._beginning()
                 watchers = [
                     Watcher(f"watch-{n}", client, self._recorder, random.Random(f"{self._options.seed} {n}"))
-                    for n in range(WATCHERS)
+                    for n in range(self._watchers)
                 ]
             if not MOVES_SHARDS & set(self._options.nemeses):
                 await self._note_shards()

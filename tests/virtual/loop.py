@@ -13,7 +13,6 @@ import heapq
 import itertools
 import math
 import socket
-import sys
 from collections import deque
 from functools import partial
 
@@ -103,9 +102,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         # After a pause, uvloop runs the timers before it reads the sockets, and asyncio's own loop after.
         handles = [*due, *self._runnable] if due and self.rng.random() < 0.5 else [*self._runnable, *due]
         self._runnable.clear()
-        outer, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
         asyncio._set_running_loop(self)
-        sys.set_asyncgen_hooks(firstiter=None, finalizer=self._close_generator)
         self._is_in_pass = True
         try:
             for handle in handles:
@@ -113,12 +110,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
                     handle._run()
         finally:
             self._is_in_pass = False
-            sys.set_asyncgen_hooks(*hooks)
-            asyncio._set_running_loop(outer)
-
-    def _close_generator(self, generator) -> None:
-        if not self.is_closed():
-            self.create_task(generator.aclose())
+            asyncio._set_running_loop(None)
 
     def is_running(self) -> bool:
         return self._is_in_pass
@@ -129,6 +121,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         A killed process runs no more code, but its tasks hold real resources, such as the lock of its data
         directory. The caller cuts it off from its sockets and disk first, so that nobody can notice this.
         """
+        caller = asyncio._get_running_loop()
         self.set_exception_handler(lambda *_: None)
         for task in list(self.tasks):
             task.cancel()
@@ -147,6 +140,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         if self._cancel_next_pass is not None:
             self._cancel_next_pass()
         self._timers.clear()
+        asyncio._set_running_loop(caller)
         self.close()
 
     # ---- threads ----

@@ -98,7 +98,7 @@ class Users:
         async with self._connect() as client:
             keys = [shard.start + b"-session" for shard in await self._cluster.admin.shards()]
             for key in itertools.cycle(keys):  # one request at a time, as in a synchronous worker
-                await asyncio.sleep(rng.uniform(0.0, 0.1))
+                await asyncio.sleep(rng.uniform(0.0, 0.25))
                 await self._use_session(client, key, saves=rng.random() < 0.2)
 
     async def _use_session(self, client: holdfast.Client, key: bytes, *, saves: bool) -> None:

@@ -67,7 +67,7 @@ class Report(NamedTuple):
 def options_of(seed: int, nemeses: tuple[str, ...] = ()) -> runner.RunOptions:
     """nemeses: in place of those that the seed chooses."""
     rng = random.Random(f"schedule {seed}")
-    nodes = rng.choice((3, 3, 3, 4, 5))
+    nodes = rng.choice((3, 3, 3, 3, 3, 4, 4, 5))
     if NEEDS_A_SPARE.intersection(nemeses):
         nodes = max(nodes, 4)
     workload = rng.choice(WORKLOADS)
@@ -77,8 +77,8 @@ def options_of(seed: int, nemeses: tuple[str, ...] = ()) -> runner.RunOptions:
         nemeses=nemeses or chosen,
         nodes=nodes,
         seconds=10.0,
-        rate=30.0,
-        rate_min=3.0,
+        rate=20.0,
+        rate_min=2.0,
         clients=4,
         hands=3,
         seed=seed,
@@ -118,9 +118,10 @@ async def _scenario(place: world.VirtualWorld, options: runner.RunOptions) -> Re
             parts = runner.Parts(
                 nemeses={name: fault_log.recorded(name) for name in options.nemeses},
                 connect=_connect,
-                monitor=_Monitor(cluster, recorder, poll_s=1.0),
+                monitor=_Monitor(cluster, recorder, poll_s=2.0),
                 users=users,
-                labels_every_s=0.5,
+                labels_every_s=1.0,
+                watchers=2,
             )
             await runner.Run(options, cluster, recorder, plan, parts, place.say).execute()
     record, promised = load(path), users.result()

@@ -19,6 +19,7 @@ import gc
 import io
 import logging
 import random
+import sys
 import tempfile
 import traceback
 from collections.abc import Callable, Coroutine, Iterator
@@ -92,6 +93,11 @@ class VirtualWorld(World):
 
     def running_loop(self) -> VirtualLoop:
         return asyncio._get_running_loop() or self.own_loop
+
+    def close_generator(self, generator) -> None:
+        """Finalizes an asynchronous generator that the running process has dropped."""
+        if not (loop := self.running_loop()).is_closed():
+            loop.create_task(generator.aclose())
 
     def say(self, text: str) -> None:
         """Adds a line to the log."""
@@ -188,6 +194,8 @@ def _in_place_of_the_system(world: VirtualWorld) -> Iterator[None]:
         stack.callback(root.setLevel, root.level)
         root.setLevel(logging.INFO)
         stack.enter_context(patch.object(root, "handlers", [handler]))
+        stack.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
+        sys.set_asyncgen_hooks(firstiter=None, finalizer=world.close_generator)
         if gc.isenabled():
             stack.callback(gc.enable)
         gc.disable()
