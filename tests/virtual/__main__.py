@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import gc
-import multiprocessing
 import sys
 import traceback
 from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
 from typing import NamedTuple
 
 import click
@@ -55,29 +55,38 @@ _nemeses = click.option(
 @_nemeses
 @click.option("--seeds", type=Seeds(), default="100", show_default=True, help="N, or FIRST:END.")
 @click.option("--jobs", type=int, default=2, show_default=True, help="Processes.")
-@click.option("--first", "ends_early", is_flag=True, help="End at the first seed that is not valid.")
-def run(nemeses: tuple[str, ...], seeds: range, jobs: int, ends_early: bool) -> None:
+def run(nemeses: tuple[str, ...], seeds: range, jobs: int) -> None:
     """Runs a range of seeds. Fails unless all are valid."""
     counts: Counter[str] = Counter()
-    ran, failed = 0, []
-    schedules = (schedule.options_of(seed, nemeses) for seed in seeds)
-    with multiprocessing.get_context("fork").Pool(jobs) as pool:  # a fork keeps a planted bug
-        for ran, summary in enumerate(pool.imap(summarize, schedules), 1):
+    failed = []
+    schedules = [schedule.options_of(seed, nemeses) for seed in seeds]
+    with ProcessPoolExecutor(jobs, initializer=gc.freeze) as pool:
+        for ran, summary in enumerate(pool.map(summarize, schedules), 1):
             counts += summary.counts
             if summary.problem:
                 failed.append(summary.seed)
                 click.echo(f"seed {summary.seed}: {summary.problem}")
-                if ends_early:
-                    break
-            if ran % 100 == 0:
+            if ran % 50 == 0:
                 click.echo(f"{ran} seeds have run", err=True)
     for name, count in sorted(counts.items()):
         click.echo(f"{count:10,} {name}")
-    click.echo(f"{ran - len(failed)} passed, {len(failed)} failed")
+    click.echo(f"{len(seeds) - len(failed)} passed, {len(failed)} failed")
     if failed:
         only = "".join(f" --nemesis {name}" for name in nemeses)
         click.echo(f"To see one in full: python -m tests.virtual replay --seed {failed[0]}{only}")
         sys.exit(1)
+
+
+@main.command()
+@_nemeses
+@click.option("--seeds", type=Seeds(), required=True, help="N, or FIRST:END.")
+def find(nemeses: tuple[str, ...], seeds: range) -> None:
+    """Runs seeds until one is not valid, in this process, which may have a planted bug. Fails if all are."""
+    for seed in seeds:
+        if problem := summarize(schedule.options_of(seed, nemeses)).problem:
+            click.echo(f"seed {seed}: {problem}")
+            return
+    sys.exit(1)
 
 
 @main.command()

@@ -52,9 +52,7 @@ def test_a_seed_gives_the_same_run_in_another_process():
 def test_a_race_is_found_and_found_again(bug):
     """No seed is recorded, because each change of the product shifts the schedules."""
     only = NEEDS.get(bug, ())
-    search = python(
-        "tests.planted", bug, "tests.virtual", "run", "--seeds", "100", "--first", "--jobs", "1", *only
-    )
+    search = python("tests.planted", bug, "tests.virtual", "find", "--seeds", "100", *only)
     found = re.search(r"^seed (\d+): invalid\n(promises: .*)", search.stdout, re.MULTILINE)
     assert found, search.stdout + search.stderr
     seed, finding = found.groups()
