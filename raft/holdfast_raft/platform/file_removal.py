@@ -6,7 +6,8 @@ sync waits for it. If the file is truncated step by step, no sync is delayed by 
 limits its deletion rate for the same reason (delete_scheduler.cc).
 
 Invariants:
-- A file that is being removed has already lost its old name, so nothing reads it.
+- A file that is being removed has already lost its old name, so nothing reads it. One that has another
+  name, a hard link, keeps its content.
 - The next process removes the files that are left when this one ends.
 
 Small files are deleted directly. The caller makes the removal of a name durable (`Disk.sync_dir`).
@@ -68,8 +69,9 @@ class FileRemoval:
 
 
 def _shrink(path: Path) -> None:
-    with path.open("r+b", buffering=0) as file:
-        for size in range(file.seek(0, os.SEEK_END) - STEP_BYTES, 0, -STEP_BYTES):
-            file.truncate(size)
-            time.sleep(STEP_EVERY)
+    if path.stat().st_nlink == 1:
+        with path.open("r+b", buffering=0) as file:
+            for size in range(file.seek(0, os.SEEK_END) - STEP_BYTES, 0, -STEP_BYTES):
+                file.truncate(size)
+                time.sleep(STEP_EVERY)
     path.unlink()

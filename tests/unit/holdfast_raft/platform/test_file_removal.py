@@ -60,6 +60,17 @@ def test_a_name_is_free_again_while_its_old_file_is_removed(tmp_path, steps):
     assert len({steps.get(timeout=30)[0] for _ in range(3)}) == 3
 
 
+def test_a_hard_link_to_a_removed_file_keeps_its_content(tmp_path, steps):
+    disk = FileDisk(tmp_path)
+    large(disk, "x")
+    (tmp_path / "link").hardlink_to(tmp_path / "x")
+
+    disk.unlink("x")
+
+    steps.get(timeout=30)
+    assert (tmp_path / "link").stat().st_size == LARGE_BYTES + STEP_BYTES
+
+
 def test_a_small_file_is_removed_directly(tmp_path):
     """Freeing its few blocks delays nothing."""
     disk = FileDisk(tmp_path)
