@@ -28,7 +28,10 @@ def copy(cluster: ProcessCluster, number: int, home: Path, places: dict[str, str
     """Copies a node's data directory to `home`, with a separate configuration."""
     original = cluster.nodes[number]
     place = home / f"copy-{number}"
-    shutil.copytree(original.config.parent / "data", place / "data")
+    # The node may be running, and note entries that the copy of its WAL lacks.
+    shutil.copytree(
+        original.config.parent / "data", place / "data", ignore=shutil.ignore_patterns("committed")
+    )
     config = place / "config.toml"
     config.write_text(original.config.read_text().replace(str(original.config.parent), str(place)))
     found = NodeProcess(cluster, number, config)

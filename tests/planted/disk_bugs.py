@@ -36,6 +36,19 @@ DISK_BUGS = (
         ),
     ),
     Bug(
+        "noted-before-durable",
+        "The file `committed` names the last applied entry, even if this node has not synced it yet.",
+        "docs/design/replication.md#a-log-that-has-become-shorter",
+        "A replica applies an entry before its own sync, and the machine fails. Its start is refused.",
+        (
+            Edit(
+                "holdfast_raft.consensus.reads.after_restart",
+                "        index = min(journal.durable_index, applied_index)\n",
+                "        index = applied_index\n",
+            ),
+        ),
+    ),
+    Bug(
         "base-before-snapshot-durable",
         "A snapshot file is not synced before the log entries that it replaces are dropped.",
         "docs/design/replication.md#commit-and-durability",

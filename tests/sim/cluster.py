@@ -11,6 +11,7 @@ from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.node.driver import Driver
+from holdfast_raft.node.intact_log import check_log
 from holdfast_raft.simulation import (
     SimClock,
     SimDisk,
@@ -20,9 +21,10 @@ from holdfast_raft.simulation import (
     World,
     usual_seconds,
 )
-from holdfast_raft.snapshots.files import SnapshotStore
+from holdfast_raft.snapshots.files import SnapshotStore, stored_indexes
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.wal.committed_index import CommittedIndexes
+from holdfast_raft.wal.replay import Replay
 from holdfast_raft.wal.wal import Wal, WalOptions
 
 from tests.sim.promises import Promises
@@ -104,6 +106,10 @@ class SimNode:
             committed=CommittedIndexes.open(self.notes, self.wal.wal_id),
         )
         return driver
+
+    def check_log(self, replay: Replay) -> None:
+        """As a real node does before it opens its WAL."""
+        check_log(replay, CommittedIndexes.read(self.notes, replay.wal_id), stored_indexes(self.disk))
 
     def _make_durable(self) -> None:
         """As server.py does at the first start: the replicas are durable before the first message."""
@@ -187,7 +193,7 @@ class Cluster:
 
     def open_wal(self, node: SimNode) -> Wal:
         """Opens the WAL of a starting node."""
-        return Wal.open(node.disk, self.wal_options)
+        return Wal.open(node.disk, self.wal_options, node.check_log)
 
     def opened(self, node: SimNode, group: Group) -> None:
         """Called in the same event after a replica was created or opened."""

@@ -338,7 +338,7 @@ class CoreCluster(ShardCluster):
             listener(what, plan)
 
     def open_wal(self, node: SimNode) -> Wal:
-        wal = WatchedWal.open(node.disk, self.wal_options)
+        wal = WatchedWal.open(node.disk, self.wal_options, node.check_log)
         assert isinstance(wal, WatchedWal)
         for number, found in wal.recovered.items():
             if found.created is None or number not in self.oracle.books:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from holdfast_node import limits
 from holdfast_raft.simulation import MachineGone, usual_seconds
 from holdfast_raft.transport.messages import PeerMessage
+from holdfast_raft.wal.records import LogShortened, WalDamaged
 
 from tests.sim import violation as rule
 from tests.sim.clients import Client
@@ -19,7 +20,7 @@ from tests.sim.faults import FAULTS, ROOMY, Fault
 from tests.sim.oracle import Listener
 from tests.sim.plan import PROFILES, Act, Plan, Profile
 from tests.sim.shards import ShardCluster
-from tests.sim.violation import Violation
+from tests.sim.violation import STARTS, Violation
 
 
 class Least(NamedTuple):
@@ -207,6 +208,8 @@ class Schedule:
             node.start()
         except MachineGone:
             pass
+        except (WalDamaged, LogShortened) as refusal:
+            raise Violation(STARTS, f"node {node.number} refuses to start: {refusal}") from refusal
         except OSError as error:
             node.kill()
             if node.disk.fail is None and node.disk.space == ROOMY:

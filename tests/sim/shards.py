@@ -182,7 +182,7 @@ class ShardCluster(Cluster):
         group.receive, group.take_row_reply = watched, watched_row
 
     def open_wal(self, node: SimNode) -> Wal:
-        wal = WatchedWal.open(node.disk, self.wal_options)
+        wal = WatchedWal.open(node.disk, self.wal_options, node.check_log)
         assert isinstance(wal, WatchedWal)
         books = self.oracle.books
         for number, found in wal.recovered.items():

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.node.replicas import GroupIdUsedError
-from holdfast_raft.state_machine import CorruptImage
 from holdfast_raft.transport.messages import (
     CopyChunk,
     CopyEntries,
@@ -14,6 +13,7 @@ from holdfast_raft.transport.messages import (
     PeerMessage,
     RaftMessage,
 )
+from holdfast_raft.wal.records import LogShortened
 
 from tests.sim.copying_acts import OFTEN, items, power_fails_at, pulls, write
 from tests.sim.moves import COPIES, SOURCE, SOURCE_NODES, TARGET, Moves
@@ -340,10 +340,9 @@ def test_a_missing_snapshot_of_a_replica_that_was_a_copy_stops_the_start() -> No
     node.disk.power_on()
     for name in node.disk.names("snapshots/9"):
         node.disk.unlink(f"snapshots/9/{name}")
-    node.start()
 
-    with pytest.raises(CorruptImage, match="is missing"):
-        node.driver.open_group(TARGET, Tape({}))
+    with pytest.raises(LogShortened, match="is missing"):
+        node.start()
 
 
 def test_a_missing_snapshot_is_detected_if_the_log_begins_at_the_replicas_start() -> None:
@@ -362,7 +361,6 @@ def test_a_missing_snapshot_is_detected_if_the_log_begins_at_the_replicas_start(
     node.disk.power_on()
     for name in node.disk.names("snapshots/9"):
         node.disk.unlink(f"snapshots/9/{name}")
-    node.start()
 
-    with pytest.raises(CorruptImage, match="is missing"):
-        node.driver.open_group(TARGET, Tape({}))
+    with pytest.raises(LogShortened, match="is missing"):
+        node.start()

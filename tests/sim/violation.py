@@ -30,6 +30,7 @@ ONE_COMMAND = "one entry per index"
 COMMIT_ORDER = "commit and applied indexes only grow"
 # When a write is acknowledged, a majority of the disks has its entry in synced bytes.
 DURABLE = "acknowledged writes are durable on a majority"
+STARTS = "a node starts after any crash or power loss"
 LEADER_COMPLETE = "every leader has all applied entries"
 # At the same index, all replicas have the state, results and digest of the simple model.
 SAME_STATE = "same index, same state"

@@ -43,7 +43,13 @@ from typing import Any, NamedTuple, Self
 from holdfast._shared import system
 from holdfast.shardmap import ShardMap
 from holdfast.token import FIRST_INCARNATION
+from holdfast_raft.node.intact_log import check_log
+from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.file_disk import SameDirectory
+from holdfast_raft.snapshots.files import stored_indexes
+from holdfast_raft.wal.committed_index import CommittedIndexes
+from holdfast_raft.wal.records import LogShortened
+from holdfast_raft.wal.replay import Replay
 
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.node.durable_files import TEMPORARY, replace_durably, sync_folder
@@ -187,6 +193,14 @@ class DataDirectory:
     def wal_id(self) -> str:
         """Id of the WAL that contains the first replicas; '': none yet."""
         return str(self._document.get("wal", ""))
+
+    def check_wal(self, disk: Disk, replay: Replay) -> None:
+        """Raises LogShortened unless this is the node's own WAL, with all that it held. For `Wal.open`."""
+        if self.has_replicas and not replay.wal_id:
+            raise LogShortened(f"the WAL is lost: {self.path} has no segment of it")
+        if self.has_replicas and replay.wal_id.hex() != self.wal_id:
+            raise LogShortened(f"the WAL in {self.path} does not belong to its node.json: files were mixed")
+        check_log(replay, CommittedIndexes.read(disk, replay.wal_id), stored_indexes(disk))
 
     def replicas_made(self, wal_id: str) -> None:
         """Records that the creation of all first replicas is on disk. No message may be sent before."""

@@ -124,9 +124,8 @@ class LocalReplicas:
         lost = [group for group in self.waiting if not self._has_sources(self.waiting[group])]
         if lost:
             raise CorruptImage(
-                f"group {lost[0]} was made here from other groups, and this node's write-ahead log no"
-                " longer holds them: restore the data directory. If it is lost, run `holdfast node reset`,"
-                " which sets this directory aside, and let the node join again as a new one"
+                f"the snapshot of group {lost[0]} is missing, and this node no longer holds the groups from"
+                " which it was made"
             )
 
     def _descriptor(self, group: int) -> ReplicaDescriptor:
@@ -357,6 +356,7 @@ class LocalReplicas:
         """Serves a replica whose creation record is not on disk yet."""
         self._unsynced.add(group.id)
         self._serve(replica, group)
+        self._driver.stop_if_shortened(group)
         self._driver.when_durable(group.journal.appended_lsn, lambda: self._creation_synced(group.id))
 
     def _creation_synced(self, group: int) -> None:

@@ -435,12 +435,6 @@ class NodeParts:
         """Opens the replicas in the WAL. On the first start, creates the initial replicas durably."""
         directory, wal = self._directory, self._wal
         if directory.has_replicas:
-            if directory.wal_id != wal.wal_id.hex():
-                raise DirectoryRefusedError(
-                    f"the WAL in {directory.path} does not belong to its node.json: files of two directories"
-                    " were mixed, or the WAL was lost. Restore the right files. If the WAL is lost, run"
-                    " `holdfast node reset`: it sets the directory aside, and the node can join as a new one"
-                )
             for _ in self._core.opening():
                 await asyncio.sleep(0)  # keep answering probes
             self._survivor.resume()

@@ -61,6 +61,9 @@ OPEN = (
     "insecure: anyone who reaches this node can read and change everything, because rights are off and it"
     " asks for no client certificate. Run `holdfast auth enable`, or set tls.require_client_cert = true"
 )
+OPEN_RECOVERY = (
+    "a recovery is unfinished, and the replicas that it has closed wait: run `holdfast recover plan`"
+)
 OPEN_METRICS = "open_metrics: anyone can read /metrics until you run `holdfast auth enable`"
 
 
@@ -138,7 +141,11 @@ class NodeStats:
         ]
 
     def problems(self) -> Sequence[str]:
-        return [*self.other_cluster.problems(), *self.differences.problems()]
+        return [*self.other_cluster.problems(), *self.differences.problems(), *self._open_recovery()]
+
+    def _open_recovery(self) -> list[str]:
+        """Its closed replicas are in no report, so their shards would look healthy."""
+        return [] if self._core.agent.obeys else [OPEN_RECOVERY]
 
     def own_problems(self) -> Mapping[str, str]:
         found = {"disk-full": self._disk_shortages(), **self._warnings()}
@@ -268,6 +275,7 @@ class NodeStats:
             (
                 *(text for texts in self._warnings().values() for text in texts),
                 *self.other_cluster.problems(),
+                *self._open_recovery(),
                 *self._memory_warnings(),
                 *(() if driver.room.is_full else self._disk_shortages()),
             ),

@@ -25,17 +25,19 @@ import os
 import signal
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
+from holdfast_raft.node.intact_log import ways_out
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.platform.disk_errors import explain
 from holdfast_raft.platform.file_disk import FileDisk
 from holdfast_raft.snapshots.files import SnapshotDamaged
 from holdfast_raft.state_machine import CorruptImage
 from holdfast_raft.wal.committed_index import CommittedIndexes
-from holdfast_raft.wal.records import WalDamaged
+from holdfast_raft.wal.records import LogShortened, WalDamaged
 from holdfast_raft.wal.wal import Wal, WalOptions
 
 from holdfast_node.access.identity import ANY_NODE
@@ -68,9 +70,10 @@ log = logging.getLogger(__name__)
 EXIT_DISK_FAILED = 74
 
 _REFUSALS = (
-    ConfigError, DirectoryRefusedError, joining.JoinRefusedError, WalDamaged, SnapshotDamaged, CorruptImage,
-    PortInUseError, node_messages.UnreadableMessage,
+    ConfigError, DirectoryRefusedError, joining.JoinRefusedError, PortInUseError,
+    node_messages.UnreadableMessage,
 )  # fmt: skip
+_LOST_DATA = (WalDamaged, LogShortened, SnapshotDamaged, CorruptImage)
 
 
 class StartRefusedError(Exception):
@@ -178,6 +181,8 @@ def _refusing(config: Config) -> Iterator[None]:
         yield
     except _REFUSALS as problem:
         raise StartRefusedError(str(problem)) from problem
+    except _LOST_DATA as problem:
+        raise StartRefusedError(f"{problem}. {ways_out(config.data_dir)}") from problem
     except OSError as problem:
         why = explain(problem, str(config.data_dir))
         raise StartRefusedError(f"the node cannot start: {why}") from problem
@@ -242,7 +247,8 @@ async def _started(
     # In threads, so that the event loop keeps answering probes.
     await diary.wait_for_start()
     space_bytes = await asyncio.to_thread(disk.free_bytes) + await asyncio.to_thread(disk.used_bytes)
-    wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes))
+    check = partial(directory.check_wal, disk)
+    wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes), check)
     stack.callback(wal.close)
     committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
     stack.callback(committed.close)

@@ -85,6 +85,14 @@ class GivenUpError(DirectoryRefusedError):
         )
 
 
+def stored_attempt(directory: DataDirectory) -> pb.RecoveryAttempt:
+    """Empty: the node has taken part in no recovery. Raises DirectoryRefusedError."""
+    try:
+        return pb.RecoveryAttempt.FromString(directory.saved_recovery())
+    except DecodeError:
+        raise DirectoryRefusedError(f"{directory.path / RECOVERY} is damaged: {RESTORE_OR_RESET}") from None
+
+
 class Survivor:
     """See the module docstring. Call `resume` once the replicas are open."""
 
@@ -122,12 +130,7 @@ class Survivor:
         self._strangers = strangers
         self._lock = asyncio.Lock()
         self._closed: dict[int, _Closed] = {}
-        try:
-            self._attempt = pb.RecoveryAttempt.FromString(directory.saved_recovery())
-        except DecodeError:
-            raise DirectoryRefusedError(
-                f"{directory.path / RECOVERY} is damaged: {RESTORE_OR_RESET}"
-            ) from None
+        self._attempt = stored_attempt(directory)
         if self.node in self._attempt.lost:
             raise GivenUpError(directory)
         core.metadata_listeners.add(self._finish)
@@ -151,7 +154,7 @@ class Survivor:
         if self._attempt.finished:
             self._retire_closed()
         elif self._attempt.incarnation:
-            log.warning("recovery.unfinished: run `holdfast recover apply %s` again", self._attempt.plan)
+            log.warning("recovery.unfinished: closed groups wait for it; run `holdfast recover plan`")
 
     # ---- the survey ------------------------------------------------------------------------------------
 

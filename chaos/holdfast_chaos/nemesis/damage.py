@@ -4,9 +4,9 @@ A node that finds damage must refuse to start or repair it; it must not serve da
 which of these happened. A node that refused is replaced as an operator would do it: it is reset (`holdfast
 node reset`), joins as a new node, and gets the old one's replicas by moves.
 
-A lost end of the WAL may include synced entries together with the marks that they were synced. A node cannot
-notice that by itself. It serves what it has, and stops when the leader, to which it had confirmed more
-entries, informs it. It is then replaced like a node that refused.
+A lost end of the WAL may include synced entries together with the marks that they were synced. A node notices
+that only if it had noted one of them as committed. Otherwise it serves what it has, and stops when the
+leader, to which it had confirmed more entries, informs it. It is then replaced like a node that refused.
 
 All other checkers (digests, values, linearizability) prove that damaged data was not served.
 """

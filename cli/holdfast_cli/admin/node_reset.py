@@ -11,7 +11,8 @@ from pathlib import Path
 import click
 
 from holdfast_cli.commands import CommandError, Options, dry_run_option, note, output_option
-from holdfast_cli.output import print_json
+from holdfast_cli.output import print_json, print_table
+from holdfast_cli.server import requirements
 
 # Defined in holdfast_node.node.data_directory, which is not installed without the server.
 LOCK_FILE = "LOCK"
@@ -25,17 +26,25 @@ $ holdfast node reset --data ./.holdfast/node-2/data --yes
 
 # Show what that would do
 $ holdfast node reset --data ./.holdfast/node-2/data --dry-run
+
+# It has the last copy of a shard: keep what can still be read, for a recovery
+$ holdfast node reset --data ./.holdfast/node-2/data --salvage --dry-run
 """
+AFTER_SALVAGE = (
+    "Next: start this node, and every other one that has data. Then run `holdfast recover plan`, and the"
+    " command that it prints. Until then the replicas of this node neither vote nor serve"
+)
 
 
 @click.option(
     "--data", "folder", required=True, type=click.Path(path_type=Path, exists=True, file_okay=False),
     help="The node's data directory.",
 )  # fmt: skip
+@click.option("--salvage", is_flag=True, help="Keep what can still be read, for `holdfast recover`.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @dry_run_option
 @output_option
-def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
+def reset(options: Options, folder: Path, salvage: bool, yes: bool, dry_run: bool) -> None:
     """Renames the data directory of a stopped node.
 
     Use it if the directory is damaged or outdated, has a replica that differs, or belongs to a cluster that
@@ -46,15 +55,24 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
     `join` in its configuration, it becomes a new node with a new id. The planner replaces the old replicas,
     and `holdfast node replace` removes the old id. The folders of the host's other `processes` stay. If the
     directory is a mount point or a link, its files move into a folder in it.
+
+    Use --salvage if a damaged node may have the last copy of a shard. The node keeps its id and what can
+    still be read, and only the former WAL and snapshots are set aside. It starts again, but its replicas
+    never vote: `holdfast recover` rebuilds each of their shards from the best replica of any node.
     """
     folder = folder.absolute()
     if not any((folder / name).exists() for name in (IDENTITY_FILE, MEMBERS_FILE, ACCESS_FILE)):
         raise CommandError(f"{folder} is not a node's data directory: it has no {IDENTITY_FILE}")
+    name = f"reset-{time.strftime('%Y%m%dT%H%M%S')}"
+    if salvage:
+        if not yes and not dry_run:
+            click.confirm(f"Salvage {folder}? The cluster then needs a recovery", abort=True, err=True)
+        _salvage(options, folder, folder / name, dry_run=dry_run)
+        return
     if not yes and not dry_run:
         click.confirm(
             f"Rename {folder}? The node cannot return to the cluster under its id", abort=True, err=True
         )
-    name = f"reset-{time.strftime('%Y%m%dT%H%M%S')}"
     stays = folder.is_symlink() or os.path.ismount(folder)
     aside = folder / name if stays else folder.with_name(f"{folder.name}.{name}")
     with _locked(folder):
@@ -73,6 +91,31 @@ def reset(options: Options, folder: Path, yes: bool, dry_run: bool) -> None:
             "Next: start it as a new node, with `seeds` in its configuration and a certificate that is not"
             " tied to its old id. Then `holdfast node replace HOST` removes the old id"
         )
+
+
+def _salvage(options: Options, folder: Path, aside: Path, *, dry_run: bool) -> None:
+    requirements.check()
+    from holdfast_node.node.data_directory import DirectoryRefusedError
+    from holdfast_node.recovery.salvage import salvage
+
+    try:
+        replicas = salvage(folder, aside, dry_run=dry_run)
+    except DirectoryRefusedError as refusal:
+        raise CommandError(str(refusal)) from None
+    except OSError as problem:
+        raise CommandError(
+            f"cannot salvage {folder}: {problem}. Remove the cause, and run this again"
+        ) from None
+    if options.is_json:
+        found = [replica._asdict() for replica in replicas]
+        print_json({"data": str(folder), "aside": str(aside), "dry_run": dry_run, "replicas": found})
+        return
+    rows = [
+        (str(each.group), each.namespace, str(each.last_index or "NOTHING"), str(each.noted_index or "-"))
+        for each in replicas
+    ]
+    print_table(("GROUP", "NAMESPACE", "KEPT UP TO ENTRY", "HAD AT LEAST"), rows)
+    note("nothing was changed" if dry_run else f"the former files are in {aside}\n{AFTER_SALVAGE}")
 
 
 @contextmanager

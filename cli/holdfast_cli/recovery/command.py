@@ -79,7 +79,12 @@ def plan(options: Options) -> None:
         found.unfinished and "a recovery has begun and must be finished",
     )
     note("\n".join(remark for remark in remarks if remark))
-    if not found.unfinished:
+    if not found.lost:
+        note(f"\nAll nodes answer. To continue:\n  holdfast recover apply {found.id}")
+        return
+    if found.unfinished:
+        note("\nIf missing nodes can be started and were not given up yet, start them first.")
+    else:
         note("\nIf the missing nodes can be started, start them instead: then nothing is lost.")
     note(f"Once they are switched off for good:\n  holdfast recover apply {found.id} --confirm-off {lost}")
 
@@ -89,11 +94,10 @@ def plan(options: Options) -> None:
     "--confirm-off",
     "off",
     type=NODE_IDS,
-    required=True,
     help="The nodes that the plan gives up. You confirm that they are switched off, not only cut off.",
 )
 @cluster_options
-def apply(options: Options, plan_id: str, off: tuple[int, ...]) -> None:
+def apply(options: Options, plan_id: str, off: tuple[int, ...] | None) -> None:
     """Carries out a plan of `holdfast recover plan`. This cannot be undone.
 
     The missing nodes can never return with their data. Writes that only they had are lost. If the command is

@@ -85,11 +85,13 @@ def dump(options: Options, data: Path, group: int | None) -> None:
 def verify(ctx: click.Context, options: Options, data: Path) -> None:
     """Checks a node's WAL for damage.
 
-    Reads the whole WAL in the data directory DATA, as a start of the node does. Exit code 1: the node would
-    refuse to start.
+    Reads the whole WAL in the data directory DATA, and compares it with the files that show how long it was,
+    as a start of the node does. Exit code 1: the node would refuse to start.
     """
-    inspect, disk = _open(data)
-    result = inspect.verify(disk)
+    _, disk = _open(data)
+    from holdfast_raft.node.intact_log import verify_log
+
+    result = verify_log(disk)
     if options.is_json:
         names = ("damage", "segments", "records", "groups", "last_lsn", "synced_to", "torn")
         print_json({"ok": result.ok, **{name: getattr(result, name) for name in names}})

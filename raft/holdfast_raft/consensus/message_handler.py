@@ -194,7 +194,11 @@ class MessageHandler:
         reply = self._engine.take_append(sender, term, append)
         self._election.heard_leader(self._node.clock.monotonic())
         if isinstance(reply, Broken):
-            group.stop(reply.why)
+            group.stop(
+                f"{reply.why}. So other replicas have lost entries, for example by starting from older copies"
+                " of their data directories. Do not reset this node: it may be the only one with those"
+                " writes. See docs/operations/maintenance.md#an-older-copy-of-a-whole-directory"
+            )
             return
         group.send(sender, reply, group.journal.appended_lsn if reply.matched else 0)
 

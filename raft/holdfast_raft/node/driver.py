@@ -102,12 +102,12 @@ class Driver:
         self.timing = timing or Timing()
         self.log_limits = log_limits or LogLimits()
         self.committed = committed or CommittedIndexes()
-        self.committed.keep_only({group for group, facts in wal.groups() if not facts.retired})
         self.barriers = BarrierRounds(rng.getrandbits(64), patience=self.timing.timeout_min)
         self.leases = Leases(clock)
         self._replicas = Replicas(self, wal, self.barriers)
         self.groups, with_closed = self._replicas.groups, self._replicas.all
         self.read_snapshot = self._replicas.read_snapshot
+        self.stop_if_shortened = self._replicas.stop_if_shortened
         self._copies = Copies(self, wal, self._replicas)
         self.disk = DiskSupervisor(wal, runner, self.groups, transport.is_connected)
         self.files = self.disk.on_file_thread

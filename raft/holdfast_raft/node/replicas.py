@@ -26,7 +26,7 @@ from holdfast_raft.consensus.log import Journal
 from holdfast_raft.consensus.own_snapshots import is_from_source
 from holdfast_raft.consensus.reads.read_index import BarrierRounds
 from holdfast_raft.snapshots.files import SnapshotInfo
-from holdfast_raft.state_machine import Builder, CorruptImage, StateMachine
+from holdfast_raft.state_machine import Builder, StateMachine
 from holdfast_raft.transport.messages import (
     Confirm,
     ConfirmReply,
@@ -61,14 +61,14 @@ class Replicas:
         self._replayed: set[int] = set()  # groups whose machine has the state at the base already
         self._read: dict[str, Builder] = {}  # by path: snapshots that were read before `open`
         self._is_tidy = False
+        # The notes of unknown groups stay, for `stop_if_shortened`.
+        node.committed.keep_only({group for group in node.committed.entries() if not self.is_retired(group)})
 
     # ---- creating ------------------------------------------------------------------------------------
 
     def known(self) -> list[int]:
         """Groups that have a replica here, open or not."""
-        return sorted(
-            group for group, facts in self._wal.groups() if facts.created is not None and not facts.retired
-        )
+        return sorted(group for group, facts in self._wal.groups() if facts.is_replica)
 
     def create(
         self,
@@ -102,6 +102,18 @@ class Replicas:
                 opened.lead_when_durable(lsn)
         return opened
 
+    def stop_if_shortened(self, new: Group) -> None:
+        """Stops a replica that was just created, if an earlier process had more of its log.
+
+        The WAL has then lost the first creation record and all that followed. The next start is refused.
+        """
+        note, snapshot = self._node.committed.get(new.id), self._node.store.latest(new.id)
+        if note is not None and note.index > max(new.created.base_index, snapshot.index if snapshot else 0):
+            new.stop(
+                f"the WAL has lost synced entries: it once held entry {note.index} of this group, which is"
+                f" now created again at {new.created.base_index}. Restart the node: it names the way out"
+            )
+
     def _add(self, created: Created, journal: Journal, machine: StateMachine, applied_index: int) -> Group:
         node = self._node
         opened = Group(created, journal, machine, node, self._rounds, applied_index)
@@ -130,17 +142,18 @@ class Replicas:
         assert group not in self.groups, f"group {group} is open"
         assert not self.is_retired(group), f"group {group} is retired"
         info = self._node.store.latest(group)
-        applied_index = found.base[0]
+        applied_index, base_lsn = found.base[0], 0
         if group in self._replayed:
             self._replayed.discard(group)
             applied_index = created.base_index
         elif info is not None:
             self._restore(info, machine)
-            self._align(found, info.index, info.term)
+            base_lsn = self._align(found, info.index, info.term)
             applied_index = info.index
-        elif found.base != (created.base_index, created.base_term) or created.snapshot_crc:
-            raise CorruptImage(f"the snapshot of group {group} at index {found.base[0]} is missing")
+        else:
+            assert applied_index == created.base_index, "intact_log.py refuses a log without its snapshot"
         journal = Journal(self._wal, found)
+        journal.appended_lsn = base_lsn  # the older snapshot stays until that record is durable
         found.entries = []  # the journal has them; a second list would keep trimmed entries in memory
         opened = self._add(created, journal, machine, applied_index)
         # A replica is created only from committed state, so the log is committed up to its base.
@@ -181,20 +194,21 @@ class Replicas:
             reader.close()
         builder.finish()
 
-    def _align(self, found: RecoveredGroup, index: int, term: int) -> None:
-        """D4: the log continues the snapshot if it contains the snapshot's position, else it starts there."""
+    def _align(self, found: RecoveredGroup, index: int, term: int) -> int:
+        """D4: the log continues the snapshot if it contains the snapshot's position, else it starts there.
+
+        Returns the LSN of the record that says so; 0: the log starts there already.
+        """
         base_index, _ = found.base
-        if index < base_index:
-            raise CorruptImage(
-                f"group {found.group}: the log starts at {base_index}, behind the latest snapshot at {index}"
-            )
+        assert index >= base_index, "intact_log.py refuses a log without its snapshot"
         if index == base_index:
-            return
+            return 0
         held = {entry[1]: entry[2] for entry in found.entries}
         keeps = held.get(index) == term
-        self._wal.set_base(found.group, index, term, keep_suffix=keeps)
+        lsn = self._wal.set_base(found.group, index, term, keep_suffix=keeps)
         found.entries = [entry for entry in found.entries if entry[1] > index] if keeps else []
         found.base = (index, term)
+        return lsn
 
     # ---- barrier rounds ------------------------------------------------------------------------------
 

@@ -273,12 +273,10 @@ class SnapshotStore:
         positions: list[tuple[int, int]] = []
         self.disk.sync_dir(_folder(group))  # a name that exists only in the page cache could be lost later
         for name in self.disk.names(_folder(group)):
-            stem, _, kind = name.rpartition(".")
-            index, _, term = stem.partition("-")
-            if kind == "tmp":
+            if name.endswith(".tmp"):
                 self.disk.unlink(f"{_folder(group)}/{name}")
-            elif kind == "snap" and index.isdecimal() and term.isdecimal():
-                positions.append((int(index), int(term)))
+            elif (position := _position_in(name)) is not None:
+                positions.append(position)
         return tuple(sorted(positions))
 
     def _remove(self, group: int, is_obsolete: Callable[[int], bool]) -> None:
@@ -300,6 +298,35 @@ class SnapshotStore:
             finally:
                 file.close()
         return info
+
+
+def stored_indexes(disk: Disk) -> dict[int, list[int]]:
+    """The indexes of each group's snapshots, by the names of the files. Changes nothing. Blocks."""
+    folders = disk.names(FOLDER) if FOLDER in disk.names("") else []
+    found: dict[int, list[int]] = {}
+    for group in map(int, filter(str.isdecimal, folders)):
+        positions = filter(None, map(_position_in, disk.names(_folder(group))))
+        found[group] = [index for index, _term in positions]
+    return found
+
+
+def newest_readable(disk: Disk, group: int) -> SnapshotInfo | None:
+    """The group's newest snapshot without damage. Reads all of it, and changes nothing. Blocks."""
+    for position in sorted(filter(None, map(_position_in, disk.names(_folder(group)))), reverse=True):
+        path = _path(group, *position)
+        with contextlib.closing(disk.open(path)) as file, contextlib.suppress(SnapshotDamaged):
+            info = _read_ends(file, path, group)
+            for _ in SnapshotReader(file, info).chunks():
+                pass
+            return info
+    return None
+
+
+def _position_in(name: str) -> tuple[int, int] | None:
+    """The index and term in a file name. None: the file is not a complete snapshot."""
+    stem, _, kind = name.rpartition(".")
+    index, _, term = stem.partition("-")
+    return (int(index), int(term)) if kind == "snap" and index.isdecimal() and term.isdecimal() else None
 
 
 def _header(group: int, index: int, term: int) -> bytes:

@@ -6,14 +6,13 @@ the index and term of one applied entry, and when the state was last complete.
 
 After a restart, the log may be applied up to that entry without asking a leader. An index and a term identify
 one entry for ever, together with all entries before it, and a committed entry stays committed. If the
-recovered log does not contain exactly that entry (an older copy of the WAL, another disk), `Replicas.open`
-ignores the stored value.
+recovered log does not contain exactly that entry, it has lost synced entries (node/intact_log.py).
 
 Invariants:
-- Only applied entries that are durable in the WAL are stored, so after a crash the file is never ahead of the
-  log.
-- The file is a hint. Slots that are missing, damaged or from another WAL are ignored, and a failed write does
-  not stop the node.
+- Only applied entries that are durable here are stored, or the position at which a replica was created. So
+  after a crash the file is never ahead of a replica's log and snapshot.
+- No node needs the file. Slots that are missing, damaged or from another WAL are ignored, and a failed
+  write does not stop the node.
 
 Durability: a slot is written with a sync of the WAL, usually within 20 ms, or if none is due, on
 the file thread. From then on it survives kill -9. The loop never writes, because a disk that hangs would
@@ -27,6 +26,7 @@ from __future__ import annotations
 import logging
 import struct
 from collections.abc import Container
+from contextlib import closing
 from functools import partial
 from typing import NamedTuple
 from zlib import crc32
@@ -111,12 +111,27 @@ class CommittedIndexes:
             return cls()
         return cls(file, wal_id)
 
+    @classmethod
+    def read(cls, disk: Disk, wal_id: bytes) -> dict[int, CommittedEntry]:
+        """The values that `open` would find, by group. Changes nothing. Blocks."""
+        try:
+            with closing(disk.open(PATH)) as file:
+                data = file.read_at(0, file.size())
+        except OSError:
+            return {}
+        is_own = data.startswith(_HEADER.pack(_MAGIC, wal_id))
+        return cls(None, wal_id, data).entries() if is_own else {}
+
     def __repr__(self) -> str:
         return f"<Committed of {len(self._notes)} groups{'' if self._file else ', not kept'}>"
 
     def get(self, group: int) -> CommittedEntry | None:
         """The latest entry stored for the group. After `open`, the one of the last process."""
         return CommittedEntry(*self._notes[group]) if group in self._notes else None
+
+    def entries(self) -> dict[int, CommittedEntry]:
+        """What `get` returns, for all groups."""
+        return {group: CommittedEntry(*note) for group, note in self._notes.items()}
 
     def record(self, group: int, index: int, term: int, complete_at_ms: int) -> None:
         """Keeps an entry that is applied and durable here for the next write."""

@@ -25,6 +25,7 @@ from holdfast_raft.wal.records import (
     MARK,
     STATE,
     TRUNCATE,
+    LogShortened,
     Record,
     SegmentScan,
     WalDamaged,
@@ -106,24 +107,31 @@ def dump(disk: Disk, folder: str = FOLDER) -> Iterator[Line]:
             yield Line(name, scan.offset, 0, "unreadable", 0, {"why": scan.ended_by})
 
 
-def verify(disk: Disk, folder: str = FOLDER) -> WalCheck:
-    """Reads the whole WAL in the same way as a start."""
+def first_wal_id(disk: Disk) -> bytes:
+    """The id in the oldest valid header. Empty: there is none."""
+    headers = (line for line in dump(disk) if line.kind == "header")
+    return next((bytes.fromhex(str(header.fields["wal_id"])) for header in headers), b"")
+
+
+def verify(disk: Disk, folder: str = FOLDER, check: Callable[[Replay], None] = lambda _: None) -> WalCheck:
+    """Reads the whole WAL in the same way as a start. check: as in `Wal.open`; may raise LogShortened."""
     damage = ""
     for _ in range(_ATTEMPTS_MAX):
         try:
-            return _verify_once(disk, folder)
-        except (WalDamaged, FileNotFoundError) as error:
+            return _verify_once(disk, folder, check)
+        except (WalDamaged, LogShortened, FileNotFoundError) as error:
             damage = str(error)
     return WalCheck(damage=damage)
 
 
-def _verify_once(disk: Disk, folder: str) -> WalCheck:
+def _verify_once(disk: Disk, folder: str, check: Callable[[Replay], None]) -> WalCheck:
     kinds: Counter[int] = Counter()
 
     def visit(_segment: int, record: Record) -> None:
         kinds[record.kind] += 1
 
     replay = replay_wal(disk, folder, visit)
+    check(replay)
     return _result(replay, kinds.total() - kinds[MARK])
 
 

@@ -49,6 +49,8 @@ LSN_MAX = (1 << 64) - 1
 HEADER_BYTES = _HEADER.size + CRC.size
 OVERHEAD_BYTES = HEAD.size + CRC.size
 MARK_BYTES = OVERHEAD_BYTES + _MARK_BODY.size
+END_BYTES = 1
+"""The last byte of a segment stays zero, so that a full file differs from one that was cut after a record."""
 _RETIRED, _HAS_CREATED, _COPYING = 1, 2, 4
 _ZEROS = bytes(1 << 16)
 KEEP_SUFFIX, DROP_SUFFIX = b"\x01", b"\x00"  # the body of a BASE record
@@ -67,13 +69,11 @@ class WalDamaged(Exception):
     def __init__(self, segment: str, offset: int, what: str) -> None:
         self.segment = segment
         self.offset = offset
-        super().__init__(
-            f"WAL segment {segment} is damaged at offset {offset}: {what}. "
-            "This node promised to keep that data, so it does not start without it. There are two ways to "
-            "continue. Either restore exactly this file from a backup of this data directory. Or, if the "
-            "other nodes of the cluster are healthy, run `holdfast node reset`: it renames the directory "
-            "without deleting it, and the node joins again as a new one that copies its data from the others"
-        )
+        super().__init__(f"WAL segment {segment} is damaged at offset {offset}: {what}")
+
+
+class LogShortened(Exception):
+    """Another file shows that the WAL or a snapshot has lost synced entries. The node must not start."""
 
 
 class Created(NamedTuple):
@@ -132,6 +132,11 @@ class Header(NamedTuple):
     previous_end: int
     first_lsn: int
 
+    @property
+    def is_from_start(self) -> bool:
+        """Whether a starting process surely made the segment. A running one takes the next number."""
+        return self.previous == 0 or self.previous != self.segment - 1
+
 
 class Record(NamedTuple):
     """One record and its offset in the segment."""
@@ -164,6 +169,17 @@ class GroupState:
         self.term = created.first_term if created else 0
         self.vote = created.first_vote if created else None
         self.retired = False
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether the log is that of a replica: not of a copy, and not retired."""
+        return self.created is not None and not self.retired
+
+    @property
+    def starts_at_snapshot(self) -> bool:
+        """Whether a replica's log continues a snapshot, and not only its creation record."""
+        assert self.created is not None, "it is a replica"
+        return self.base_index != self.created.base_index or self.created.snapshot_crc != 0
 
     def become_replica(self, created: Created) -> None:
         """Turns a copy into a replica that starts at the end of its log. Raises ValueError if it cannot."""
@@ -303,6 +319,15 @@ class SegmentScan:
                 chain, self.lsn = crc, lsn
             self.offset = end
             yield Record(kind, group, index, term, lsn, data[body_at : end - CRC.size], offset)
+
+
+def ends_within_record(data: bytes, offset: int, lsn: int) -> bool:
+    """Whether the record with this LSN, or a mark, begins at `offset` and does not end within `data`."""
+    if offset + HEAD.size > len(data):
+        return not is_blank(data, offset)
+    length, kind, _, _, _, found_lsn = HEAD.unpack_from(data, offset)
+    is_expected = length == _MARK_BODY.size if kind == MARK else found_lsn == lsn
+    return bool(is_expected and offset + length + OVERHEAD_BYTES > len(data))
 
 
 def parse_created(group: int, body: bytes) -> Created:

@@ -7,6 +7,8 @@ Invariants:
   damage. A valid mark is always true, because it was written after the sync that it describes.
 - Each group's log is complete from its base to its last index, or replay raises WalDamaged. So a missing
   segment file is noticed even if no mark proves it.
+- A crash neither shortens a file nor removes one. So a last segment that is cut short or missing is damage,
+  although the marks that would prove it are gone too.
 
 This module only reads. `wal.py` decides which files to keep, replace or delete.
 Source: docs/design/replication.md#commit-and-durability; Alagappan et al., "Protocol-Aware Recovery", FAST
@@ -39,6 +41,7 @@ from holdfast_raft.wal.records import (
     Record,
     SegmentScan,
     WalDamaged,
+    ends_within_record,
     highest_mark,
     is_blank,
     parse_copying,
@@ -92,6 +95,7 @@ class SegmentFile:
     counts_to: int = 0  # records above this LSN are ignored, because a later segment replaces them
     ended_by: str = ""
     blank: bool = False
+    is_cut: bool = False  # the file has lost its end, and with it an unknown number of records
 
 
 @dataclass(slots=True)
@@ -135,6 +139,7 @@ def replay_wal(disk: Disk, folder: str, visit: Callable[[int, Record], None] | N
                 segment, f"{segment.ended_by}, but records up to LSN {segment.counts_to} were synced"
             )
     _check_tail(replay, files)
+    _check_end(tail, files)
     for group, log in replay.groups.items():
         missing = log.first_missing()
         if missing is not None:
@@ -220,11 +225,14 @@ def _read_segment(
         if visit is not None:
             visit(segment.id, record)
         if record.kind != MARK:
-            _replay_record(replay, segment, record)
+            replay_record(replay, segment, record)
     segment.end, segment.last_lsn, segment.ended_by = scan.offset, scan.lsn, scan.ended_by
     replay.last_lsn = max(replay.last_lsn, scan.lsn)
     replay.marked = max(replay.marked, scan.marked)
     if is_tail:
+        # Only a segment that a running process began can have grown with its records.
+        lacks_zeros = scan.offset == len(data) and segment.header.is_from_start
+        segment.is_cut = lacks_zeros or ends_within_record(data, scan.offset, scan.lsn + 1)
         after = highest_mark(data, scan.offset, segment.header.wal_id, segment.id)
         replay.marked = max(replay.marked, after)
         if scan.ended_by != "zeros" or not is_blank(data, scan.offset):
@@ -251,7 +259,20 @@ def _check_tail(replay: Replay, files: list[SegmentFile]) -> None:
     )
 
 
-def _replay_record(replay: Replay, segment: SegmentFile, record: Record) -> None:
+def _check_end(tail: SegmentFile, files: list[SegmentFile]) -> None:
+    """Finds a lost end of the WAL by the sizes and numbers of its files."""
+    if tail.is_cut:
+        raise _damage(tail, f"the file was cut short at {tail.size} bytes, after LSN {tail.last_lsn}")
+    sizes = {file.id: file.size for file in files}
+    for spare in (file.id for file in files if file.id > tail.id + 1):
+        used = spare - 1  # a spare is created only when the segment before it is in use
+        if sizes.get(used, 0) < HEADER_BYTES:
+            what = f"the file is {'cut short' if used in sizes else 'missing'}, although a later one exists"
+            raise WalDamaged(segment_name(used), 0, what)
+
+
+def replay_record(replay: Replay, segment: SegmentFile, record: Record) -> None:
+    """Applies a record that is not a mark. Raises WalDamaged if it contradicts the earlier ones."""
     kind = record.kind
     try:
         if kind in (ENTRY, COPY):

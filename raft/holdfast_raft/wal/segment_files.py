@@ -5,6 +5,8 @@ Invariants:
   is noticed one segment early, and there is still room for votes.
 - A write that found no room can be repeated (NoRoom), because no sync has covered it. A failed sync is never
   repeated.
+- A record is written only within the durable size of its file. So no crash leaves a file that ends within a
+  record.
 
 The methods run on the sync thread. The loop thread decides which bytes go where.
 """
@@ -116,14 +118,26 @@ class SegmentFiles:
             if chunk.segment != self._current:
                 self._advance(chunk.segment)
             end = chunk.offset + sum(map(len, chunk.pieces))
-            try:
-                self._file.write_at(chunk.offset, chunk.pieces)
-            except OSError as error:
-                raise self._as_no_room(error, end - chunk.offset) from error
+            if end > self._zeroed_to:
+                self._grow_to(end)
+            self._write_at(chunk.offset, chunk.pieces)
             if end > self._zeroed_to:
                 self._zero_ahead(end)
             self._file.sync()
             del chunks[0]
+
+    def _grow_to(self, end: int) -> None:
+        """Lengthens a file that is too short, durably and with zeros. A torn write never ends it then."""
+        size = self._file.size()
+        if end > size:
+            self._write_at(size, [bytes(end - size)])
+            self._file.sync()
+
+    def _write_at(self, offset: int, pieces: list[bytes]) -> None:
+        try:
+            self._file.write_at(offset, pieces)
+        except OSError as error:
+            raise self._as_no_room(error, sum(map(len, pieces))) from error
 
     def _as_no_room(self, error: OSError, needed: int) -> OSError:
         """Converts an error caused by lack of space to NoRoom. Returns other errors unchanged."""

@@ -12,7 +12,8 @@ At open, all that was durable is there, or the start fails:
   so `open` writes them again, to a new segment that replaces the tail atomically. If the disk has no room for
   a new segment, it rewrites the tail in place (last_segment.py).
 - Power loss: the end of the last segment may be torn. Unreadable bytes above the highest mark are dropped.
-- Damage: unreadable bytes below the highest mark mean that synced data is lost. `open` raises WalDamaged.
+- Damage: unreadable bytes below the highest mark mean that synced data is lost, and so does a segment that is
+  cut short or missing. `open` raises WalDamaged.
 
 A failed sync is never repeated, because the kernel may have dropped the data: SyncJob.run raises and the
 owner ends the process. A write that found no room can be repeated (`postpone`), because no sync has covered
@@ -40,6 +41,7 @@ from holdfast_raft.wal.records import (
     CRC,
     CREATED,
     DROP_SUFFIX,
+    END_BYTES,
     ENTRY,
     HARD,
     HEAD,
@@ -84,6 +86,14 @@ _pack_head = HEAD.pack
 _pack_crc = CRC.pack
 
 
+def prepare_folder(disk: Disk) -> None:
+    """Creates the folder, and deletes the segment that an interrupted start has left unfinished."""
+    disk.make_dir(FOLDER)
+    for name in disk.names(FOLDER):
+        if name.endswith(".new"):
+            disk.unlink(f"{FOLDER}/{name}")
+
+
 class Wal:
     """See the module docstring. Open it with `Wal.open`, and call its methods on the loop thread."""
 
@@ -111,13 +121,17 @@ class Wal:
         self.recovered = {group: recovered(group, log) for group, log in replay.groups.items()}
 
     @classmethod
-    def open(cls, disk: Disk, options: WalOptions | None = None) -> Wal:
-        """Replays the WAL and makes all of it durable. Blocks. Raises WalDamaged, OSError."""
-        disk.make_dir(FOLDER)
-        for name in disk.names(FOLDER):
-            if name.endswith(".new"):
-                disk.unlink(f"{FOLDER}/{name}")
-        return cls(disk, options or WalOptions(), replay_wal(disk, FOLDER))
+    def open(
+        cls, disk: Disk, options: WalOptions | None = None, check: Callable[[Replay], None] = lambda _: None
+    ) -> Wal:
+        """Replays the WAL and makes all of it durable. Blocks. Raises WalDamaged, OSError.
+
+        check: sees what was read before any segment changes, and may refuse it by an exception.
+        """
+        prepare_folder(disk)
+        replay = replay_wal(disk, FOLDER)
+        check(replay)
+        return cls(disk, options or WalOptions(), replay)
 
     def _new_id(self) -> bytes:
         """A random id for a new WAL. Records of another WAL never have it."""
@@ -438,7 +452,7 @@ class Wal:
         """Opens a batch with its mark if none is open. Continues in a new segment if this one is full."""
         if size > self._options.segment_bytes // 4:
             raise ValueError(
-                f"a record of {size} bytes does not fit in a segment of {self._segment_end} bytes"
+                f"a record of {size} bytes does not fit in a segment of {self._segment.size} bytes"
             )
         if not self._batch:
             if self._offset + MARK_BYTES > self._segment_end:
@@ -473,7 +487,7 @@ class Wal:
         """Writes the header and the state of every group."""
         header = header_bytes(Header(self._wal_id, segment, previous, previous_end, self._lsn + 1))
         self._segment = self._segments[segment] = Segment(segment, size)
-        self._segment_end = self._room_to = size
+        self._segment_end = self._room_to = size - END_BYTES
         self._open_chunk(0, [header])
         self._offset = HEADER_BYTES
         (self._crc,) = CRC.unpack_from(header, HEADER_BYTES - CRC.size)
@@ -514,7 +528,7 @@ class Wal:
         """Continues in the last segment, which needs no space: so a node can start on a full disk."""
         last = replay.chain[-1]
         self._segments.update((file.id, Segment(file.id, file.size)) for file in replay.chain)
-        self._segment, self._segment_end = self._segments[last.id], last.size
+        self._segment, self._segment_end = self._segments[last.id], last.size - END_BYTES
         file, self._offset, self._crc, stated = make_end_durable(disk, FOLDER, last, replay.marked)
         self._marked = replay.marked
         replay.marked = replay.last_lsn  # everything that was read is durable now

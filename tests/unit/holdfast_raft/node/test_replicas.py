@@ -7,9 +7,9 @@ from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.node.driver import DATA_BYTES_MAX
 from holdfast_raft.node.replicas import GroupIdUsedError
 from holdfast_raft.node.wal_sync import MARK_AFTER
-from holdfast_raft.state_machine import CorruptImage
 from holdfast_raft.transport.messages import RaftMessage, ReplicaCreated, ReplicaRetired, Vote, VoteReply
 from holdfast_raft.wal.committed_index import CommittedIndexes
+from holdfast_raft.wal.records import LogShortened
 
 from tests.sim.cluster import Cluster
 from tests.sim.tape import Tape
@@ -348,7 +348,7 @@ def test_a_missing_snapshot_that_the_log_needs_stops_the_start() -> None:
     for name in node.disk.names("snapshots/7"):
         node.disk.unlink(f"snapshots/7/{name}")
 
-    with pytest.raises(CorruptImage, match="is missing"):
+    with pytest.raises(LogShortened, match="is missing"):
         node.start()
 
 

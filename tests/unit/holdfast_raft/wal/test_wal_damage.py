@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import random
 from pathlib import Path
 
 import pytest
 from holdfast_chaos.node.unsynced_disk import UnsyncedDisk
-from holdfast_raft.wal.records import mark_bytes
-from holdfast_raft.wal.wal import WalDamaged
+from holdfast_raft.simulation import MachineGone, SimDisk
+from holdfast_raft.wal.records import HEADER_BYTES, MARK_BYTES, OVERHEAD_BYTES, mark_bytes
+from holdfast_raft.wal.replay import replay_wal
+from holdfast_raft.wal.wal import Wal, WalDamaged
 
-from tests.wals import append, data_of, flip, lines, reopened, settle, started, sync
+from tests.wals import OPTIONS, append, data_of, flip, lines, reopened, settle, started, sync
 
 
 @pytest.fixture
@@ -38,8 +42,8 @@ def test_a_torn_tail_is_cut(disk, torn_bytes):
     assert 1 <= len(found) < 4
 
 
-def test_damage_below_the_mark_is_refused_with_advice(disk):
-    """A flipped bit stops the start. The error names the segment, the offset and the two ways to continue."""
+def test_damage_below_the_mark_is_refused(disk):
+    """A flipped bit stops the start. The error names the segment and the offset."""
     wal = started(disk)
     append(wal, 3)
     sync(wal)
@@ -51,8 +55,6 @@ def test_damage_below_the_mark_is_refused_with_advice(disk):
         reopened(disk)
 
     assert (caught.value.segment, caught.value.offset) == (entry.segment, entry.offset)
-    assert "restore exactly this file" in str(caught.value)
-    assert "holdfast node reset" in str(caught.value)
 
 
 def test_damage_above_the_mark_is_a_torn_tail(disk):
@@ -174,3 +176,96 @@ def test_a_segment_of_another_node_is_refused(disk, tmp_path):
 
     with pytest.raises(WalDamaged, match="another WAL"):
         reopened(disk)
+
+
+def test_a_segment_that_a_start_has_made_is_refused_wherever_it_is_cut(disk):
+    """The marks are gone too, and the cut may be between two records. But the file had zeros after them."""
+    wal = started(disk)
+    append(wal, 2, size=20)
+    sync(wal)
+    wal.set_hard_state(1, 4, 11)
+    sync(wal)
+    (vote,) = lines(disk, "hard")
+    path = disk.root / "wal" / vote.segment
+
+    for size in range(vote.offset + OVERHEAD_BYTES + 8, HEADER_BYTES - 1, -1):
+        os.truncate(path, size)
+        with pytest.raises(WalDamaged, match="was cut short"):
+            replay_wal(UnsyncedDisk(disk.root), "wal")
+
+
+@pytest.mark.parametrize("kept_bytes", [1, 39, 40, 143])
+def test_a_later_segment_that_ends_within_a_record_is_refused(disk, kept_bytes):
+    wal = started(disk)
+    append(wal, 40)
+    sync(wal)
+    entry = lines(disk, "entry")[-1]
+    os.truncate(disk.root / "wal" / entry.segment, entry.offset + kept_bytes)
+
+    with pytest.raises(WalDamaged, match="was cut short"):
+        reopened(disk)
+
+
+@pytest.mark.parametrize("loss", ["missing", "cut short"])
+def test_the_spare_shows_that_the_last_segment_is_lost(disk, loss):
+    """The segments before it are a whole WAL."""
+    wal = started(disk)
+    append(wal, 40)
+    sync(wal)
+    path = disk.root / "wal" / lines(disk, "header")[-1].segment
+    path.unlink() if loss == "missing" else os.truncate(path, 0)
+
+    with pytest.raises(WalDamaged, match=f"{path.name} .* the file is {loss}"):
+        reopened(disk)
+
+
+def test_a_full_segment_is_not_taken_for_one_that_was_cut(disk):
+    """An entry that would fill it exactly goes to the next one."""
+    wal = started(disk)
+    append(wal, 23)
+    sync(wal)
+    used = lines(disk, "entry")[-1].offset + OVERHEAD_BYTES + 100
+    append(wal, 1, size=OPTIONS.segment_bytes - used - MARK_BYTES - OVERHEAD_BYTES, first=29)
+    sync(wal)
+
+    assert len(data_of(reopened(disk))) == 24
+
+
+def test_garbage_after_the_last_record_is_a_torn_tail(disk):
+    """Even if it reads as a length beyond the end of the file."""
+    wal = started(disk)
+    append(wal, 1)
+    sync(wal)
+    (entry,) = lines(disk, "entry")
+    with (disk.root / "wal" / entry.segment).open("r+b") as file:
+        file.seek(entry.offset + OVERHEAD_BYTES + 100)
+        file.write(b"\xff" * 100)
+
+    assert data_of(reopened(disk)) == ["1/6/2"]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_power_loss_does_not_cut_a_segment_that_grows(seed):
+    """A crash can leave an empty spare, which then grows with each write."""
+    disk = SimDisk(random.Random(seed))
+    started(disk).close()
+    disk.unlink("wal/0000000002.wal")
+    disk.create("wal/0000000002.wal", 0)
+    disk.space = disk.used()  # so the start continues in the first segment, and takes that spare
+    wal = Wal.open(disk, OPTIONS)
+    disk.space = 1 << 30
+    append(wal, 40)
+    sync(wal)
+    append(wal, 3, first=46)
+
+    def fail_with_entries(what: str, _path: str) -> None:
+        if what == "sync" and disk.open("wal/0000000002.wal").read_at(0, 4096).count(b"1/48/2"):
+            raise MachineGone
+
+    disk.fail = fail_with_entries
+    with pytest.raises(MachineGone):
+        sync(wal)
+    disk.fail = None
+    disk.lose_power()
+
+    assert len(data_of(Wal.open(disk, OPTIONS))) >= 40

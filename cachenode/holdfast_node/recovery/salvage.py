@@ -1,0 +1,248 @@
+"""Makes the damaged data directory of a stopped node start again, as a survivor for a recovery.
+
+It keeps of each replica the newest readable snapshot and the entries that continue it. And it stores an
+unfinished recovery that has closed every group. So the node neither votes nor serves with what is left, and
+`holdfast recover` rebuilds each range from the best replica of any node, under a new incarnation.
+
+Invariants:
+- The recovery is durable before anything else changes. An interrupted run can be repeated.
+- The files as they were found stay in a folder of their own.
+- A directory without damage is refused.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from holdfast._shared import system
+from holdfast.shardmap import Shard as MapEntry
+from holdfast_raft.node.intact_log import holds
+from holdfast_raft.platform.disk import Disk
+from holdfast_raft.platform.file_disk import FileDisk, ReadOnlyDisk
+from holdfast_raft.snapshots import files as snapshot_files
+from holdfast_raft.snapshots.files import SnapshotInfo, newest_readable, stored_indexes
+from holdfast_raft.wal import committed_index
+from holdfast_raft.wal.committed_index import CommittedEntry, CommittedIndexes
+from holdfast_raft.wal.records import OVERHEAD_BYTES, Created, GroupState, LogShortened, WalDamaged
+from holdfast_raft.wal.recovery import SEGMENT_BYTES_MIN
+from holdfast_raft.wal.remains import read_remains
+from holdfast_raft.wal.replay import GroupReplay, replay_wal
+from holdfast_raft.wal.wal import FOLDER, Wal, WalOptions, prepare_folder
+
+from holdfast_node.access.table import RECOVERED
+from holdfast_node.feature_levels import RECOVERY_LEVEL
+from holdfast_node.node.access_sync import store_table, stored_table
+from holdfast_node.node.data_directory import NODE, DataDirectory, DirectoryRefusedError
+from holdfast_node.placement import node_messages
+from holdfast_node.placement.node_messages import ClusterMetadata, ReplicaDescriptor
+from holdfast_node.recovery.survivor import stored_attempt
+from holdfast_node.v1 import recovery_pb2 as pb
+
+
+class SalvagedReplica(NamedTuple):
+    """last_index: of what is kept; None: nothing is. noted_index: it once had this entry; 0: not known."""
+
+    group: int
+    namespace: str
+    last_index: int | None
+    noted_index: int
+
+
+def salvage(path: Path, aside: Path, *, dry_run: bool) -> list[SalvagedReplica]:
+    """See the module docstring. aside: a new folder in `path`. Raises DirectoryRefusedError, OSError."""
+    known = DataDirectory.peek(path)
+    if known is None:
+        raise DirectoryRefusedError(f"{path} has no {NODE}: without it, nothing can be salvaged")
+    shape = DataDirectory.peek_shape(path)
+    with (
+        _for_owner(path, aside),
+        DataDirectory.open(
+            path, cluster_id=known.cluster_id, node=known.node, shape=shape, init=False
+        ) as directory,
+    ):
+        found = _Salvage(directory)
+        if not found.is_needed():
+            raise DirectoryRefusedError(
+                f"the WAL and the snapshots in {path} are not damaged, so there is nothing to salvage: start"
+                " the node. If it was salvaged before, continue with `holdfast recover plan`"
+            )
+        if not dry_run:
+            found.store(aside)
+        return found.replicas()
+
+
+class _Salvage:
+    """What can be kept of a directory. Only `store` changes files."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._directory = directory
+        self._disk = disk = ReadOnlyDisk(directory.path)
+        wal_id = bytes.fromhex(directory.wal_id)
+        self._remains = read_remains(disk, FOLDER, wal_id)
+        self._logs = self._remains.replay.groups
+        self._notes = CommittedIndexes.read(disk, wal_id)
+        self._indexes = stored_indexes(disk)
+        self._snapshots = {group: newest_readable(disk, group) for group in self._indexes}
+        self._metadata = _saved_metadata(directory)
+        for entry in self._metadata.map.shards if self._metadata is not None else ():
+            snapshot = self._snapshots.get(entry.group)
+            if snapshot is not None and entry.group not in self._logs:
+                self._logs[entry.group] = GroupReplay(GroupState(_creation_record(entry, snapshot)))
+        self._groups = sorted(group for group, log in self._logs.items() if log.state.is_replica)
+        for group in self._groups:  # sources come before their targets
+            if not self._restart(group):
+                self._logs[group].state.retire()
+                self._logs[group].prune()
+
+    def _created(self, group: int) -> Created:
+        created = self._logs[group].state.created
+        assert created is not None, "it is a replica"
+        return created
+
+    def _restart(self, group: int) -> bool:
+        """Cuts a log down to what continues its snapshot. Returns whether the replica can be opened."""
+        log, created, snapshot = self._logs[group], self._created(group), self._snapshots.get(group)
+        if snapshot is not None:
+            self._remains.restart_log(log, snapshot.index, snapshot.term)
+            return log.state.last >= created.base_index  # a former copy needs its source's entries
+        if log.state.starts_at_snapshot:
+            return False
+        self._remains.restart_log(log, created.base_index, created.base_term)
+        sources = node_messages.decode_descriptor(created.about).sources
+        has_sources = bool(sources) and all(self._has_entry(each.group, each.index) for each in sources)
+        return has_sources or not created.inherits_state
+
+    def _has_entry(self, group: int, index: int) -> bool:
+        log = self._logs.get(group)
+        return log is not None and log.state.is_replica and log.state.last >= index
+
+    def is_needed(self) -> bool:
+        """Whether the node would refuse to start."""
+        try:
+            self._directory.check_wal(self._disk, replay_wal(self._disk, FOLDER))
+        except (WalDamaged, LogShortened, FileNotFoundError):
+            return self._directory.has_replicas
+        return any(self._logs[g].state.retired or self._unreadable_indexes(g) for g in self._groups)
+
+    def _unreadable_indexes(self, group: int) -> list[int]:
+        """Of the snapshots that are newer than the one that is kept."""
+        kept = self._snapshots.get(group)
+        return [index for index in self._indexes.get(group, ()) if kept is None or index > kept.index]
+
+    def replicas(self) -> list[SalvagedReplica]:
+        """All that the WAL still knows, or that have a snapshot."""
+        found = []
+        for group in self._groups:
+            state, note = self._logs[group].state, self._notes.get(group)
+            namespace = node_messages.decode_descriptor(self._created(group).about).namespace
+            last_index = state.last if state.is_replica else None
+            found.append(SalvagedReplica(group, namespace, last_index, note.index if note else 0))
+        return found
+
+    def store(self, aside: Path) -> None:
+        """Changes the directory. Raises DirectoryRefusedError, OSError."""
+        disk = FileDisk(self._directory.path)
+        self._check_room(disk)
+        self._close_all_groups()
+        _keep_originals(self._directory.path, aside)
+        store = snapshot_files.SnapshotStore(disk)
+        for group in self._groups:
+            for index in self._unreadable_indexes(group):
+                store.remove(group, index)
+        prepare_folder(disk)
+        with closing(Wal(disk, WalOptions(segment_bytes=SEGMENT_BYTES_MIN), self._remains.replay)) as wal:
+            disk.sync_dir(FOLDER)
+            self._replace_notes(disk, wal.wal_id)
+
+    def _check_room(self, disk: Disk) -> None:
+        entries = (entry for log in self._logs.values() for entry in log.entries.values())
+        needed = 2 * SEGMENT_BYTES_MIN + sum(len(entry.data) + OVERHEAD_BYTES for entry in entries)
+        if needed > disk.free_bytes():
+            raise DirectoryRefusedError(
+                f"the new WAL needs {needed >> 20} MiB in {self._directory.path}, and"
+                f" {disk.free_bytes() >> 20} MiB are free: make room, and run this again"
+            )
+
+    def _close_all_groups(self) -> None:
+        directory, table = self._directory, stored_table(self._directory)
+        published = pb.RecoveryAttempt.FromString(table.rows.get(RECOVERED, b"") if table else b"")
+        earlier = max(stored_attempt(directory), published, key=lambda attempt: attempt.incarnation)
+        heard = self._metadata.incarnation if self._metadata is not None else 0
+        known = max(directory.cluster_incarnation, heard, earlier.incarnation)
+        # Above the running cluster, whose metadata would finish it. Below any recovery without this node.
+        incarnation = (known or 1000 * system.wall_ms()) + 1
+        attempt = pb.RecoveryAttempt(
+            plan=f"{incarnation & 0xFFFF_FFFF:08x}",
+            incarnation=incarnation,
+            lost=earlier.lost,
+            lost_addresses=earlier.lost_addresses,
+            closed=sorted({*self._logs, *self._notes, *self._indexes}),
+        )
+        if directory.saved_access() is None and table is not None:
+            store_table(directory, table)  # at the new level, no file means: not known
+        directory.save_recovery(attempt.SerializeToString(), RECOVERY_LEVEL)
+
+    def _replace_notes(self, disk: Disk, wal_id: bytes) -> None:
+        """Keeps those that are still true: they tell the plan of the recovery how old a replica is."""
+        if committed_index.PATH in disk.names(""):
+            disk.unlink(committed_index.PATH)
+        with closing(CommittedIndexes.open(disk, wal_id)) as notes:
+            for group, note in self._notes.items():
+                if self._is_true(group, note):
+                    notes.record(group, *note)
+            notes.write()
+
+    def _is_true(self, group: int, note: CommittedEntry) -> bool:
+        return self._has_entry(group, note.index) and holds(self._logs[group], [], note)
+
+
+def _saved_metadata(directory: DataDirectory) -> ClusterMetadata | None:
+    try:
+        found = node_messages.decode(DataDirectory.peek_metadata(directory.path) or b"")
+    except node_messages.UnreadableMessage:
+        return None
+    return found if isinstance(found, ClusterMetadata) else None
+
+
+def _creation_record(entry: MapEntry, snapshot: SnapshotInfo) -> Created:
+    """For a shard of which the WAL knows nothing any more."""
+    members = tuple(replica.node for replica in entry.replicas)
+    descriptor = ReplicaDescriptor(entry.namespace, *entry.range, members, units=entry.units)
+    about = node_messages.encode_descriptor(descriptor)
+    return Created(entry.group, members, snapshot.index, snapshot.term, snapshot_crc=0, about=about)
+
+
+def _keep_originals(path: Path, aside: Path) -> None:
+    """As hard links, which take no space. These files are replaced, never changed."""
+    aside.mkdir(mode=0o700)
+    for name in (FOLDER, snapshot_files.FOLDER):
+        if (path / name).is_dir():
+            shutil.copytree(path / name, aside / name, copy_function=_link_or_copy)
+    if (path / committed_index.PATH).exists():
+        _link_or_copy(str(path / committed_index.PATH), str(aside / committed_index.PATH))
+
+
+def _link_or_copy(source: str, target: str) -> None:
+    try:
+        os.link(source, target)
+    except OSError:
+        shutil.copy2(source, target)
+
+
+@contextmanager
+def _for_owner(path: Path, aside: Path) -> Iterator[None]:
+    """If root runs this, the files that it makes must still belong to the node's user."""
+    owner = (path / NODE).stat()
+    try:
+        yield
+    finally:
+        if os.geteuid() == 0:
+            nested = (file for name in (FOLDER, aside.name) for file in (path / name).rglob("*"))
+            for file in (*path.iterdir(), *nested):
+                if file.lstat().st_uid == 0 and file.name != "lost+found":
+                    os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)

@@ -1,0 +1,117 @@
+"""Compares a WAL with the other files of its directory, which can show that it once held more.
+
+A WAL that has lost its end, or is an older copy, can look whole. A replica with such a log must not vote:
+with a replica that lags, it would elect a leader that lacks acknowledged writes.
+
+Invariants:
+- No crash or power loss leaves files that these checks refuse. The simulator runs them at every start.
+- They only read, and run before the WAL is opened. So a start that was refused is refused again, and
+  succeeds once the right files are back.
+
+Source: docs/design/replication.md#a-log-that-has-become-shorter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from holdfast_raft.platform.disk import Disk, describe_path
+from holdfast_raft.snapshots.files import FOLDER, stored_indexes
+from holdfast_raft.wal.committed_index import PATH, CommittedEntry, CommittedIndexes
+from holdfast_raft.wal.inspect import WalCheck, first_wal_id, verify
+from holdfast_raft.wal.records import LogShortened
+from holdfast_raft.wal.replay import GroupReplay, Replay
+
+SOURCELESS_INDEX_MAX = 2
+"""A group that does not continue another one is created at this index or below."""
+
+
+def check_log(
+    replay: Replay, notes: Mapping[int, CommittedEntry], snapshots: Mapping[int, list[int]]
+) -> None:
+    """Raises LogShortened. notes: see `CommittedIndexes.read`. snapshots: see `stored_indexes`."""
+    for group, log in replay.groups.items():
+        if log.state.is_replica:
+            _check_snapshots(group, log, snapshots.get(group, []))
+    for group, note in notes.items():
+        log_of_note = replay.groups.get(group)
+        if log_of_note is None:
+            _check_never_created(group, note, replay)
+        elif log_of_note.state.is_replica and not holds(log_of_note, snapshots.get(group, []), note):
+            raise LogShortened(
+                f"the WAL has lost synced entries: the file `{PATH}` proves that it held entry {note.index}"
+                f" of term {note.term} of group {group}, but that log now ends at {log_of_note.state.last}"
+                " without it"
+            )
+
+
+def verify_log(disk: Disk) -> WalCheck:
+    """Whether a node would start with its WAL; if not, also the ways out. Blocks."""
+    # The node may be running. Then it notes newer entries and replaces snapshots while the WAL is read.
+    notes = CommittedIndexes.read(disk, first_wal_id(disk))
+    earlier = stored_indexes(disk)
+
+    def compare(replay: Replay) -> None:
+        if not replay.chain:
+            raise LogShortened("the WAL is lost: it has no segment")
+        snapshots = {group: [*earlier.get(group, ()), *now] for group, now in stored_indexes(disk).items()}
+        check_log(replay, notes, snapshots)
+
+    found = verify(disk, check=compare)
+    if found.ok:
+        return found
+    return replace(found, damage=f"{found.damage}. {ways_out(describe_path(disk, ''))}")
+
+
+def holds(log: GroupReplay, snapshots: list[int], note: CommittedEntry) -> bool:
+    """Whether a replica has the noted entry. snapshots: their indexes.
+
+    An entry is noted only when it is durable here. But that may be in a leader's snapshot, or as the position
+    at which the replica was created, before the WAL has the record of either.
+    """
+    assert log.state.created is not None, "it is a replica"
+    if note.index <= max(log.state.created.base_index, log.state.base_index, *snapshots):
+        return True
+    stored = log.entries.get(note.index)
+    return stored is not None and stored.term == note.term
+
+
+def _check_snapshots(group: int, log: GroupReplay, snapshots: list[int]) -> None:
+    """The snapshot at a log's base is removed only when the record of a later base is durable."""
+    base = log.state.base_index
+    if not log.state.starts_at_snapshot or base in snapshots:
+        return
+    if snapshots and max(snapshots) > base:
+        raise LogShortened(
+            f"the WAL has lost synced records: it continues group {group} from a snapshot at index {base},"
+            f" which this node has since replaced by the one at {max(snapshots)}"
+        )
+    raise LogShortened(f"the snapshot of group {group} at index {base} is missing in {FOLDER}/{group}")
+
+
+def _check_never_created(group: int, note: CommittedEntry, replay: Replay) -> None:
+    """A crash can leave the note of a new group's first position without its creation record.
+
+    That position is known only when the group is created again: see `Replicas.stop_if_shortened`. Until then
+    the node has no replica that could vote. What is certain now is that the group needed a source here.
+    """
+    may_have_source = any(other < group and log.state.is_replica for other, log in replay.groups.items())
+    if note.index > SOURCELESS_INDEX_MAX and not may_have_source:
+        raise LogShortened(
+            f"the WAL has lost synced entries: the file `{PATH}` proves that it held entry {note.index} of"
+            f" group {group}, but it no longer knows that group"
+        )
+
+
+def ways_out(directory: object) -> str:
+    """What an operator can do about a node whose WAL or snapshots are damaged."""
+    return (
+        "This node promised to keep that data, so it does not start without it. If you have the files exactly"
+        " as they were when it stopped, restore them; an older copy does not help. Otherwise start all other"
+        " nodes, and run `holdfast cluster health`. If every shard has a majority without this node, run"
+        f" `holdfast node reset --data {directory}`: it sets the directory aside, so the node can join as"
+        " a new one. If a shard has no majority without it, as in a cluster of one node, run"
+        f" `holdfast node reset --data {directory} --salvage`: it keeps what can still be read, and names the"
+        " next steps"
+    )

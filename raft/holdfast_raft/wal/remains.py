@@ -1,0 +1,89 @@
+"""Reads what is left of a damaged WAL, for a replica that may be the last of its group.
+
+Each segment is read up to its first unreadable record. The next one restates every group, so reading
+continues there. Nothing is promised about the result: a replica that is made from it must never vote.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from itertools import count
+from typing import NamedTuple
+
+from holdfast_raft.platform.disk import Disk
+from holdfast_raft.wal.records import MARK, Header, SegmentScan, WalDamaged, parse_header, segment_number
+from holdfast_raft.wal.replay import (
+    GroupReplay,
+    Replay,
+    SegmentFile,
+    Stored,
+    read_segment_bytes,
+    replay_record,
+)
+
+
+class Remains(NamedTuple):
+    """replay: a `Wal` that starts from it replaces all segments by one. gaps: LSNs at which records lack."""
+
+    replay: Replay
+    gaps: list[int]
+
+    def restart_log(self, log: GroupReplay, index: int, term: int) -> None:
+        """Lets a log begin after this position, and end before the first entry that does not continue it."""
+        entries: dict[int, Stored] = {}
+        before = log.entries.get(index)
+        if before is None or before.term == term:
+            for following in count(index + 1):
+                entry = log.entries.get(following)
+                if entry is None or (before is not None and self._may_be_of_two_logs(before, entry)):
+                    break
+                entries[following] = before = entry
+        log.entries = entries
+        log.state.base_index, log.state.base_term = index, term
+        log.state.last = index + len(entries)
+        if term > log.state.term:
+            log.state.set_hard_state(term, None)
+
+    def _may_be_of_two_logs(self, one: Stored, other: Stored) -> bool:
+        """A lost record between two entries may have replaced one of them, unless one leader made both."""
+        low, high = sorted((one.lsn, other.lsn))
+        return one.term != other.term and any(low < gap < high for gap in self.gaps)
+
+
+def read_remains(disk: Disk, folder: str, wal_id: bytes) -> Remains:
+    """Uses only the segments of that WAL. Changes nothing. Blocks."""
+    names = disk.names(folder) if folder in disk.names("") else []
+    numbers = [number for number in map(segment_number, names) if number is not None]
+    replay, gaps = Replay(wal_id, unused=numbers), []
+    for header, counts_to in _chain(_headers(disk, folder, numbers, wal_id)):
+        data = read_segment_bytes(disk, folder, header.segment)
+        scan, file = SegmentScan(data, header, counts_to), SegmentFile(header.segment, len(data), header)
+        with contextlib.suppress(WalDamaged):
+            for record in scan:
+                if record.kind != MARK:
+                    replay_record(replay, file, record)
+        replay.last_lsn = scan.lsn
+        if counts_to is not None and scan.lsn < counts_to:
+            gaps.append(scan.lsn + 1)
+    return Remains(replay, gaps)
+
+
+def _headers(disk: Disk, folder: str, numbers: list[int], wal_id: bytes) -> dict[int, Header]:
+    headers: dict[int, Header] = {}
+    for number in numbers:
+        header = parse_header(read_segment_bytes(disk, folder, number))
+        if header is not None and (header.wal_id, header.segment) == (wal_id, number):
+            headers[number] = header
+    return headers
+
+
+def _chain(headers: dict[int, Header]) -> list[tuple[Header, int | None]]:
+    """The segments to read, oldest first, each with the last LSN that counts in it; None: all."""
+    chain: list[tuple[Header, int | None]] = []
+    newest, counts_to = max(headers, default=0), None
+    while newest:
+        header = headers[newest]
+        chain.insert(0, (header, counts_to))
+        newest = max((number for number in headers if number <= header.previous), default=0)
+        counts_to = header.previous_end
+    return chain
