@@ -198,9 +198,7 @@ LOG_CELLS = {
     "segment cut after its header": Cell(cut(WAL, lambda _: HEADER_BYTES), "was cut short"),
     "segment empty": Cell(cut(WAL, nothing), "no segment has a valid header"),
     "segment zeroed from an entry on": Cell(zeroed(WAL, before_last_entry), "`committed` proves"),
-    "segment zeroed after its header": Cell(
-        zeroed(WAL, lambda _: HEADER_BYTES), "no longer knows that group"
-    ),
+    "segment zeroed after its header": Cell(zeroed(WAL, lambda _: HEADER_BYTES), "records are gone"),
     "segment missing": Cell(missing(WAL), "no segment has a valid header"),
     "segment older": Cell(older(WAL, "recent"), "`committed` proves"),
     "segment older than the snapshot, no notes": Cell(both(older(WAL), NO_NOTES), "has since replaced"),

@@ -23,26 +23,24 @@ from holdfast_raft.wal.inspect import WalCheck, first_wal_id, verify
 from holdfast_raft.wal.records import LogShortened
 from holdfast_raft.wal.replay import GroupReplay, Replay
 
-SOURCELESS_INDEX_MAX = 2
-"""A group that does not continue another one is created at this index or below."""
-
 
 def check_log(
     replay: Replay, notes: Mapping[int, CommittedEntry], snapshots: Mapping[int, list[int]]
 ) -> None:
-    """Raises LogShortened. notes: see `CommittedIndexes.read`. snapshots: see `stored_indexes`."""
-    for group, log in replay.groups.items():
-        if log.state.is_replica:
-            _check_snapshots(group, log, snapshots.get(group, []))
-    for group, note in notes.items():
-        log_of_note = replay.groups.get(group)
-        if log_of_note is None:
-            _check_never_created(group, note, replay)
-        elif log_of_note.state.is_replica and not holds(log_of_note, snapshots.get(group, []), note):
+    """Raises LogShortened. notes: see `CommittedIndexes.read`. snapshots: see `stored_indexes`.
+
+    The note of an unknown group proves nothing yet: a crash can leave it without the creation record of the
+    group, and of its sources too. No replica of it can vote before `Replicas.stop_if_shortened` has judged.
+    """
+    replicas = {group: log for group, log in replay.groups.items() if log.state.is_replica}
+    for group, log in replicas.items():
+        _check_snapshots(group, log, snapshots.get(group, []))
+    for group, log in replicas.items():
+        note = notes.get(group)
+        if note is not None and not holds(log, snapshots.get(group, []), note):
             raise LogShortened(
                 f"the WAL has lost synced entries: the file `{PATH}` proves that it held entry {note.index}"
-                f" of term {note.term} of group {group}, but that log now ends at {log_of_note.state.last}"
-                " without it"
+                f" of term {note.term} of group {group}, but that log now ends at {log.state.last} without it"
             )
 
 
@@ -88,20 +86,6 @@ def _check_snapshots(group: int, log: GroupReplay, snapshots: list[int]) -> None
             f" which this node has since replaced by the one at {max(snapshots)}"
         )
     raise LogShortened(f"the snapshot of group {group} at index {base} is missing in {FOLDER}/{group}")
-
-
-def _check_never_created(group: int, note: CommittedEntry, replay: Replay) -> None:
-    """A crash can leave the note of a new group's first position without its creation record.
-
-    That position is known only when the group is created again: see `Replicas.stop_if_shortened`. Until then
-    the node has no replica that could vote. What is certain now is that the group needed a source here.
-    """
-    may_have_source = any(other < group and log.state.is_replica for other, log in replay.groups.items())
-    if note.index > SOURCELESS_INDEX_MAX and not may_have_source:
-        raise LogShortened(
-            f"the WAL has lost synced entries: the file `{PATH}` proves that it held entry {note.index} of"
-            f" group {group}, but it no longer knows that group"
-        )
 
 
 def ways_out(directory: object) -> str:

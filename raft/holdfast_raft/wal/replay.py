@@ -263,6 +263,9 @@ def _check_end(tail: SegmentFile, files: list[SegmentFile]) -> None:
     """Finds a lost end of the WAL by the sizes and numbers of its files."""
     if tail.is_cut:
         raise _damage(tail, f"the file was cut short at {tail.size} bytes, after LSN {tail.last_lsn}")
+    assert tail.header is not None, "the last segment of a chain has a header"
+    if tail.header.is_from_start and tail.end == HEADER_BYTES:
+        raise _damage(tail, "all its records are gone")  # a start names its segment after the first sync
     sizes = {file.id: file.size for file in files}
     for spare in (file.id for file in files if file.id > tail.id + 1):
         used = spare - 1  # a spare is created only when the segment before it is in use

@@ -37,6 +37,7 @@ def check(group: int, index: int, term: int, snapshots: tuple[int, ...] = ()) ->
         pytest.param((UNKNOWN, 50, 4), id="a target without its creation record yet"),
         pytest.param((OLDER_UNKNOWN, 1, 0), id="an empty group without its creation record yet"),
         pytest.param((OLDER_UNKNOWN, 2, 1), id="a rebuilt group without its creation record yet"),
+        pytest.param((OLDER_UNKNOWN, 50, 4), id="a target whose source lacks its creation record too"),
     ],
 )
 def test_a_note_that_a_crash_can_leave_is_accepted(note):
@@ -49,7 +50,6 @@ def test_a_note_that_a_crash_can_leave_is_accepted(note):
         pytest.param((REPLICA, 12, 3), id="beyond the log"),
         pytest.param((REPLICA, 11, 4), id="an entry that replaced the one in the log"),
         pytest.param((REPLICA, 51, 4, (50,)), id="beyond the snapshot"),
-        pytest.param((OLDER_UNKNOWN, 3, 1), id="a group that no other one here can have started"),
     ],
 )
 def test_a_note_of_an_entry_that_is_gone_is_refused(note):
