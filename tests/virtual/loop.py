@@ -15,6 +15,7 @@ import math
 import socket
 from collections import deque
 from functools import partial
+from ssl import SSLError
 
 from holdfast_raft.simulation.world import SimClock
 
@@ -165,8 +166,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return socket.getaddrinfo(host, port, **options | {"flags": socket.AI_NUMERICHOST})
 
     async def create_connection(self, protocol_factory, host, port, *, ssl=None, server_hostname=None):
-        assert ssl is None, "virtual connections have no TLS: use real processes"
         connected = await self._network.connect(self, (host, port))
+        if ssl is not None:  # the SDK also tries TLS to find out why a connection has failed
+            connected.close()
+            raise SSLError("no virtual port speaks TLS")
         return await self.connect_accepted_socket(protocol_factory, connected)
 
     async def connect_accepted_socket(self, protocol_factory, sock, *, ssl=None):
