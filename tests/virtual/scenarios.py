@@ -30,6 +30,8 @@ from tests.virtual.stubs import Stubs
 from tests.virtual.world import VirtualWorld, run, until
 
 SEED = int(os.environ.get("HOLDFAST_TEST_SEED", "1"))
+WITHIN_S = 90.0
+"""A test that waits in vain fails after this virtual time. The limit of a world takes minutes of CPU."""
 NOTED_S = 2.0
 """By then each replica has noted on its disk how far its log is committed."""
 
@@ -45,7 +47,8 @@ def with_cluster(nodes: int = 3, *, splits: Sequence[str] = (), settings: str = 
                     if is_started:
                         await cluster.start(init=True)
                         await cluster.admin.pause_planner()
-                    await scenario(cluster=cluster, **arguments)
+                    async with asyncio.timeout(WITHIN_S):
+                        await scenario(cluster=cluster, **arguments)
 
             run(main, SEED)
 
