@@ -26,6 +26,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Iterator
 
 from holdfast_raft.consensus.applier import Applier
@@ -538,6 +539,19 @@ class Group:
         """Applies everything that is known to be committed, in one call: before the node serves reads."""
         while not self.stopped and self.engine.commit_index > self.engine.applied_index:
             self._apply()
+
+    def note_when_durable(self, lsn: int) -> None:
+        """Notes nothing beyond its base until `lsn`, its creation record, is durable.
+
+        A leader's snapshot can come earlier. After a crash, its note would pass for proof of a lost log.
+        """
+        recall = self._freshness.recall
+        recall.notes_to = self.created.base_index
+
+        def allow() -> None:
+            recall.notes_to = math.inf
+
+        self._node.when_durable(lsn, allow)
 
     def lead_when_durable(self, lsn: int) -> None:
         """The group was created with every member's vote for this replica; see Engine.lead_first_term."""

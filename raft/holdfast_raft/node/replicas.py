@@ -95,6 +95,7 @@ class Replicas:
         """Opens a replica whose creation record is `lsn`. `machine` has the state at its base."""
         journal.hard_state_lsn = journal.appended_lsn = lsn  # no message leaves before the record is durable
         opened = self._add(created, journal, machine, created.base_index)
+        opened.note_when_durable(lsn)
         if created.inherits_state:  # members that were created earlier wait for this one
             for peer in opened.others():
                 self._node.send(peer, opened.id, opened.term, ReplicaCreated(), lsn, False)

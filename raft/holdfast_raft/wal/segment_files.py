@@ -88,8 +88,11 @@ class SegmentFiles:
 
     def finish_open(self, unused: list[int]) -> SegmentFiles:
         """Finishes an open: deletes the unused segments, except for a blank spare. Returns itself."""
+        earlier = [number for number in unused if number < self._current]
+        # The last one first: after a crash, a spare without the segment before it would look like a loss.
+        later = sorted((number for number in unused if number > self._current), reverse=True)
         try:
-            for number in unused:
+            for number in (*earlier, *later):
                 if number != self._current + 1 or not self._adopt_spare(number):
                     self._disk.unlink(self.path(number))
             self.keep_spare()

@@ -16,6 +16,8 @@ with a staleness bound use staleness.py.
 
 from __future__ import annotations
 
+import math
+
 from holdfast_raft.consensus.log import Journal
 from holdfast_raft.platform.clock import Clock
 from holdfast_raft.wal.committed_index import CommittedIndexes
@@ -29,6 +31,7 @@ class Recall:
 
     reads_from: until this index is applied, the state may lack entries that it had before the restart.
     noted: the latest entry that has a note.
+    notes_to: no later entry may be noted yet.
     """
 
     __slots__ = (
@@ -39,6 +42,7 @@ class Recall:
         "_notes",
         "_notes_from",
         "noted",
+        "notes_to",
         "reads_from",
     )  # fmt: skip
 
@@ -49,6 +53,7 @@ class Recall:
         self._notes = notes
         self._clock = clock
         self.noted = 0
+        self.notes_to = math.inf
         self._notes_from = 0  # the first entry that may be noted
         # The state has everything that was acknowledged by then: monotonic seconds, and wall clock in ms.
         self._complete_at: float | None = None
@@ -92,7 +97,7 @@ class Recall:
 
     def _note(self, journal: Journal, index: int) -> None:
         term = journal.term_at(index)
-        if term is not None:
+        if term is not None and index <= self.notes_to:
             self.noted = index
             self._notes.record(self._group, index, term, self._complete_ms)
 

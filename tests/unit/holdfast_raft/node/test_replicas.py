@@ -32,6 +32,30 @@ def test_a_replica_reports_its_creation_only_once_it_is_durable() -> None:
     assert sorted((source, target) for source, target, _ in sent_messages) == [(1, 2), (1, 3)]
 
 
+def test_a_replica_notes_nothing_beyond_its_base_before_its_creation_is_durable() -> None:
+    """A leader's snapshot may come first. After a crash, its note would look like proof of a lost log."""
+    cluster = ContinuedGroup(seed=4, log_limits=LogLimits(snapshot_after_bytes=20, trailing_bytes=0))
+    cluster.create_replica(1)
+    cluster.create_replica(2)
+    cluster.world.run_for(2.0)
+    for n in range(10):
+        cluster.write(b"value%d" % n, GROUP)
+    late = cluster.nodes[3]
+    late.seconds["wal"] = (2.0, 2.0)
+    cluster.create_replica(3)
+
+    def noted() -> int:
+        note = late.driver.committed.get(GROUP)
+        return note.index if note else 0
+
+    cluster.world.run_for(1.9)
+    assert late.group(GROUP).applied_index > BASE[0] >= noted()
+
+    late.seconds["wal"] = (0.001, 0.001)
+    cluster.world.run_for(2.0)
+    assert noted() > BASE[0]
+
+
 def test_replicas_of_an_empty_group_do_not_report_their_creation() -> None:
     """No member waits for the report: the others give the first member time."""
     cluster = ContinuedGroup(seed=7)

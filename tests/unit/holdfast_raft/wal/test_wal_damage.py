@@ -219,6 +219,29 @@ def test_the_spare_shows_that_the_last_segment_is_lost(disk, loss):
         reopened(disk)
 
 
+def test_a_crash_while_a_start_deletes_unused_segments_leaves_no_gap():
+    """On a full disk the start continues in the last segment, and deletes a spare that is not blank."""
+    disk = SimDisk(random.Random(1))
+    wal = started(disk)
+    append(wal, 5)
+    sync(wal)
+    wal.close()
+    disk.open("wal/0000000002.wal").write_at(0, [b"a torn header"])
+    disk.create("wal/0000000003.wal", OPTIONS.segment_bytes)
+    disk.space = 0
+
+    def crash(what: str, _path: str) -> None:
+        if what == "unlink":
+            raise MachineGone
+
+    disk.after = crash
+    with pytest.raises(MachineGone):
+        Wal.open(disk, OPTIONS)
+    disk.after = None
+
+    assert len(data_of(Wal.open(disk, OPTIONS))) == 5
+
+
 def test_a_full_segment_is_not_taken_for_one_that_was_cut(disk):
     """An entry that would fill it exactly goes to the next one."""
     wal = started(disk)
