@@ -196,6 +196,39 @@ async def _started(
     stopping: asyncio.Event,
     machine: Machine,
 ) -> NodeParts:
+    config, directory = await _open_directory(config, stack, machine)
+    # Before all else that can fail, so that a node that never gets ready counts its attempts.
+    diary = Diary(directory, system, installed_version(), machine.new_thread)
+    server: NodeParts | None = None
+    stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
+    tls = NodeCertificates(config) if config.tls is not None else None
+    check_free(config.address)
+    http = HttpServer(health.starting_pages(), tls)
+    stack.push_async_callback(http.close)
+    await http.start(*split_address("http_address", config.http_address))
+    disk = disk or FileDisk(config.data_dir)
+    options = WalOptions(segment_bytes=config.wal_segment_bytes, total_bytes_max=config.wal_total_bytes_max)
+    # In threads, so that the event loop keeps answering probes.
+    await diary.wait_for_start()
+    space_bytes = await asyncio.to_thread(disk.free_bytes) + await asyncio.to_thread(disk.used_bytes)
+    check = partial(directory.check_wal, disk)
+    wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes), check)
+    stack.callback(wal.close)
+    committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
+    stack.callback(committed.close)
+    stack.callback(committed.write)
+    server = NodeParts(
+        config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, machine
+    )
+    await server.open_replicas()
+    await server.meet_peers()
+    return server
+
+
+async def _open_directory(
+    config: Config, stack: contextlib.AsyncExitStack, machine: Machine
+) -> tuple[Config, DataDirectory]:
+    """Finds out who the node is, which may mean joining a cluster. Returns the completed configuration."""
     check_not_removed(config.data_dir)
     if config.seeds:
         config, joined = await waiting.settle(config, _check_usable, machine)
@@ -233,32 +266,7 @@ async def _started(
 
     if joined is not None:
         directory.hints.write(METADATA, node_messages.encode(joined.news))
-    # Before all else that can fail, so that a node that never gets ready counts its attempts.
-    diary = Diary(directory, system, installed_version(), machine.new_thread)
-    server: NodeParts | None = None
-    stack.push(lambda _, problem, __: diary.close(problem or (server.restart_reason if server else None)))
-    tls = NodeCertificates(config) if config.tls is not None else None
-    check_free(config.address)
-    http = HttpServer(health.starting_pages(), tls)
-    stack.push_async_callback(http.close)
-    await http.start(*split_address("http_address", config.http_address))
-    disk = disk or FileDisk(config.data_dir)
-    options = WalOptions(segment_bytes=config.wal_segment_bytes, total_bytes_max=config.wal_total_bytes_max)
-    # In threads, so that the event loop keeps answering probes.
-    await diary.wait_for_start()
-    space_bytes = await asyncio.to_thread(disk.free_bytes) + await asyncio.to_thread(disk.used_bytes)
-    check = partial(directory.check_wal, disk)
-    wal = await asyncio.to_thread(Wal.open, disk, options.within(space_bytes), check)
-    stack.callback(wal.close)
-    committed = await asyncio.to_thread(CommittedIndexes.open, disk, wal.wal_id)
-    stack.callback(committed.close)
-    stack.callback(committed.write)
-    server = NodeParts(
-        config, directory, diary, (disk, wal, committed), http, tls, fatal, stack, stopping, machine
-    )
-    await server.open_replicas()
-    await server.meet_peers()
-    return server
+    return config, directory
 
 
 def _check_usable(config: Config) -> list[int]:
