@@ -96,7 +96,7 @@ class Network:
             pause_s *= 2
         await asyncio.sleep(self.delay_s(there, 0) + self.delay_s(back, 0))
         listening = self.listening.get(target)
-        if listening is None:
+        if listening is None or listening.loop.party != party:  # or its port has opened only meanwhile
             raise _error(errno.ECONNREFUSED)
         own_address = "127.0.0.1", next(self._ports)
         near = Connection(self, loop, own_address, there)

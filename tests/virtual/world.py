@@ -35,7 +35,7 @@ from tests.virtual.network import Network
 
 T = TypeVar("T")
 
-LIMIT_S = 1800.0
+LIMIT_S = 300.0
 AFTERMATH_S = 0.1
 """Tasks that were cancelled, and connections that were closed, have this long to end."""
 LOG_LINES_SHOWN = 60
