@@ -378,29 +378,28 @@ class PlacementController:
         replica never had it.
         """
         held = {node: {r.group for r in last.report.replicas} for node, last in self.last_reports.items()}
-        for namespace, shard in self._started_empty():
+        for namespace, shard in self._started_empty(set().union(*held.values())):
             for node in shard.replicas:
                 if node in held and shard.group not in held[node]:
                     target = Target(shard.group, shard.start, shard.end, shard.replicas)
                     units = self.replica.state.hashed_by(namespace)
                     yield node, node_messages.CreateOrder(namespace, target, units)
 
-    def _started_empty(self) -> Iterator[tuple[str, ShardRow | Source]]:
+    def _started_empty(self, reported: set[int]) -> Iterator[tuple[str, ShardRow | Source]]:
         """Such shards with their namespaces, also those that a plan has taken out of the map.
 
         A node needs the source to get its targets. A source that was made by a plan is missing on a node only
-        while that plan is open, so any other missing one has started empty.
+        while that plan is open, so any other missing one has started empty. It counts only if it is among
+        the `reported` groups, because the new replica must get its log from somewhere.
         """
         state = self.replica.state
         for row in state.shards.values():
             if not row.plan:
                 yield row.namespace, row
-        targets = {target.group for plan in state.plans.values() for target in plan.targets}
+        sources = reported - {target.group for plan in state.plans.values() for target in plan.targets}
         for plan in state.plans.values():
             if plan.phase is Phase.RETIRE and plan.namespace != PLACEMENT_NAMESPACE:
-                yield from (
-                    (plan.namespace, source) for source in plan.sources if source.group not in targets
-                )
+                yield from ((plan.namespace, source) for source in plan.sources if source.group in sources)
 
     def loads(self) -> Loads:
         """The latest reports in the form that the policies use."""

@@ -353,7 +353,7 @@ def test_a_copy_order_contains_the_units() -> None:
 
 
 def test_a_target_is_never_created_empty() -> None:
-    """If a node lacks it, an empty replica in its place would lose every key."""
+    """If a node lacks it, an empty replica in its place would lose every key. It comes from the source."""
     world = splitting()
     world.report_everywhere(**SEALED)
     world.orders()
@@ -362,7 +362,10 @@ def test_a_target_is_never_created_empty() -> None:
         world.report(node)
     world.wait(1.0)
 
-    assert [order for _, order in world.orders() if isinstance(order, CreateOrder)] == []
+    (source,) = world.replica.state.plans[1].sources
+    assert {order.target.group for _, order in world.orders() if isinstance(order, CreateOrder)} == {
+        source.group
+    }
 
 
 # ---- nodes ---------------------------------------------------------------------------------------------
