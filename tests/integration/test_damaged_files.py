@@ -24,6 +24,7 @@ from holdfast.v1.recovery_pb2 import ApplyRecoveryRequest, GetRecoveryPlanReques
 from holdfast.v1.recovery_pb2_grpc import RecoveryStub
 from holdfast_cli.app import root
 from holdfast_node.process.server import StartRefusedError, run
+from holdfast_node.v1.recovery_pb2 import RecoveryAttempt
 from holdfast_raft.consensus.own_snapshots import OwnSnapshots
 from holdfast_raft.platform.file_disk import FileDisk, ReadOnlyDisk
 from holdfast_raft.wal.committed_index import CommittedIndexes
@@ -103,6 +104,15 @@ def cut(name: str, size: Callable[[Path], int]) -> Damage:
     def damage(data: Path, _: History) -> None:
         (file,) = data.glob(name)
         os.truncate(file, size(file))
+
+    return damage
+
+
+def cut_copy(name: str, rest: bytes) -> Damage:
+    """Of a file that this node lacks, since it has neither had peers nor been recovered."""
+
+    def damage(data: Path, _: History) -> None:
+        (data / name).write_bytes(rest)
 
     return damage
 
@@ -221,6 +231,12 @@ OTHER_CELLS = {
     "node.json cut": Cell(cut("node.json", half), "node.json is damaged"),
     "node.json missing": Cell(missing("node.json"), "contains no node"),
     "node.json older": Cell(older("node.json"), STARTS),
+    "members.json cut": Cell(
+        cut_copy("members.json", b'{"format": 1, "incarnations": {"2'), "members.json is damaged"
+    ),
+    "recovery cut": Cell(
+        cut_copy("recovery", RecoveryAttempt(plan="0badcafe").SerializeToString()[:-1]), "recovery is damaged"
+    ),
     "all others cut": Cell(all_others(lambda name: cut(name, half)), STARTS),
     "all others missing": Cell(all_others(missing), STARTS),
     "all others older": Cell(all_others(older), STARTS),
@@ -286,7 +302,7 @@ def test_a_node_starts_only_with_its_whole_log(history, tmp_path, name):
 
 
 @pytest.mark.parametrize("name", OTHER_CELLS)
-def test_of_the_other_files_a_node_needs_only_its_identity(history, tmp_path, name):
+def test_of_the_other_files_a_node_needs_only_those_about_identities(history, tmp_path, name):
     cell = OTHER_CELLS[name]
     data = damaged(history, tmp_path, cell)
 
