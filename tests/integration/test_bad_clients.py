@@ -17,6 +17,7 @@ import os
 import socket
 import tracemalloc
 import zlib
+from types import SimpleNamespace
 
 import pytest
 import uvloop
@@ -220,7 +221,7 @@ async def test_streams_take_turns_to_decompress(node, monkeypatch):
         return decompress(call, data)
 
     monkeypatch.setattr(GrpcCall, "_decompressed", slow)
-    monkeypatch.setattr(pacer, "perf_counter", lambda: len(seen))  # each takes a second
+    monkeypatch.setattr(pacer, "system", SimpleNamespace(monotonic=lambda: len(seen)))  # a second each
     client, fields = await node.connect(), call_block(STREAM, {"grpc-encoding": "gzip"})
     client.send(*(h2.headers(n, fields) + h2.data(n, message(gzip.compress(HELLO), 1)) for n in (1, 3, 5)))
     while len(seen) < 3:

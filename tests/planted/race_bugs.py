@@ -15,7 +15,7 @@ RACE_BUGS = (
                 "holdfast_node.shard.watch_hub",
                 "        watcher.queued = True  # so nothing else queues it\n"
                 "        self._source.prove(begin)\n",
-                "        begin(None)\n",
+                "        begin(None)  # without a proof\n",
             ),
         ),
     ),
@@ -28,7 +28,7 @@ RACE_BUGS = (
             Edit(
                 "holdfast_node.rpc.placement.admin",
                 "request.dry_run or await self._gets_leaders(leading, namespace.name)",
-                "True",
+                "request.dry_run or self._gets_leaders is not None",
             ),
         ),
     ),

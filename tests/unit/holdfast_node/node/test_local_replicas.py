@@ -146,14 +146,14 @@ def test_chained_targets_open_in_order() -> None:
 
 
 def test_a_node_without_a_needed_source_does_not_start() -> None:
-    """The error explains what to do. No replica is left out silently."""
+    """No replica is left out silently."""
     cluster = split(Cores())
     node = cluster.nodes[1]
     node.driver.retire_group(SOURCE)  # type: ignore[union-attr] - bypasses the check of LocalReplicas
     cluster.world.run_for(0.2)
     node.kill()
 
-    with pytest.raises(CorruptImage, match="was made here from other groups"):
+    with pytest.raises(CorruptImage, match="no longer holds the groups from which it was made"):
         node.start()
 
 

@@ -6,6 +6,7 @@ import asyncio
 import itertools
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -300,7 +301,8 @@ def test_a_pass_of_the_loop_starts_only_the_rows_that_it_has_time_for(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Here one step uses up the time. The rows of a pass share a frame."""
-    monkeypatch.setattr(pacer, "perf_counter", itertools.count(0, 0.6 * many.PASS_S).__next__)
+    clock = itertools.count(0, 0.6 * many.PASS_S)
+    monkeypatch.setattr(pacer, "system", SimpleNamespace(monotonic=clock.__next__))
     others = Others(lambda _: DONE)
 
     assert others.ask(puts(1000)).failed == 0

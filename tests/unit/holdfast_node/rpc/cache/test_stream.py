@@ -430,7 +430,8 @@ def test_a_node_announces_its_shutdown(tmp_path: Path) -> None:
                 )()
                 await call.write(frame(hello=pb.Hello(session=SESSION)))
                 await call.read()
-            response: pb.StreamResponse = await call.read()
+                reading = asyncio.create_task(call.read())  # grpcio may drop unread messages with the socket
+            response: pb.StreamResponse = await reading
             return response
 
     assert asyncio.run(main()).goodbye
