@@ -17,6 +17,8 @@ from tests.integration.process_cluster import running, verified
 from tests.integration.relocation import move
 from tests.integration.secured_cluster import SecuredCluster, all_connected, command, secured
 
+pytestmark = pytest.mark.slow
+
 KEYS = {f"k{i:04d}".encode(): b"v%d" % i for i in range(3000)} | {b"\xff\x00": b"", b"large": bytes(1 << 20)}
 
 
@@ -24,7 +26,6 @@ def content(client):
     return {item.key: item.value for item in client.scan(prefix="")}
 
 
-@pytest.mark.slow
 def test_a_lost_cluster_returns_on_more_nodes(tmp_path):
     """With keys, times to live, policies and users. A running client never sees it empty, and goes on."""
     with secured(tmp_path / "old", 1) as old:
@@ -113,7 +114,6 @@ def test_a_namespace_with_keys_is_not_overwritten(cluster):
     assert (beside["max_bytes"], beside["max_operations_per_s"]) == (1 << 30, 1_000_000)
 
 
-@pytest.mark.slow
 def test_shards_may_change_during_a_backup(cluster, tmp_path, monkeypatch):
     """The later of two images counts for a range, so a key that was deleted in between stays deleted."""
     command(cluster, f"backup restore {cluster.backup} -n default --as moving")
@@ -151,7 +151,6 @@ def test_late_copies_of_a_restores_requests_change_nothing(cluster, monkeypatch)
 
 
 @pytest.mark.parametrize("end", ["repeat", "abort"])
-@pytest.mark.slow
 def test_no_client_sees_an_unfinished_restore(cluster, monkeypatch, end):
     """Other namespaces serve."""
     read, line, reads = store.Folder.read, f"backup restore {cluster.backup} -n default --as {end}", []
@@ -201,7 +200,6 @@ def test_a_damaged_backup_changes_nothing(cluster, tmp_path, name, change, cause
     assert command(cluster, "auth status")["version"] == version
 
 
-@pytest.mark.slow
 def test_rights_return_with_a_second_restore(tmp_path):
     """A cluster that serves already gets users only if asked, and stays open only if asked."""
     (tmp_path / "secret").write_text("ab" * 32)

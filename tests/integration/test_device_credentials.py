@@ -23,6 +23,8 @@ from tests.integration.mqtt_devices import shipped_broker
 from tests.integration.process_cluster import eventually
 from tests.integration.secured_cluster import secured
 
+pytestmark = pytest.mark.slow
+
 NAMESPACES = {"hashed": "--hashed --shards 2", "ordered": ""}
 LONGEST = max(NAMES, key=lambda name: len(name.encode()))
 

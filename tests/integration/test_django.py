@@ -13,6 +13,8 @@ import pytest
 
 from tests.integration.process_cluster import ROOT, running
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -46,7 +48,6 @@ def browser(cluster, tmp_path_factory):
         server.wait(60)
 
 
-@pytest.mark.slow
 def test_forked_workers_share_the_cache(browser):
     """Each reads its own writes, also with a near cache. A page of 1.6 MB is cached."""
     answers = [browser.get("/count").json() for _ in range(12)]

@@ -27,6 +27,8 @@ from tests.integration.random_calls import HOUR_MS, INT64_MAX, MIB, SCHEMA, Rand
 from tests.integration.secured_cluster import command
 from tests.unit.holdfast.scenarios import SCENARIOS
 
+pytestmark = pytest.mark.slow
+
 SEEDS = int(os.environ.get("FAKE_SEEDS", "3"))
 CALLS_A_SEED = 300
 NAMES = (f"space-{number}" for number in itertools.count())
@@ -185,7 +187,6 @@ def test_every_scenario_of_a_client_holds_for_a_node(cluster, scenario):
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-@pytest.mark.slow
 def test_random_calls_get_the_same_answers(cluster, seed):
     """At the end both have the same keys."""
     namespace, calls = new_namespace(cluster), RandomCalls(seed)

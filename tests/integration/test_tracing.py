@@ -28,6 +28,8 @@ from tests.integration.collector import collecting
 from tests.integration.command_line import Holdfast
 from tests.integration.process_cluster import eventually, running
 
+pytestmark = pytest.mark.slow
+
 PUT = pb.PutRequest(key={"key": b"secret"}, put={"value": b"secret"})
 PARENT = "cd" * 8
 CLOCK_NS = 50_000
@@ -279,7 +281,6 @@ def test_the_standard_variables_apply_and_a_stop_sends_what_is_left(tmp_path, co
     assert "cache" in [headers.get("x-team") for headers, _ in collector.requests]
 
 
-@pytest.mark.slow
 def test_a_collector_that_never_answers_holds_up_neither_calls_nor_the_stop(tmp_path):
     """The exporter would wait for ten minutes."""
     with socket.create_server(("127.0.0.1", 0)) as silent:

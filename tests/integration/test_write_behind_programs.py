@@ -28,6 +28,8 @@ from tests.integration.test_write_behind_tables import (  # noqa: F401
     sqlite,
 )
 
+pytestmark = pytest.mark.slow
+
 ID = UUID(int=171)
 ORDER = {"ref": str(ID), "at": "2030-01-31T13:00:00.12+00:00", "slot": "12:30", "day": "20300131"}
 DOCUMENTS = ["12", "text", {"é😀": [1.5, None], "b": {}}, True]
@@ -55,7 +57,6 @@ for key, fields in json.loads(sys.argv[2]).items():
 """
 
 
-@pytest.mark.slow
 @sqlite
 def test_the_tables_of_django_get_the_text_that_django_writes(database):
     """Its filters compare that text. An older job goes on as it did, and says so."""
@@ -113,7 +114,6 @@ AWARE, NAIVE = ["2030-01-31T12:00:00Z", "2030-07-31T12:00:00+05:30"], ["2030-01-
 
 
 @sqlite
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("uses_zones", "zone", "times"),
     [

@@ -11,6 +11,8 @@ from holdfast._shared.documents.patches import delta, fields
 from holdfast.testing import FakeClient
 from holdfast_chaos.checkers.services.fleet import merge
 
+pytestmark = pytest.mark.slow
+
 
 def value(rng, depth=0):
     if not depth or (depth < 4 and rng.random() < 0.5):

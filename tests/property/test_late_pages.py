@@ -12,6 +12,8 @@ import pytest
 from tests.planted.job_bugs import MIRROR_BUGS, WRITE_BEHIND_BUGS
 from tests.property import mirror_runs, write_behind_runs
 
+pytestmark = pytest.mark.slow
+
 FINDINGS = {
     "page-not-fenced": "the mirror goes back",
     "fence-goes-back": "the mirror goes back",
@@ -38,7 +40,6 @@ def test_two_workers_leave_the_last_write_of_each_key_in_a_table() -> None:
     assert counts["workers fenced"] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "runs"),
     [(bug.name, "mirror_runs") for bug in MIRROR_BUGS]

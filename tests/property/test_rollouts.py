@@ -22,6 +22,8 @@ from tests.property import rollout_runs
 from tests.property.rollout_runs import DEADLINE_S, SOAK_S, World
 from tests.property.rollout_steps import ALL, OSLO, answer, ended, fleet, forget, in_world, set_schema, spread
 
+pytestmark = pytest.mark.slow
+
 FINDINGS = {
     "rollout-canary-starts-again": "more devices than the canary had a bad value",
     "rollout-silence-succeeds": "more devices than the canary had a bad value",
@@ -61,7 +63,6 @@ def test_rollouts_keep_their_promises_under_kills_and_late_writes():
     assert min(counts["kills"], counts["late writes"]) > 10
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", [bug.name for bug in ROLLOUT_BUGS])
 def test_the_same_runs_find_a_planted_bug(name):
     """So their checks can fail."""

@@ -69,6 +69,7 @@ def test_every_module_without_an_underscore_is_public() -> None:
     assert public - {"holdfast.v1", "holdfast.cli"} == set(sdk_surface.PUBLIC_MODULES)
 
 
+@pytest.mark.slow
 def test_the_output_that_scripts_read_still_exists() -> None:
     """Real clusters show that exit codes, JSON keys and types, HTTP routes and jobs are unchanged."""
 

@@ -17,6 +17,8 @@ from tests.virtual.scenarios import nodes_of, with_cluster
 from tests.virtual.stubs import error_of, failure_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 SPACE = "shop"
 PUT, DELETED = cache_pb2.Event.KIND_PUT, cache_pb2.Event.KIND_DELETED
 
@@ -96,7 +98,6 @@ def collected_in(pages):
     return handle
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_a_copy_and_later_changes_survive_a_split_and_a_restart(cluster):
     """A receipt from before the split confirms in both parts, but not a key that has changed again."""
@@ -390,7 +391,6 @@ async def test_a_wait_during_a_copy_does_not_vouch_for_a_key_with_a_deadline(clu
     assert (await error_of(waiting)).reason == Reason.UNKNOWN_CONSUMER
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_the_loop_outlasts_a_split_a_merge_and_a_lost_node(cluster):
     """When all is complete up to a time after the last write, the copy equals the keys."""

@@ -20,6 +20,8 @@ from holdfast.v1 import types_pb2
 from tests.virtual.scenarios import nodes_of, with_cluster
 from tests.virtual.stubs import error_of
 
+pytestmark = pytest.mark.slow
+
 DEVICES = 400
 SHARDS = 4
 SPACE = "devices"
@@ -248,7 +250,6 @@ async def test_a_stream_without_hashes_must_refresh_the_map(cluster):
     assert "places" in result.error.field
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_splits_and_merges_lose_no_key(cluster):
     """With splits by hash and in the middle, merges, a watch of all keys and a client with the old map."""
@@ -283,7 +284,6 @@ async def test_splits_and_merges_lose_no_key(cluster):
     await cluster.verify()
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_restarted_and_new_nodes_know_how_keys_are_hashed(cluster):
     """They know it from creation records and plans, even before they receive the map."""

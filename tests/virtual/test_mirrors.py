@@ -24,6 +24,8 @@ from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_in
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 PRIMARY = "eu at eu-1:7400"
 PUT, DELETED = cache_pb2.Event.KIND_PUT, cache_pb2.Event.KIND_DELETED
 
@@ -101,7 +103,6 @@ async def refusal(call):
     return problem if isinstance(problem, holdfast.HoldfastError) else wire.failure(error_in(problem))
 
 
-@pytest.mark.slow
 @with_cluster()
 async def test_a_mirror_with_other_shards_follows_and_is_promoted(cluster):
     """It refuses writers, tells readers its age, ignores a late page, and renumbers its keys."""

@@ -13,6 +13,8 @@ from tests.virtual.scenarios import with_cluster
 from tests.virtual.stubs import error_of
 from tests.virtual.world import until
 
+pytestmark = pytest.mark.slow
+
 
 def place_of(cluster, host):
     """The addresses of the node that begins on this host, or free ones."""
