@@ -40,7 +40,7 @@ def test_a_cluster_keeps_its_data_over_a_restart(tmp_path):
 
 def test_a_cluster_starts_again_without_its_removed_node(tmp_path):
     """That node would never be ready. Another one serves the console."""
-    base = free_base_port()
+    base = free_base_port(nodes=4)
     with dev(tmp_path, base, "--nodes", "4") as cluster:
         others = ("--endpoints", cluster.facts["nodes"][1]["address"])
         assert cluster.run("node", "drain", "1", "--wait", *others).returncode == 0
