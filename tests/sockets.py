@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 import ssl
@@ -23,3 +24,30 @@ def answer_to(connection: socket.socket, data: bytes) -> bytes:
         connection.sendall(data)
         return connection.recv(4096)
     return b""
+
+
+@contextlib.asynccontextmanager
+async def stream_server(handler, context=None):
+    """Serves on loopback, and gives the port. At its end it aborts the connections, and waits for that.
+
+    A connection that outlives its loop is reported as a leak in some later test.
+    """
+    writers = []
+
+    async def serve(reader, writer):
+        writers.append(writer)
+        if server.is_serving():
+            await handler(reader, writer)
+        else:  # its handshake has ended late
+            writer.transport.abort()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+        # Python 3.11 waits for the connections only if the wait begins before the server is closed.
+        all_closed = asyncio.create_task(server.wait_closed())
+        try:
+            yield server.sockets[0].getsockname()[1]
+        finally:
+            for writer in writers:
+                if not writer.is_closing():
+                    writer.transport.abort()
+    await asyncio.wait_for(all_closed, 30)

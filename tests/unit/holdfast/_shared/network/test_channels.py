@@ -26,6 +26,7 @@ from holdfast._shared.network.endpoints import find_credentials
 from holdfast._shared.network.python_channel import Patience
 from holdfast._shared.network.transport_error import TransportError
 
+from tests.sockets import stream_server
 from tests.unit.holdfast.scripted_node import ScriptedCluster
 
 VARIABLES = ("http_proxy", "https_proxy", "grpc_proxy", "all_proxy")
@@ -127,8 +128,8 @@ class Peer:
 
 async def calls_to(peer, headers, host="127.0.0.1", tls=None, context=None, timeout_s=10):
     """What calls that are made at once return or raise, one for each header `echo`."""
-    async with await asyncio.start_server(peer, "127.0.0.1", 0, ssl=context) as server:
-        address = f"{host}:{server.sockets[0].getsockname()[1]}"
+    async with stream_server(peer, context) as port:
+        address = f"{host}:{port}"
         pool = Channels(find_credentials(tls or False, address), patience=Patience(connect_s=60, ping_s=60))
         calls = [pool.call(address, "/any/Method", b"", timeout_s, (("echo", header),)) for header in headers]
         results = await asyncio.gather(*calls, return_exceptions=True)

@@ -25,6 +25,7 @@ from holdfast.v1 import placement_pb2, types_pb2
 from holdfast_node.node.grpcio_channels import GrpcioChannel
 
 from tests.certificates import Certificates
+from tests.sockets import stream_server
 
 both_channels = pytest.mark.parametrize("kind", [PythonChannel, GrpcioChannel])
 PATIENT = Patience(connect_s=60, ping_s=60)
@@ -110,8 +111,8 @@ lose_backend = status(StatusCode.UNAVAILABLE, "failed to connect to all addresse
 
 @contextlib.asynccontextmanager
 async def serving(handler, context=None):
-    async with await asyncio.start_server(handler, "127.0.0.1", 0, ssl=context) as server:
-        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with stream_server(handler, context) as port:
+        yield f"127.0.0.1:{port}"
 
 
 @contextlib.asynccontextmanager
