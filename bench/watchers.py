@@ -23,10 +23,11 @@ from typing import Any
 import holdfast
 import uvloop
 from grpc import aio
+from holdfast._shared.network.channels import PATIENCE
 from holdfast._shared.network.direct import EOF
 from holdfast._shared.protocol import wire
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange, prefix_end
-from holdfast_node.node.grpcio_channels import OPTIONS
+from holdfast_node.node.grpcio_channels import options_of
 
 from bench import percentiles
 from bench.generator import say, settle, wait_for_start
@@ -116,7 +117,7 @@ async def run(asked: Asked) -> None:
         followers = []
         channels = []
         for low in range(0, asked.count, WATCHES_A_STREAM):
-            channel = aio.insecure_channel(asked.address, options=OPTIONS)
+            channel = aio.insecure_channel(asked.address, list(options_of(PATIENCE).items()))
             channels.append(channel)
             watchers = range(low, min(asked.count, low + WATCHES_A_STREAM))
             followers.append(tasks.create_task(follow(channel, asked, watchers, seen)))

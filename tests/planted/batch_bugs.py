@@ -18,7 +18,7 @@ BATCH_BUGS = (
             Edit(
                 GATEWAY,
                 RETRY,
-                RETRY + "        request.asked = request.asked._replace(session=os.urandom(16))\n",
+                RETRY + "        request.asked = request.asked._replace(session=system.random_bytes(16))\n",
             ),
         ),
     ),
