@@ -27,7 +27,7 @@ from holdfast_chaos.history.record_file import RecordFile, load
 from holdfast_chaos.nemesis.registry import NEEDS_A_SPARE, fitting
 from holdfast_chaos.plan import keyspace
 from holdfast_chaos.record_check import check_record
-from holdfast_chaos.verdict import CheckResult, Verdict, overall
+from holdfast_chaos.verdict import CheckResult, Verdict, conclude, overall
 from holdfast_chaos.workloads import unary_calls
 from holdfast_chaos.workloads.recorder import Recorder
 from holdfast_chaos.workloads.replica_monitor import ReplicaMonitor
@@ -127,7 +127,21 @@ async def _scenario(place: world.VirtualWorld, options: runner.RunOptions) -> Re
     record, promised = load(path), users.result()
     counts = _counts(record) + Counter({f"times judged: {rule}": n for rule, n in promised.figures.items()})
     digest = zlib.crc32(b"%d" % place.digest + path.read_bytes())
-    return Report((*check_record(record), promised), digest, counts)
+    results = [_for_a_short_run(result, record, options) for result in check_record(record)]
+    return Report((*results, promised), digest, counts)
+
+
+def _for_a_short_run(result: CheckResult, record: Record, options: runner.RunOptions) -> CheckResult:
+    """A long run is void unless every fault has an effect and calls are answered during the faults.
+
+    Here one outage can fill that time, or leave another fault nothing to hit. So a run counts if any fault
+    has had an effect, and enough calls were answered in all. Violations are not affected.
+    """
+    if result.checker != "availability" or result.verdict is not Verdict.VOID:
+        return result
+    has_hit = any(fault.proofs for fault in faults_of(notes(record.events), FOREVER))
+    has_served = result.figures["answered"] >= options.rate_min * options.seconds
+    return conclude(result.checker, figures=result.figures) if has_hit and has_served else result
 
 
 def _counts(record: Record) -> Counter[str]:
