@@ -18,6 +18,8 @@ ALONE_S: Final = (0.1, 1.5)
 """How long a leader is cut off before it is killed: until it steps down, it accepts writes."""
 KILLED_STATUS: Final = 137
 """Exit status of a node that ended at a failpoint."""
+STOPPED_STATUS: Final = 0
+"""Exit status after SIGTERM, as in a rolling restart. A node that ends by itself has another."""
 
 
 @asynccontextmanager
@@ -37,7 +39,7 @@ async def wait_ready(node: NodeProcess) -> None:
     try:
         await node.ready()
     except NodeEndedError:
-        if node.status not in (-signal.SIGKILL, KILLED_STATUS) and not node.is_running:
+        if node.status not in (-signal.SIGKILL, KILLED_STATUS, STOPPED_STATUS) and not node.is_running:
             raise
 
 

@@ -23,7 +23,7 @@ def waited(status: int | None) -> None:
     asyncio.run(wait_ready(node))
 
 
-@pytest.mark.parametrize("status", [-signal.SIGKILL, KILLED_STATUS, None])
+@pytest.mark.parametrize("status", [-signal.SIGKILL, KILLED_STATUS, 0, None])
 def test_a_node_that_another_fault_ended_is_not_waited_for(status):
     """Two faults may hit one node. None: the other fault has restarted it already."""
     waited(status)
