@@ -31,6 +31,7 @@ SNAPSHOT = "a snapshot has the writes before it"
 SESSION = "a session waits for an election"
 LEADERS = "a new namespace has leaders"
 NEXT_CALL = "after an admin call, the next call at any node works"
+SETTING = b"setting/a"
 TIMEOUT_S = 5.0
 ONE_NODE_FAILS = (["kill-one"], ["kill-leader"], ["pause-leader"], ["pause-follower"])
 
@@ -88,9 +89,9 @@ class Users:
             for number in itertools.count():
                 await asyncio.sleep(rng.uniform(0.2, 1.0))
                 with self.promise(SNAPSHOT):
-                    written = await client.put("setting/a", str(number))
+                    written = await client.put(SETTING, str(number))
                     revisions = await _snapshot(client, "setting/")
-                    demand(revisions.get(b"setting/a", 0) >= written.revision, f"{written}, then {revisions}")
+                    demand(revisions.get(SETTING, 0) >= written.revision, f"{written}, then {revisions}")
 
     # ---- a web server that keeps its sessions only here, as the Django backend does ----
 
@@ -211,12 +212,12 @@ class _Script:
 
 
 async def _snapshot(client: holdfast.Client, prefix: str) -> dict[bytes, int]:
-    """The revisions of the keys that a new watch has shown when it says that it has caught up."""
+    """The revisions of the keys that a new watch has shown when the shard of SETTING has caught up."""
     revisions = {}
     async with asyncio.timeout(TIMEOUT_S), client.watch(prefix=prefix, or_snapshot=True) as watch:
         async for item in watch:
             if not isinstance(item, Mark):
                 revisions[item.key] = item.revision
-            elif item.kind is MarkKind.CAUGHT_UP:
+            elif item.kind is MarkKind.CAUGHT_UP and item.start <= SETTING < (item.end or b"\xff"):
                 break
     return revisions
