@@ -45,7 +45,7 @@ def family() -> Iterator[tuple[int, int]]:
 def test_a_pause_stops_all_descendants_and_ends_even_after_an_error(family):
     parent, child = family
 
-    with pytest.raises(KeyboardInterrupt), paused(parent):  # noqa: PT012
+    with pytest.raises(KeyboardInterrupt), paused(parent):  # noqa: PT012 - the block must be interrupted
         eventually(lambda: is_stopped(parent) and is_stopped(child), "both are stopped")
         raise KeyboardInterrupt
 

@@ -58,7 +58,7 @@ def test_an_attempt_that_is_cancelled_at_any_moment_closes_its_socket(attempt, t
                 sockets.clear()
                 # Waits until the server has closed its side too. Polls: the loop has no event for this.
                 async with waiting_until("all sockets and tasks have ended"):
-                    while len(loop._selector.get_map()) > 2 or len(asyncio.all_tasks()) > 1:  # noqa: ASYNC110
+                    while len(loop._selector.get_map()) > 2 or len(asyncio.all_tasks()) > 1:  # noqa: ASYNC110 - no event
                         await asyncio.sleep(0)
                 if not was_running:
                     break
