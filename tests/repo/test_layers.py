@@ -98,7 +98,7 @@ IMPURE = {
 
 REAL_SYSTEM = re.compile(
     r"time\.(time|monotonic|perf_counter|clock_gettime|process_time|thread_time)(_ns)?"
-    r"|datetime\.now|os\.urandom|secrets|uuid\.uuid[14]|socket\.create_server"
+    r"|datetime\.now|os\.(urandom|getpid)|secrets|uuid\.uuid[14]|socket\.create_server"
 )
 USES_THE_REAL_SYSTEM = (
     "holdfast._shared.system",
@@ -109,6 +109,10 @@ USES_THE_REAL_SYSTEM = (
     "holdfast.patterns._locks.blocks",
     "holdfast_node.node.grpcio_channels",
     "holdfast_node.tracing.otlp",
+    # They look after the real process.
+    "holdfast._process.fork_guard",
+    "holdfast_node.node.data_directory",
+    "holdfast_node.process.host",
     # They make secrets.
     "holdfast_node.access.changes",
     "holdfast_node.network.certificates",

@@ -182,6 +182,7 @@ def _in_place_of_the_system(world: VirtualWorld) -> Iterator[None]:
         "process_cpu": lambda: 0.0,
         "thread_cpu": lambda: 0.0,
         "random_bytes": world.rng_of("entropy").randbytes,
+        "process_id": lambda: 1000 + world.running_loop().party,
         "create_server": world.network.listen,
     }
     handler = logging.Handler()

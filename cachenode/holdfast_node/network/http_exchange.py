@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from email.utils import formatdate
 from typing import Final, TypeVar
 
+from holdfast._shared import system
 from holdfast._shared.http.headers import with_defaults
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.types import Outcome
@@ -315,7 +316,7 @@ class Http2Exchange(HttpExchange):
         self._ask_for_more()  # the window of the connection must get these bytes back
 
     def _send_head(self, status: int, headers: Headers) -> None:
-        fields = ((":status", str(status)), *headers, ("date", formatdate(usegmt=True)))
+        fields = ((":status", str(status)), *headers, ("date", formatdate(system.wall(), usegmt=True)))
         self._owner.h2.send_headers(self._number, [(name.encode(), value.encode()) for name, value in fields])
         self._owner.flush_soon()
 

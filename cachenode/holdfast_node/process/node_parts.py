@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import random
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
@@ -359,7 +358,7 @@ class NodeParts:
             incarnation=directory.identity.incarnation,
             http=config.advertised_http,
             version=installed_version(),
-            pid=os.getpid(),
+            pid=system.process_id(),
             zone=config.zone,
             boot=self._clock.wall_ms() << 20 | random.getrandbits(20),
             address=config.advertise,

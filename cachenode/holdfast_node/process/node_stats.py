@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from holdfast._shared import system
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.text import size_text
 from holdfast.errors import HoldfastError
@@ -204,7 +204,7 @@ class NodeStats:
             http=config.advertised_http,
             zone=config.zone,
             is_up=True,
-            pid=os.getpid(),
+            pid=system.process_id(),
             version=self._version,
             clock_offset_ms=offsets[config.node],
             program_level=LEVEL_MAX,

@@ -1,4 +1,4 @@
-"""What the SDK and a node ask of the operating system, apart from their event loop: time, entropy and ports.
+"""What the SDK and a node ask of the operating system, apart from their event loop: time, ids and ports.
 
 A cluster in virtual time (docs/testing.md) replaces this module's variables, so that a seed replays. So
 call them as `system.monotonic()`, and do not import them by name. Each holds the standard library's own
@@ -40,6 +40,9 @@ thread_cpu: Callable[[], float] = time.thread_time
 
 random_bytes: Callable[[int], bytes] = os.urandom
 """For identifiers that must be unique. Jitter and random choices come from the module `random`."""
+
+process_id: Callable[[], int] = os.getpid
+"""Nodes send it to each other, so its length changes how long a message takes."""
 
 create_server: Callable[..., socket.socket] = socket.create_server
 """Makes a listening socket. All other network calls go through the event loop."""

@@ -6,7 +6,6 @@ Every `follow` begins with the first place, so a second one waits there. Safety 
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -28,7 +27,7 @@ _BEFORE_ALL_KEYS: Final = b"\0"
 def new_id() -> str:
     """It shows a waiting reader which process has the lease."""
     host = socket.gethostname().encode("ascii", "replace").decode()[:64]
-    return f"{host}/{os.getpid()}/{system.random_bytes(8).hex()}"
+    return f"{host}/{system.process_id()}/{system.random_bytes(8).hex()}"
 
 
 class Reader:

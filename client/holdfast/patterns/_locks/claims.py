@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import random
 import socket
 from collections.abc import Callable
@@ -56,7 +55,9 @@ class Claim:
         self.lease: Lease | None = None
         self.was_lost = False
         self._client, self._permits, self._loop = client, permits, client._home.loop
-        self._owner = f"{socket.gethostname()} pid {os.getpid()} {system.random_bytes(8).hex()}".encode()
+        self._owner = (
+            f"{socket.gethostname()} pid {system.process_id()} {system.random_bytes(8).hex()}".encode()
+        )
         self._in_doubt: dict[bytes, asyncio.Task[PutResult]] = {}  # attempts that may have taken their key
         self._has_ended = False
         self._giving_back: asyncio.Task[None] | None = None
