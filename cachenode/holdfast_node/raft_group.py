@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from holdfast_raft.consensus.proposals import EntryTimes, ProposalDone
+from holdfast_raft.consensus.reads.read_index import Waiter
 from holdfast_raft.errors import RaftError
 from holdfast_raft.state_machine import CorruptImage
 from holdfast_raft.status import GroupStatus
@@ -88,6 +89,12 @@ class RaftGroup(Protocol):
         """
         ...
 
+    def join_round(self, waiter: Waiter) -> None:
+        """As `barrier`, for the short path: it makes no closure, and leaves a sleeping group asleep."""
+        ...
+
+    @property
+    def read_rounds(self) -> int: ...
     def wait_applied(self, index: int, deadline: float, done: Callable[[RaftError | None], None]) -> None: ...
     def has_quorum(self) -> bool:
         """A majority has confirmed the leader within the longest election timeout."""

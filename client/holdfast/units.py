@@ -40,6 +40,7 @@ __all__ = [
 
 HASH_BYTES: Final = 8
 EVERYWHERE: Final = KeyRange(b"", b"")
+_new_hasher: Final = hashlib.blake2b(digest_size=HASH_BYTES).copy  # quicker than the constructor
 
 
 class Units(NamedTuple):
@@ -77,7 +78,9 @@ class Units(NamedTuple):
 
     def placed(self, key: bytes) -> bytes:
         """The place of a key."""
-        return hash_of(self.unit_of(key)) + key if self.hashed else key
+        if not self.hashed:
+            return key
+        return hash_of(unit_of(key, self.parts, self.separator) if self.parts else key) + key
 
     def key_at(self, place: bytes) -> bytes:
         """The key at a place."""
@@ -124,7 +127,9 @@ def unit_of(key: bytes, parts: int, separator: bytes) -> bytes:
 
 def hash_of(unit: bytes) -> bytes:
     """The hash of a unit: 8 bytes, big-endian."""
-    return hashlib.blake2b(unit, digest_size=HASH_BYTES).digest()
+    hasher = _new_hasher()
+    hasher.update(unit)
+    return hasher.digest()
 
 
 def even_cuts(shards: int) -> tuple[bytes, ...]:

@@ -556,6 +556,10 @@ class State:
                         return True
         return False
 
+    def records(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The record of each key (keyspace/bucket.py), even if it has expired. None: there is none."""
+        return self._space.buckets.get_all(keys)
+
     def get(self, key: bytes) -> Record | None:
         """One key's present value."""
         record = self._space.buckets.get(key)

@@ -1,69 +1,70 @@
-"""Reads documents: those that the calls of one turn need as columns, and those of a search by pages."""
+"""Reads documents: single ones on the short path of gets, and those of a search by pages."""
 
 from __future__ import annotations
 
 import asyncio
-from functools import partial
-from typing import Any, Final
+from collections.abc import Iterable
+from functools import lru_cache, partial
+from typing import Final
 
 from holdfast._shared.documents.search import Search
 from holdfast.errors import HoldfastError
+from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node.cache.results import Page
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.requests.methods import General
 from holdfast_node.requests.request import Answered, Asked
-from holdfast_node.rpc.cache.plain_calls import PlainGets, Row
+from holdfast_node.rpc.cache.call_gets import Asking, CallGets, Get, Origin
+from holdfast_node.shard.gets import Found, How
 
 _LINEARIZABLE: Final = pb.Get()
-_REST: Final = pb.GetRequest(get=_LINEARIZABLE).SerializeToString()
 
-Reading = asyncio.Future[tuple[bytes, int, pb.Answers]]
+Reading = asyncio.Future[tuple[bytes, int, Origin]]
 """Value, revision and what else the shard has answered."""
 
 
-class DeviceReads(PlainGets):
-    """In place of a request, a row has its namespace, its key and its `Reading`."""
+@lru_cache(maxsize=256)
+def _asking(namespace: str) -> Asking:
+    return Asking(namespace, How(Level.LINEARIZABLE), _LINEARIZABLE)
+
+
+class DeviceReads(CallGets):
+    """The request of a `Get` is its namespace and its `Reading`."""
 
     def __init__(self, context: NodeContext, gateway: Gateway) -> None:
-        super().__init__(context, gateway, header=lambda _: b"")
+        super().__init__(context, gateway, header_of=lambda _: b"")
 
     def read(self, namespace: str, key: bytes, call: Call) -> Reading:
         """Ends by the deadline of the call. Fails with HoldfastError."""
-        reading: Reading = self._loop.create_future()
-        shared, row = (namespace, _REST, call.caller.claim), (key, (namespace, key, reading), call)
-        if (rows := self._rows.get(shared)) is not None:
-            rows.append(row)
+        reading: Reading = asyncio.get_running_loop().create_future()
+        get = Get(key, call, (namespace, reading))
+        # The callers of a batch all count as this node, but each was cleared at its own time.
+        if self._context.gate.is_active and not call.caller.readable(namespace):
+            self._pass_on(get)
         else:
-            self._begin(shared, row, self._read_alone)
+            self.add(_asking(namespace), get)
         return reading
 
-    def _read_alone(self, request: Any, call: Call) -> None:
-        namespace, key, reading = request
-        asked = Asked(namespace, pb.Operation(key=key, get=_LINEARIZABLE))
+    def _answer(self, _: Asking, rows: list[Get], found: Iterable[Found], __: bytes, origin: Origin) -> None:
+        for get, (revision, value, _ttl_ms) in zip(rows, found, strict=True):
+            _namespace, reading = get.request
+            if not reading.cancelled():
+                reading.set_result((value, revision, origin))
+
+    def _pass_on(self, get: Get) -> None:
+        namespace, reading = get.request
+        asked = Asked(namespace, pb.Operation(key=get.key, get=_LINEARIZABLE))
         try:
-            self._gateway.submit(asked, call, partial(_end, reading))
+            self._gateway.submit(asked, get.call, partial(_end, reading))
         except HoldfastError as refusal:
             _end(reading, refusal.with_traceback(None))
 
-    def _fail(self, problem: HoldfastError, request: Any, _: Call, /) -> None:
-        _end(request[2], problem)
-
-    def _answer(self, rows: list[Row], general: General, found: Answered | HoldfastError) -> None:
-        values: list[bytes] = []
-        if isinstance(found, Answered):
-            many, answers = found.result.many, found.answers
-            values = many.values[:]
-            for (_, (_, _, reading), _), value, revision in zip(
-                rows, values, many.revisions[:], strict=False
-            ):
-                if not reading.cancelled():
-                    reading.set_result((value, revision, answers))
-        for _, request, call in rows[len(values) :]:  # a GetMany ends with the value that reaches 1 MiB
-            general(request, call)
+    def _fail(self, get: Get, problem: HoldfastError) -> None:
+        _namespace, reading = get.request
+        _end(reading, problem)
 
 
 def _end(reading: Reading, found: Answered | HoldfastError) -> None:

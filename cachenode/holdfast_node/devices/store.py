@@ -20,6 +20,7 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Asked
+from holdfast_node.rpc.cache.call_gets import Origin
 
 SCHEMA_VALID_S: Final = 0.5
 """From the start of its read. SetSchema answers this much later, when no node uses the old schema."""
@@ -44,7 +45,7 @@ class Shared(NamedTuple):
 
     context: NodeContext
     gateway: Gateway
-    read: Callable[[str, bytes, Call], Awaitable[tuple[bytes, int, pb.Answers]]]
+    read: Callable[[str, bytes, Call], Awaitable[tuple[bytes, int, Origin]]]
     schemas: dict[str, tuple[float, str]]
     large: asyncio.Lock
     scanning: set[ClusterStore]
@@ -112,7 +113,7 @@ class ClusterStore:
             raise error(Reason.DEADLINE, "the deadline passed while other calls changed the document")
         return step
 
-    def _answered(self, answers: pb.Answers) -> None:
+    def _answered(self, answers: Origin) -> None:
         self.now_ms, self._answered_at = answers.stamp_ms or self._context.wall_ms(), self._context.now()
         if answers.level <= LEVEL_LINEARIZABLE:  # a write, or a read of the primary
             self.age_ms = 0

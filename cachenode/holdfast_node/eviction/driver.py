@@ -117,13 +117,18 @@ class EvictionDriver:
         self._review_at = 0.0
         self._touch_at = 0.0  # the earliest time for the next samples
 
+    def wants_reads(self) -> bool:
+        """Whether eviction is so near that it needs samples."""
+        if self._has_own_policy():
+            return self._evictor is not None or self._is_near_budget()
+        return self._shard.state.wants_touch()
+
     def note_reads(self, ops: list[Op], results: Sequence[OpResult | HoldfastError]) -> None:
         """Samples the keys that were read, if eviction is near."""
-        if self._has_own_policy():
-            if self._evictor is not None or self._is_near_budget():
-                self._note(*_hits_and_misses(ops, results))
+        if not self.wants_reads():
             return
-        if not self._shard.state.wants_touch():
+        if self._has_own_policy():
+            self._note(*_hits_and_misses(ops, results))
             return
         samples = self._samples
         for op in ops:

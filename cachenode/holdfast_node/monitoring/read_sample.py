@@ -61,6 +61,11 @@ class Content(Protocol):
     def revision(self) -> int: ...
 
 
+def is_sampled(content: Content) -> bool:
+    """Whether a shard is full enough."""
+    return 0 < content.capacity_bytes <= 4 * content.byte_count
+
+
 class SampledShard(NamedTuple):
     """A shard when a chunk first sampled it."""
 
@@ -110,11 +115,15 @@ class ReadSample:
         hits: int, misses: int,
     ) -> None:  # fmt: skip
         """Records reads that a shard has served. hits, misses: their sums."""
+        self.count(now_ms, hits, misses)
+        if threshold := self._threshold(self.chunks[-1], group, content):
+            self._record(group, content, now_ms, hits + misses, _reads(ops, results, threshold))
+
+    def count(self, now_ms: int, hits: int, misses: int) -> None:
+        """As `note_reads`, for a shard that is not sampled."""
         chunk = self._chunk_at(now_ms)
         chunk.hits += hits
         chunk.misses += misses
-        if threshold := self._threshold(chunk, group, content):
-            self._record(group, content, now_ms, hits + misses, _reads(ops, results, threshold))
 
     def note_writes(
         self, group: int, content: Content, now_ms: int, ops: Sequence[Op], results: Sequence[object]
@@ -155,9 +164,9 @@ class ReadSample:
         """0: nothing is recorded."""
         if (known := chunk.shards.get(group)) is not None:
             return known.threshold
-        size_bytes, capacity = content.byte_count, content.capacity_bytes
-        if 4 * size_bytes < capacity or not capacity or chunk.is_paused:
+        if chunk.is_paused or not is_sampled(content):
             return 0
+        size_bytes, capacity = content.byte_count, content.capacity_bytes
         keys_when_full = max(1, content.key_count * capacity // size_bytes)
         threshold = min(MODULUS, 1 + MODULUS * self._shard_keys // keys_when_full)
         chunk.shards[group] = SampledShard(

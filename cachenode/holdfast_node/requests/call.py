@@ -95,7 +95,7 @@ class Call:
         is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
         stream: of a streaming method.
         in_doubt: this node has made an attempt as a row of columns, and its outcome is unknown.
-        was_tried: such an attempt has failed, with any outcome.
+        was_tried: such an attempt has failed, with any outcome, or one on the short path of gets.
         waits_since: `began`, or earlier if it is a step of a call that has waited before.
         traceparent, tracestate: the headers, unchecked.
         spans: of the traced calls that it serves; most have none.

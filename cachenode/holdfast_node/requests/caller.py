@@ -302,6 +302,15 @@ class Caller:
         grants = self._gate.identify(self.claim).grants
         return KeyRights() if grants is None else grants.to_keys(namespace)
 
+    def readable(self, namespace: str) -> tuple[bytes, ...]:
+        """The prefixes that it may read now; none if `check` must decide. Records nothing."""
+        gate = self._gate
+        grants = gate.identify(self.claim).grants
+        is_outdated = self._clearance is not None and self._clearance.version != gate.table.version
+        if grants is None or is_outdated or gate.closed(namespace, self.claim.name):
+            return ()
+        return (EVERYTHING if self._is_cleared else grants).to_keys(namespace).read
+
     def visible(self, shards: ShardMap) -> ShardMap:
         """The map without the namespaces that it must not know of."""
         if not self._gate.enabled or (grants := self.grants("read the map")).may_monitor:

@@ -1,6 +1,7 @@
 """Runs a batch of operations on this node: rights, routing, memory, shard, reply.
 
-Every operation takes this way, whether it came in a frame of a stream or in a unary call. The operations are
+This is the general path, for frames of a stream and for unary calls. Most gets take the short one instead
+(shard/gets.py). The operations are
 grouped by shard into one write and one read for each level. So all work except decoding and encoding is done
 once for each batch, not for each operation (docs/decisions/0005-raw-frames.md).
 
@@ -336,9 +337,9 @@ class Executor:
                     batch.earlier[part.shard] = writes
                 writes = batch.earlier.get(part.shard)
             for how, ops in part.after.items():
-                self._read(batch, part.shard, how, ops, writes)
+                self._read(batch, part.shard, how, ops, writes, self._context.gate.table)
         for how, ops in part.reads.items():
-            self._read(batch, part.shard, how, ops, earlier)
+            self._read(batch, part.shard, how, ops, earlier, self._context.gate.table)
 
     def _set_aside(self, batch: Batch, part: _Part) -> int:
         """Reserves memory for the values that writes will return, and refuses writes for which there is none.
@@ -391,9 +392,14 @@ class Executor:
         )
         return write
 
-    def _read(self, batch: Batch, shard: Shard, how: How, ops: list[Op], after: Write | None) -> None:
+    def read(self, batch: Batch, shard: Shard, ops: list[Op], *, checked_by: object) -> None:
+        """Serves gets of one level that the short path has not. checked_by: the access table of that time."""
+        self._read(batch, shard, ops[0][LEVEL_AT:RANGE_AT], ops, None, checked_by)
+
+    def _read(
+        self, batch: Batch, shard: Shard, how: How, ops: list[Op], after: Write | None, table: object
+    ) -> None:
         read_at, gate = self._context.now(), self._context.gate
-        table = gate.table
 
         def done(answer: Read | HoldfastError) -> None:
             if (gate.table is not table or gate.awaits_leader) and not isinstance(answer, HoldfastError):
@@ -401,6 +407,8 @@ class Executor:
             batch.reply(Reply(batch, shard, ops, answer, (read_at, self._context.now(), None, None)))
 
         level, bound_ms, or_linearizable = how
+        if level == _SESSION and not batch.token:  # nothing tells what the caller has seen
+            level = Level.LINEARIZABLE
         token = batch.decoded_token(self._context) if level == _SESSION else None
         if isinstance(token, HoldfastError):
             batch.refuse(ops, token)

@@ -383,7 +383,9 @@ class Gateway:
         if request.call.is_forwarded:
             return LOCAL
         if request.attempts is None and shard is not None:
-            return LOCAL if request.op.level else self._leader_of(shard)
+            # The short path has just found that the local replica cannot prove a linearizable read.
+            is_behind = request.call.was_tried and request.op.level == Level.LINEARIZABLE
+            return LOCAL if request.op.level and not is_behind else self._leader_of(shard)
         untried = self._untried(request, shard)
         if not untried:
             request.tried = ()

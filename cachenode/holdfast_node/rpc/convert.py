@@ -91,22 +91,12 @@ def frame_of(data: bytes) -> private.RawStreamRequest:
         raise _unparsed(problem, "a holdfast.v1.StreamRequest") from None
 
 
-def operations_of(
-    data: bytes, frame: private.RawStreamRequest, units: Units | None = None
-) -> list[Op | DecodeError]:
-    """Decodes and validates the operations of a frame that `frame_of` has parsed.
-
-    Those of a large frame are parsed one at a time. That bounds the memory as counting their fields would,
-    but costs nothing, and refuses no frame of many valid transactions.
-    """
+def operation_of(data: bytes, units: Units | None = None) -> Op | DecodeError:
+    """Decodes and validates one operation of a frame."""
     try:
-        if len(data) > limits.UNCOUNTED_FIELDS_BYTES:
-            operations = frame.operations[:]
-            return decode_operations((parse(pb.Operation, each) for each in operations), operations, units)
-        messages = pb.StreamRequest.FromString(data).operations
+        return decode_operations((parse(pb.Operation, data),), (data,), units)[0]
     except WireError:
-        return decode_each(frame.operations, units)
-    return decode_operations(messages, frame.operations, units)
+        return decode_each((data,), units)[0]
 
 
 def frame_problem(size_bytes: int, frame: private.RawStreamRequest) -> HoldfastError | None:

@@ -38,13 +38,19 @@ class HotKeys:
 
     def count(self, ops: Sequence[Op], rows: int, now: float) -> None:
         """Samples operations. rows: how many they are, see `row_count`."""
-        self._end_window(now)
-        if self._skip < rows:
-            keys = row_keys(ops)
-            while self._skip < rows:
-                self._add(keys[self._skip])
-                self._skip += 1 + int(self._random.random() * (2 * SAMPLE_EVERY - 1))
-        self._skip -= rows
+        if self._skip < rows or now - self._began >= WINDOW_S:
+            self.count_keys(row_keys(ops), now)
+        else:
+            self._skip -= rows
+
+    def count_keys(self, keys: Sequence[bytes], now: float) -> None:
+        """As `count`, for the key of each row."""
+        if now - self._began >= WINDOW_S:
+            self._end_window(now)
+        while self._skip < len(keys):
+            self._add(keys[self._skip])
+            self._skip += 1 + int(self._random.random() * (2 * SAMPLE_EVERY - 1))
+        self._skip -= len(keys)
 
     def _add(self, key: bytes) -> None:
         counts = self._counts

@@ -1,14 +1,14 @@
-"""The reads of one shard. The operations of a frame that ask for the same level are served together.
+"""The general path of one shard's reads. The operations of a frame that ask for the same level are served together.
 
 Every read goes through these steps. Only step 2 depends on the level.
 
 1. `read` refuses it if the replica has stopped, if the shard is sealed (except ANY), or if the replica has
    just restarted and may lack acknowledged writes (SESSION and ANY).
 2. It waits until the applied state is fresh enough:
-   - LINEARIZABLE: until a majority has confirmed the leader (the reads of a turn share one barrier round),
-     and then until the index of that barrier is applied. A leader with a lease needs neither.
-     If the time of one of its keys is over, also until
-     an entry is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way.
+   - LINEARIZABLE: until a read round has confirmed the leader, and then until the index of that round is
+     applied. A leader with a lease needs neither. If the time of one of its keys is over, also until an entry
+     is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way. A follower
+     waits only briefly, and then names the leader.
    - SESSION: until the index that the token names is applied. The wait is short, to leave time for another
      replica.
    - BOUNDED: no wait. The proven age of the state must be within the bound. Otherwise the read becomes
@@ -34,6 +34,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from holdfast.errors import HoldfastError, Reason, error
@@ -46,16 +47,18 @@ from holdfast_raft.errors import DeadlinePassed, RaftError
 from holdfast_node.cache.mirror.mirror_state import Served
 from holdfast_node.cache.op import GET, PAGED_KINDS, Op
 from holdfast_node.cache.results import VALUE_AT, OpResult, Page
+from holdfast_node.eviction.driver import EvictionDriver
+from holdfast_node.monitoring.read_sample import is_sampled
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.deadlines import Deadlines
-from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft, stopped
+from holdfast_node.shard.errors import CircuitBreaker, deadline_passed, from_raft, not_leader, stopped
 
 logger = logging.getLogger(__name__)
 
-# A SESSION read waits here for at most this share of its time, and for at most this many seconds. A replica
-# that keeps up is milliseconds behind; one that is cut off will not catch up in time.
-SESSION_WAIT_PART = 0.25
-SESSION_WAIT_S_MAX = 0.2
+# A read that another replica could serve waits here for at most this share of its time, and for at most this
+# many seconds. A replica that keeps up is milliseconds behind; one that does not will not catch up in time.
+PATIENCE_SHARE = 0.25
+PATIENCE_S_MAX = 0.2
 # The age of the state is checked again when the values of a BOUNDED read are taken later than this.
 AGE_CHECK_VALID_S = 0.01
 # On a busy node, each retry of a read that has failed that check would fail it again. So for this long, reads
@@ -68,6 +71,11 @@ EXPIRY_GRACE_MS = 100
 EVERYTHING = 2**62
 
 Results = list[OpResult | HoldfastError]
+
+
+def patience_until(now: float, deadline: float) -> float:
+    """When a replica that is behind passes a read on."""
+    return now + min(PATIENCE_S_MAX, (deadline - now) * PATIENCE_SHARE)
 
 
 class ReadAnswer(NamedTuple):
@@ -139,27 +147,29 @@ class Read:
 
 
 class Reads:
-    """See the module docstring."""
+    """The general path of one replica's reads, and what the short one (gets.py) shares with it.
 
-    def __init__(
-        self, shard: ShardContext, circuit: CircuitBreaker, note_reads: Callable[[list[Op], Results], None]
-    ) -> None:
-        """note_reads: receives the operations that were served and their results, as samples for eviction."""
+    Attributes:
+        is_sampled: whether `sample` has any work. sampled_at: the applied index for which that was decided.
+    """
+
+    def __init__(self, shard: ShardContext, circuit: CircuitBreaker, eviction: EvictionDriver) -> None:
         self._shard = shard
-        self._circuit = circuit
-        self._note_reads = note_reads
+        self.circuit = circuit
+        self._eviction = eviction
         self._group = shard.group
         self._entry = shard.entry
         self._clock = shard.clock
         self._span = shard.entry.span()
         self.strict_ttl = False
-        self._waiting: list[Read] = []  # for the next barrier round
         self._missed_bound_ms, self._missed_at = 0, 0.0
         self._under_way: Deadlines[Read] = Deadlines(shard.clock.monotonic, shard.driver.call_at)
         self._closed: HoldfastError | None = None
         self.hits = 0
         self.misses = 0
-        self.rounds = self.lease_reads = 0
+        self.lease_reads = 0
+        self.is_sampled = False
+        self.sampled_at = -1
 
     def read(
         self,
@@ -196,16 +206,15 @@ class Reads:
         if level is Level.LINEARIZABLE and group.has_lease():
             read.by_lease = True
             self.lease_reads += 1
-            self._circuit.close()
-            self._ready_all([read], deadline)
+            self._confirmed(read, read.deadline, group.applied_index)
         elif level is Level.LINEARIZABLE:
             if not group.is_leader and group.leader != self._shard.node and not group.has_quorum():
-                done(self._circuit.refusal())
+                done(self.circuit.refusal())
                 return
             self._under_way.add(read)
-            self._waiting.append(read)
-            if len(self._waiting) == 1:
-                self._shard.driver.call_in_turn(self._start_barrier)
+            if ops and group.leader != self._shard.node:
+                deadline = patience_until(self._clock.monotonic(), deadline)
+            group.barrier(deadline, partial(self._confirmed, read, deadline))
         elif level is Level.SESSION and token is not None:
             self._read_session(read, token)
         else:
@@ -231,15 +240,6 @@ class Reads:
             return self._recovering()
         return None
 
-    def _start_barrier(self) -> None:
-        """Starts one barrier for all reads that arrived since the last turn."""
-        batch, self._waiting = self._waiting, []
-        batch = [read for read in batch if not read.settled]
-        if batch:
-            self.rounds += 1
-            deadline = max([read.deadline for read in batch])
-            self._group.barrier(deadline, lambda outcome: self._confirmed(batch, deadline, outcome))
-
     def close(self, why: HoldfastError) -> None:
         """Refuses all waiting reads. No value is read any more."""
         self._closed = why
@@ -255,50 +255,48 @@ class Reads:
 
     # ---- waiting ------------------------------------------------------------
 
-    def _confirmed(self, batch: list[Read], deadline: float, outcome: int | RaftError) -> None:
-        """A barrier round has ended, with the index to wait for or a failure."""
+    def _confirmed(self, read: Read, until: float, outcome: int | RaftError) -> None:
+        """A read round has ended, with the index to wait for or a failure. until: how long to wait for it."""
         if isinstance(outcome, RaftError):
-            self._fail(batch, outcome)
+            self._fail(read, until, outcome)
             return
-        self._circuit.close()
+        self.circuit.close()
         if self._group.applied_index >= outcome:
-            self._ready_all(batch, deadline)
+            self._wait_for_expiry(read, until)
         else:
-            self._wait_for(outcome, batch, deadline)
+            self._wait_for(outcome, read, until)
 
-    def _wait_for(self, index: int, batch: list[Read], deadline: float, since: float | None = None) -> None:
+    def _wait_for(self, index: int, read: Read, until: float, since: float | None = None) -> None:
         def applied(problem: RaftError | None) -> None:
             if problem is None:
-                self._ready_all(batch, deadline, since)
+                self._wait_for_expiry(read, until, since)
             else:
-                self._fail(batch, problem)
+                self._fail(read, until, problem)
 
-        self._group.wait_applied(index, deadline, applied)
+        self._group.wait_applied(index, until, applied)
 
-    def _ready_all(self, batch: list[Read], deadline: float, since: float | None = None) -> None:
-        """Serves confirmed reads. since: when they began to wait for a stamp, by `Clock.elapsed`."""
+    def _wait_for_expiry(self, read: Read, until: float, since: float | None = None) -> None:
+        """Serves a confirmed read. since: when it began to wait for a stamp, by `Clock.elapsed`."""
+        if read.settled:
+            return
         state = self._shard.state
-        earliest_ms = state.next_deadline()
-        if earliest_ms is not None:
+        if (earliest_ms := state.next_deadline()) is not None:
             now = self._clock.elapsed()
             since = now if since is None else since
             # Not a fixed time: a replica that has just started may not know the group's clock yet.
             due_ms = self._shard.stamp_ms() - int(1000 * (now - since))
             due_ms -= 0 if self.strict_ttl else EXPIRY_GRACE_MS
-            if earliest_ms <= due_ms and state.stamp_ms < due_ms:
-                held = {read: None for read in batch if not read.settled and state.is_due(read.ops, due_ms)}
-                if held:
-                    batch = [read for read in batch if read not in held]
-                    self._shard.expect_readers()
-                    self._wait_for(self._group.applied_index + 1, list(held), deadline, since)
-        for read in batch:
-            if not read.settled:
-                self._ready(read)
+            if earliest_ms <= due_ms and state.stamp_ms < due_ms and state.is_due(read.ops, due_ms):
+                self._shard.expect_readers()
+                self._wait_for(self._group.applied_index + 1, read, until, since)
+                return
+        self._ready(read)
 
-    def _fail(self, batch: list[Read], problem: RaftError) -> None:
-        why = from_raft(problem, self._shard.entry, read=True)
-        for read in batch:
-            self.refuse(read, why)
+    def _fail(self, read: Read, until: float, problem: RaftError) -> None:
+        if isinstance(problem, DeadlinePassed) and until < read.deadline:  # the leader may still serve it
+            self.refuse(read, not_leader(self._shard.entry, self._group.leader))
+        else:
+            self.refuse(read, from_raft(problem, self._shard.entry, read=True))
 
     def _read_session(self, read: Read, token: Token) -> None:
         start, end = self._span
@@ -309,8 +307,7 @@ class Reads:
             self._ready(read)
             return
         self._under_way.add(read)
-        now = self._clock.monotonic()
-        patience = now + min(SESSION_WAIT_S_MAX, max(0.0, read.deadline - now) * SESSION_WAIT_PART)
+        patience = patience_until(self._clock.monotonic(), read.deadline)
 
         def applied(problem: RaftError | None) -> None:
             if problem is None:
@@ -358,7 +355,7 @@ class Reads:
         ops = read.ops[read.taken :] if read.taken else read.ops
         age_ms = 0 if level is Level.LINEARIZABLE else self._age_ms(read)
         if self._shard.state.policy.mirror.role and ops:
-            served = self._as_mirror(level, ops)
+            served = self.as_mirror(level, ops[0].bound_ms)
             if isinstance(served, HoldfastError):
                 return served
             level, age_ms = served or (level, age_ms)
@@ -366,8 +363,9 @@ class Reads:
         read.taken += len(results)
         return ReadAnswer(results, level, self._group.applied_index, age_ms)
 
-    def _as_mirror(self, level: Level, ops: list[Op]) -> Served:
-        return self._shard.state.served_as(self._entry.range, self._shard.latest_ms(), level, ops[0].bound_ms)
+    def as_mirror(self, level: Level, bound_ms: int) -> Served:
+        """What the namespace's role in a mirror makes of a read."""
+        return self._shard.state.served_as(self._entry.range, self._shard.latest_ms(), level, bound_ms)
 
     def _age_ms(self, read: Read) -> int | None:
         """Of the replica, for a read that is not linearizable."""
@@ -392,7 +390,7 @@ class Reads:
 
     def _take(self, read: Read, ops: list[Op], bytes_max: int, *, within: bool) -> Results:
         look, level = self._shard.state.read, read.level
-        hide_at, now_ms = self._hide_at(level), self._shard.time_ms()
+        hide_at, now_ms = self.hide_at(level), self._shard.time_ms()
         results: Results = []
         found = 0
         for op in ops:
@@ -415,8 +413,6 @@ class Reads:
             found -= results.pop()[VALUE_AT] is not None  # type: ignore[index]  # an OpResult so far
         taken = ops if len(results) == len(ops) else ops[: len(results)]
         self._count(taken, results, found, now_ms)
-        if taken:
-            self._note_reads(taken, results)
         if self._entry.range.end:
             self._continue_scans_in_next_shard(taken, results)
         if level is Level.SESSION and read.token is not None:
@@ -446,11 +442,20 @@ class Reads:
         self.hits += hits
         traffic.hits += hits
         if hits or misses:
-            traffic.sample.note_reads(
-                self._entry.group, self._shard.state, now_ms, ops, results, hits, misses
-            )
+            self.sample(ops, results, now_ms, hits, misses)
 
-    def _hide_at(self, level: Level) -> int:
+    def decide_sampling(self) -> None:
+        """Sets `is_sampled`. It depends on how full the shard is, so it holds until the next entry."""
+        self.sampled_at = self._group.applied_index
+        self.is_sampled = self._eviction.wants_reads() or is_sampled(self._shard.state)
+
+    def sample(self, ops: list[Op], results: Results, now_ms: int, hits: int, misses: int) -> None:
+        """Tells eviction, and the sample of the namespace, which keys were read."""
+        shard = self._shard
+        shard.traffic.sample.note_reads(self._entry.group, shard.state, now_ms, ops, results, hits, misses)
+        self._eviction.note_reads(ops, results)
+
+    def hide_at(self, level: Level) -> int:
         """Keys whose deadline is at or before this time are hidden."""
         shard = self._shard
         state = shard.state
@@ -487,7 +492,7 @@ class Reads:
 
     def _stale(self, bound_ms: int, age_ms: int | None) -> HoldfastError:
         if not self._group.has_quorum():
-            refusal = self._circuit.refusal()
+            refusal = self.circuit.refusal()
             if refusal.reason is Reason.NO_QUORUM:
                 return refusal
         age = "not known" if age_ms is None else f"up to {age_ms} ms"
@@ -496,7 +501,7 @@ class Reads:
 
     def _recovering(self) -> HoldfastError:
         """Keys that were acknowledged may be missing here. A refusal is better than "no such key"."""
-        refusal = self._circuit.refusal()
+        refusal = self.circuit.refusal()
         if refusal.reason is Reason.NO_QUORUM:
             return refusal
         applied = self._group.applied_index

@@ -20,7 +20,7 @@ from holdfast_raft.platform.clock import Clock
 from holdfast_raft.platform.runner import RunJob
 from holdfast_raft.snapshots.files import SnapshotStore
 from holdfast_raft.state_machine import StateMachine
-from holdfast_raft.transport.messages import MessageBody, PeerMessage
+from holdfast_raft.transport.messages import MessageBody, PeerMessage, ReadRoundReply
 from holdfast_raft.wal.committed_index import CommittedIndexes
 from holdfast_raft.wal.wal import Created
 
@@ -145,6 +145,8 @@ class GroupView(Protocol):
         """The state machine now has the state of a leader's snapshot at `index`."""
         ...
 
+    def apply_now(self) -> None: ...
+    def round_confirmed(self, sent_at: float) -> None: ...
     def update_role(self) -> None:
         """Adapts to a change of the engine's role, term or leader."""
         ...
@@ -234,6 +236,6 @@ class GroupContext(Protocol):
         ...
 
     def entries_fit(self, size_bytes: int, *, is_vital: bool = False) -> bool: ...
-    def next_request(self) -> int:
-        """A number that this process has not used before."""
+    def reply_after_entries(self, peer: int, reply: ReadRoundReply) -> None:
+        """Sends a reply at the end of the turn, behind the entries and commit indexes that it refers to."""
         ...

@@ -41,7 +41,7 @@ from holdfast_raft.consensus.own_snapshots import OwnSnapshots
 from holdfast_raft.consensus.proposals import AppliedDone, EntryTimes, Proposal, ProposalDone, answer
 from holdfast_raft.consensus.reads.barriers import Barriers
 from holdfast_raft.consensus.reads.freshness import Freshness
-from holdfast_raft.consensus.reads.read_index import BarrierRounds
+from holdfast_raft.consensus.reads.read_index import ReadRounds
 from holdfast_raft.consensus.reads.staleness import Contact
 from holdfast_raft.consensus.replication import Replication
 from holdfast_raft.errors import (
@@ -56,7 +56,7 @@ from holdfast_raft.errors import (
 from holdfast_raft.snapshots.files import SnapshotInfo
 from holdfast_raft.state_machine import StateMachine
 from holdfast_raft.status import GroupStatus, Role
-from holdfast_raft.transport.messages import GroupPayload, Heartbeat, IndexRequest, MessageBody, RaftMessage
+from holdfast_raft.transport.messages import GroupPayload, Heartbeat, Hurry, MessageBody, RaftMessage
 from holdfast_raft.wal.wal import Created
 
 logger = logging.getLogger(__name__)
@@ -87,7 +87,8 @@ class Group:
         eager_until: see `want_commits`.
         leader_changes: leaders seen since this process started.
         receive, take_row, take_row_reply, take_heartbeat, take_commit, take_term: see `MessageHandler`.
-        barrier, transfer: see `Barriers.barrier` and `LeaderTransfer.start`.
+        barrier, join_round, index_for: see `Barriers`.
+        transfer: see `LeaderTransfer.start`.
         has_quorum, staleness_ms, age_ms, is_recovering, note_age: see `Freshness`.
     """
 
@@ -97,7 +98,7 @@ class Group:
         journal: Journal,
         machine: StateMachine,
         node: GroupContext,
-        rounds: BarrierRounds,
+        rounds: ReadRounds,
         applied_index: int,
     ) -> None:
         """applied_index: up to which entry `machine` has the state."""
@@ -129,13 +130,10 @@ class Group:
             node,
             self._candidacy,
             self._replication,
-            self._barriers,
             self._freshness.contact,
             self._transfer,
         )
-        self._with_deadlines = (
-            self._proposals, self._applier.waits, self._barriers.requests, self._transfer,
-        )  # fmt: skip
+        self._with_deadlines = (self._proposals, self._applier.waits, self._transfer)
         self._led_since = float("inf")
         self._seen_leader: int | None = None
         self._notify_index = 0  # an entry whose commit followers learn before it is applied here; 0: none
@@ -149,6 +147,8 @@ class Group:
         self.take_commit = handler.take_commit
         self.take_term = handler.take_term
         self.barrier = self._barriers.barrier
+        self.join_round = self._barriers.join
+        self.index_for = self._barriers.index_for
         self.staleness_ms = self._freshness.staleness_ms
         self.age_ms = self._freshness.age_ms
         self.is_recovering = self._freshness.is_recovering
@@ -177,6 +177,11 @@ class Group:
     def commit_index(self) -> int:
         return self.engine.commit_index
 
+    @property
+    def read_rounds(self) -> int:
+        """How many read rounds it has taken part in, for its own reads, since this process started."""
+        return self._barriers.member.attempts
+
     def others(self) -> tuple[int, ...]:
         """The nodes of the other members."""
         return self._others
@@ -202,7 +207,7 @@ class Group:
         now = self._node.clock.monotonic()
         was_patient, self.eager_until = now >= self.eager_until, now + for_s
         if was_patient and for_s and self.leadership is None and self.engine.leader is not None:
-            self.send(self.engine.leader, IndexRequest(0))
+            self.send(self.engine.leader, Hurry())
             self._node.mark_log(self)
 
     def can_propose(self) -> bool:
@@ -344,9 +349,10 @@ class Group:
         if self.leadership is not None and sender in self.leadership.followers and sent_at >= self._led_since:
             self.leadership.heard(sender, self._node.clock.monotonic(), sent_at)
 
-    def confirms(self, term: int) -> bool:
-        """Whether this replica's term is `term`: its part of a barrier round."""
-        return not self.stopped and self.engine.term == term
+    def round_confirmed(self, sent_at: float) -> None:
+        """A majority has confirmed this leader in a read round that was sent at `sent_at`."""
+        if self.leadership is not None:
+            self.leadership.round_confirmed(sent_at)
 
     # ---- sleep: see node/sleep.py --------------------------------------------------------------------
 
@@ -357,6 +363,8 @@ class Group:
             return False
         recall = self._freshness.recall
         if self.stopped or recall.is_ageless or last_index < recall.reads_from or any(self._with_deadlines):
+            return False
+        if self._barriers.member:
             return False
         if leadership is None:
             return True
@@ -453,6 +461,11 @@ class Group:
             self._advance()
         except Exception as error:  # noqa: BLE001 - it is logged
             self._fail(error)
+
+    def apply_now(self) -> None:
+        """As `advance`, but a follower does not put off applying: a read waits for it."""
+        self._owes_apply = True
+        self.advance()
 
     def _fail(self, defect: Exception) -> None:
         """A defect stops this replica only; the node's other groups continue."""
@@ -610,7 +623,7 @@ class Group:
         self._led_since = now
         self.leadership = Leadership(self.term, self._others, self.engine.noop_index, now)
         logger.info("group %d: leading in term %d from index %d", self.id, self.term, self.engine.noop_index)
-        self._barriers.requests.fail_asked(NotLeader(None))
+        self._barriers.start_leading()
         self._node.mark(self)
 
     def _stop_leading(self) -> None:

@@ -8,8 +8,7 @@ deadline the leader accepts proposals again.
 from __future__ import annotations
 
 from holdfast_raft.consensus.context import GroupContext, GroupView
-from holdfast_raft.consensus.proposals import answer
-from holdfast_raft.consensus.reads.read_index import Done
+from holdfast_raft.consensus.proposals import Done, answer
 from holdfast_raft.errors import Busy, DeadlinePassed, NoQuorum, NotLeader, RaftError
 from holdfast_raft.transport.messages import TimeoutNow
 

@@ -2,7 +2,7 @@
 
 The term rule comes first (D5): a message of an old term has no effect. If it was a request, the sender
 receives the current term and steps down. A message of a later term ends the current one here. Pre-votes,
-payloads and index requests do not depend on the term.
+payloads and requests to hurry do not depend on the term.
 
 `Group` handles what follows from a message: it is marked for a turn, and adapts to a new role, term or
 leader. The steady state changes none of these. Its entries and their replies arrive as rows
@@ -18,7 +18,6 @@ from holdfast_raft.consensus.context import GroupContext, GroupView
 from holdfast_raft.consensus.guard import Broken
 from holdfast_raft.consensus.leader_transfer import LeaderTransfer
 from holdfast_raft.consensus.progress import Phase
-from holdfast_raft.consensus.reads.barriers import Barriers
 from holdfast_raft.consensus.reads.staleness import Contact, LeaderContact
 from holdfast_raft.consensus.replication import Replication
 from holdfast_raft.transport.messages import (
@@ -26,8 +25,7 @@ from holdfast_raft.transport.messages import (
     AppendReply,
     GroupPayload,
     Heartbeat,
-    IndexReply,
-    IndexRequest,
+    Hurry,
     MatchNotice,
     MessageBody,
     PreVote,
@@ -59,7 +57,6 @@ class MessageHandler:
         node: GroupContext,
         candidacy: Candidacy,
         replication: Replication,
-        barriers: Barriers,
         contact: LeaderContact,
         transfer: LeaderTransfer,
     ) -> None:
@@ -70,7 +67,6 @@ class MessageHandler:
         self._candidacy = candidacy
         self._election = candidacy.election
         self._replication = replication
-        self._barriers = barriers
         self._contact = contact
         self._transfer = transfer
 
@@ -82,10 +78,8 @@ class MessageHandler:
         if group.asleep is not None:
             group.wake()
         _, term, body = message
-        if type(body) is IndexRequest:
-            self._barriers.take_request(sender, term, body)
-        elif type(body) is IndexReply:
-            self._barriers.take_reply(body)
+        if type(body) is Hurry:
+            self._replication.hurry(sender)
         else:
             self._take(sender, term, body)
 

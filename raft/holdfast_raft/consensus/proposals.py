@@ -26,6 +26,7 @@ class Applied(NamedTuple):
 
 
 ProposalDone = Callable[[Applied | RaftError], None]
+Done = Callable[[int | RaftError], None]
 AppliedDone = Callable[[RaftError | None], None]
 
 

@@ -26,8 +26,7 @@ from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.consensus.reads.leases import Leases
-from holdfast_raft.consensus.reads.read_index import BarrierRounds
-from holdfast_raft.errors import DeadlinePassed
+from holdfast_raft.consensus.reads.read_index import ReadRounds
 from holdfast_raft.node.commit_notices import CommitNotices
 from holdfast_raft.node.copies import Copies, CopyMessage
 from holdfast_raft.node.copy_receiver import Copy
@@ -50,8 +49,6 @@ from holdfast_raft.transport.messages import (
     Appends,
     AppendsReply,
     Commits,
-    Confirm,
-    ConfirmReply,
     HeartbeatReplies,
     Heartbeats,
     MessageBody,
@@ -59,6 +56,8 @@ from holdfast_raft.transport.messages import (
     NodePayload,
     PeerMessage,
     RaftMessage,
+    ReadRound,
+    ReadRoundReply,
 )
 from holdfast_raft.wal.committed_index import CommittedIndexes
 from holdfast_raft.wal.wal import Created, Wal
@@ -102,9 +101,12 @@ class Driver:
         self.timing = timing or Timing()
         self.log_limits = log_limits or LogLimits()
         self.committed = committed or CommittedIndexes()
-        self.barriers = BarrierRounds(rng.getrandbits(64), patience=self.timing.timeout_min)
+        first_nonce = rng.getrandbits(62)
+        self.rounds = ReadRounds(
+            me, first_nonce, transport.is_connected, self.need_turn, self.timing.timeout_min
+        )
         self.leases = Leases(clock)
-        self._replicas = Replicas(self, wal, self.barriers)
+        self._replicas = Replicas(self, wal, self.rounds)
         self.groups, with_closed = self._replicas.groups, self._replicas.all
         self.read_snapshot = self._replicas.read_snapshot
         self.stop_if_shortened = self._replicas.stop_if_shortened
@@ -135,7 +137,7 @@ class Driver:
         self._unsynced: dict[int, GroupView] = {}
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
-        self._requests = itertools.count(1 + rng.getrandbits(48))
+        self._replies: list[tuple[int, ReadRoundReply]] = []
         self._turn_soon = self._in_turn = self._closed = False
         self._wal_sync = WalSync(
             wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
@@ -309,8 +311,10 @@ class Driver:
         if not self._in_turn:
             self.wake_soon()
 
-    def next_request(self) -> int:
-        return next(self._requests)
+    def reply_after_entries(self, peer: int, reply: ReadRoundReply) -> None:
+        self._replies.append((peer, reply))
+        if not self._in_turn:
+            self.wake_soon()
 
     def entries_fit(self, size_bytes: int, *, is_vital: bool = False) -> bool:
         return not self.disk.refusal and self._wal.entries_fit(size_bytes, is_vital=is_vital)
@@ -374,6 +378,7 @@ class Driver:
     def connected(self, peer: int) -> None:
         self._inbox = deque(item for item in self._inbox if item[0] != peer)
         self._heartbeats.walls.connected(peer)
+        self.rounds.connections_changed()
         for group in list(self.groups.values()):  # callbacks may create or end replicas
             group.peer_connected(peer)
         self.wake_soon()
@@ -390,6 +395,7 @@ class Driver:
             closed_by_peer = False
             self._heartbeats.walls.connected(peer)
         self._copies.disconnected(peer)
+        self.rounds.connections_changed()
         for group in list(self.groups.values()):
             group.peer_disconnected(peer, closed_by_peer=closed_by_peer)
 
@@ -437,14 +443,19 @@ class Driver:
 
     def _send(self, now: float) -> None:
         """Ends the turn."""
-        for peer, confirm in self.barriers.requests(now, self._transport.is_connected):
-            self.post(peer, confirm, 0)
+        if now >= self.rounds.due_at:
+            for peer, asked in self.rounds.requests(now).items():
+                self._transport.send(peer, asked)
         commits = self.commits
         commits.run(now)
         if self.rows.waiting:
             self.rows.send()
         if commits.told:
             commits.send()
+        if self._replies:
+            for peer, reply in self._replies:
+                self._transport.send(peer, reply)
+            self._replies.clear()
         self._transport.flush()
         self._wal_sync.start(now)  # last, because its thread competes for the interpreter
         if self.committed.unwritten and self._wal_sync.is_idle:
@@ -453,7 +464,13 @@ class Driver:
     def _drain(self) -> None:
         while self._inbox:
             peer, message = self._inbox.popleft()
-            if type(message) is Appends:
+            if type(message) is ReadRound:
+                self._replicas.answer_round(peer, message)
+            elif type(message) is ReadRoundReply:
+                self.rounds.replied(peer, message)
+                if message.others:
+                    self._take_terms(peer, message.others)
+            elif type(message) is Appends:
                 self.rows.take(peer, message)
             elif type(message) is AppendsReply:
                 self.rows.take_reply(peer, message)
@@ -464,9 +481,8 @@ class Driver:
         while self._events:
             self._events.popleft()()
 
-    def _take_confirmations(self, peer: int, message: ConfirmReply) -> None:
-        self.barriers.replied(peer, message)
-        for number, term in message.others:
+    def _take_terms(self, peer: int, rows: list[int]) -> None:
+        for number, term in zip(rows[::2], rows[1::2], strict=True):
             if number in self.groups:
                 self.groups[number].take_term(peer, term)
 
@@ -479,12 +495,8 @@ class Driver:
             self._heartbeats.take(peer, message)
         elif isinstance(message, HeartbeatReplies):
             self._heartbeats.take_replies(peer, message)
-        elif isinstance(message, Confirm):
-            self.post(peer, *self._replicas.confirm(peer, message))
         elif isinstance(message, NodePayload):
             self._take_data(peer, message.data)
-        elif isinstance(message, ConfirmReply):
-            self._take_confirmations(peer, message)
 
     def _take_addressed(self, peer: int, message: RaftMessage) -> None:
         group = self.groups.get(message.group)
@@ -514,7 +526,6 @@ class Driver:
         self._heartbeats.wake_unheard(now - self.timing.timeout_min)
         for group in self._heartbeats.awake():
             group.tick(now)
-        self.barriers.tick(now, lambda: DeadlinePassed("the deadline passed before the read was confirmed"))
         self.commits.patients.run_all()
         self.rows.send()  # or the heartbeats would prove nothing to a spare
         self._heartbeats.send(now)
@@ -533,12 +544,10 @@ class Driver:
     def _arm(self) -> None:
         """Sets the timer to the next moment at which something is due."""
         notices, hedges = self.commits.notices, self.commits.hedges
-        due = min(
-            self._next_tick, self._wal_sync.mark_at, self.barriers.next_late_at, notices.due_at, hedges.due_at
-        )
+        due = min(self._next_tick, self._wal_sync.mark_at, self.rounds.due_at, notices.due_at, hedges.due_at)
         if self._timers and self._timers[0][0] < due:
             due = self._timers[0][0]
-        if self._marked or self._log_marked or self._events or self.barriers.has_waiting:
+        if self._marked or self._log_marked or self._events or not self.rounds.due_at:
             self.wake_soon()
             return
         if due >= self._timer_at and self._cancel_timer is not None:  # an empty turn is rarer than a change

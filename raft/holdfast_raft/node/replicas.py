@@ -24,13 +24,13 @@ from holdfast_raft.consensus.engine import REGULAR
 from holdfast_raft.consensus.group import Group
 from holdfast_raft.consensus.log import Journal
 from holdfast_raft.consensus.own_snapshots import is_from_source
-from holdfast_raft.consensus.reads.read_index import BarrierRounds
+from holdfast_raft.consensus.reads.read_index import ReadRounds
 from holdfast_raft.snapshots.files import SnapshotInfo
 from holdfast_raft.state_machine import Builder, StateMachine
 from holdfast_raft.transport.messages import (
-    Confirm,
-    ConfirmReply,
     RaftMessage,
+    ReadRound,
+    ReadRoundReply,
     ReplicaCreated,
     ReplicaRetired,
 )
@@ -49,7 +49,7 @@ class GroupIdUsedError(ValueError):
 class Replicas:
     """See the module docstring. groups: those that are open, by id. all: also the closed ones."""
 
-    def __init__(self, node: GroupContext, wal: Wal, rounds: BarrierRounds) -> None:
+    def __init__(self, node: GroupContext, wal: Wal, rounds: ReadRounds) -> None:
         self.groups: dict[int, Group] = {}
         self._closed: dict[int, Group] = {}
         self.all = ChainMap(self.groups, self._closed)
@@ -213,19 +213,27 @@ class Replicas:
 
     # ---- barrier rounds ------------------------------------------------------------------------------
 
-    def confirm(self, peer: int, message: Confirm) -> tuple[ConfirmReply, int]:
-        """The reply to a peer's barrier round, and the LSN that it depends on."""
-        confirmed: list[int] = []
-        others: list[tuple[int, int]] = []
-        lsn = 0
-        for number, term in message.groups:
+    def answer_round(self, peer: int, asked: ReadRound) -> None:
+        """Replies to a peer's read round. A group whose term is not durable yet replies later, by itself."""
+        nonce, led, followed = asked
+        reply = ReadRoundReply(nonce, [], [], [])
+        rows = iter(led)
+        for number, term in zip(rows, rows, strict=True):
             group = self.groups.get(number)
-            if group is not None and peer in group.others() and group.confirms(term):
-                confirmed.append(number)
-                lsn = max(lsn, group.journal.hard_state_lsn)
+            if group is None or group.stopped or peer not in group.members or group.engine.term != term:
+                reply.others.extend((number, 0 if group is None else group.term))
+            elif (lsn := group.journal.hard_state_lsn) <= self._wal.durable_lsn:
+                reply.confirmed.append(number)
             else:
-                others.append((number, 0 if group is None else group.term))
-        return ConfirmReply(message.nonce, tuple(confirmed), tuple(others)), lsn
+                self._node.post(peer, ReadRoundReply(nonce, [number], [], []), lsn)
+        rows = iter(followed)
+        for number, term in zip(rows, rows, strict=True):
+            group = self.groups.get(number)
+            if group is None:
+                reply.indexes.extend((number, 0, 0))
+            elif (index := group.index_for(peer, term, nonce)) is not None:
+                reply.indexes.extend((number, group.engine.term, index))
+        self._node.reply_after_entries(peer, reply)
 
     # ---- retiring ------------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from holdfast_raft.transport import messages as m
+from holdfast_raft.transport import released_rounds
 from holdfast_raft.transport.handshake_codec import WireError
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.v1 import peer_pb2 as pb
@@ -79,13 +80,8 @@ def _write_match_notice(wire: Any, notice: m.MatchNotice) -> None:
     wire.match_notice.index = notice.index
 
 
-def _write_index_request(wire: pb.Message, body: m.IndexRequest) -> None:
-    wire.index_request.request = body.request
-
-
-def _write_index_reply(wire: pb.Message, body: m.IndexReply) -> None:
-    reply = wire.index_reply
-    reply.request, reply.ok, reply.index = body
+def _write_hurry(wire: pb.Message, _: m.Hurry) -> None:
+    wire.index_request.SetInParent()
 
 
 def _write_heartbeats(wire: pb.Message, message: m.Heartbeats) -> None:
@@ -128,21 +124,24 @@ def _write_heartbeat_replies(wire: pb.Message, message: m.HeartbeatReplies) -> N
         replies.others.add(group=group, term=term)
 
 
-def _write_confirm(wire: pb.Message, message: m.Confirm) -> None:
-    confirm = wire.confirm
-    confirm.boot, confirm.counter = message.nonce
-    add = confirm.groups.add
-    for each in message.groups:
-        asked = add()
-        asked.group, asked.term = each
+def _write_read_round(wire: pb.Message, message: m.ReadRound) -> None:
+    asked = wire.read_round
+    asked.nonce, led, followed = message
+    if led:
+        asked.led.extend(led)
+    if followed:
+        asked.followed.extend(followed)
 
 
-def _write_confirm_reply(wire: pb.Message, message: m.ConfirmReply) -> None:
-    reply = wire.confirm_reply
-    reply.boot, reply.counter = message.nonce
-    reply.groups.extend(message.confirmed)
-    for group, term in message.others:
-        reply.others.add(group=group, term=term)
+def _write_read_round_reply(wire: pb.Message, message: m.ReadRoundReply) -> None:
+    reply = wire.read_round_reply
+    reply.nonce, confirmed, others, indexes = message
+    if confirmed:
+        reply.confirmed.extend(confirmed)
+    if others:
+        reply.others.extend(others)
+    if indexes:
+        reply.indexes.extend(indexes)
 
 
 def _write_copy_entries(wire: pb.Message, body: m.CopyEntries) -> None:
@@ -170,16 +169,15 @@ _WRITERS: dict[type, Callable[[pb.Message, Any], None]] = {
     m.Append: _write_append,
     m.AppendReply: _write_append_reply,
     m.MatchNotice: _write_match_notice,
-    m.IndexRequest: _write_index_request,
-    m.IndexReply: _write_index_reply,
+    m.Hurry: _write_hurry,
     m.CopyEntries: _write_copy_entries,
     m.Appends: _write_appends,
     m.AppendsReply: _write_appends_reply,
     m.Heartbeats: _write_heartbeats,
     m.HeartbeatReplies: _write_heartbeat_replies,
     m.Commits: _write_commits,
-    m.Confirm: _write_confirm,
-    m.ConfirmReply: _write_confirm_reply,
+    m.ReadRound: _write_read_round,
+    m.ReadRoundReply: _write_read_round_reply,
 }
 
 
@@ -203,11 +201,13 @@ def decode(data: bytes) -> list[PeerMessage]:
         kind = wire.WhichOneof("kind")
         if kind is None:
             raise WireError("a kind of message that this version does not know")
-        read = _GROUP_READERS.get(kind)
-        if read is not None:
-            decoded.append(_new(m.RaftMessage, (wire.group, wire.term, read(getattr(wire, kind)))))
-        else:
+        if kind in _NODE_READERS:
             decoded.append(_NODE_READERS[kind](getattr(wire, kind)))
+        elif kind in _GROUP_READERS:
+            body = _GROUP_READERS[kind](getattr(wire, kind))
+            decoded.append(_new(m.RaftMessage, (wire.group, wire.term, body)))
+        else:
+            decoded.append(released_rounds.READERS[kind](wire))
     return decoded
 
 
@@ -252,13 +252,18 @@ def _read_heartbeat_replies(wire: pb.HeartbeatReplies) -> m.HeartbeatReplies:
     return m.HeartbeatReplies(*times, tuple(wire.groups[:]), others, wire.promise_ms)
 
 
-def _read_confirm(wire: pb.Confirm) -> m.Confirm:
-    return m.Confirm(m.Nonce(wire.boot, wire.counter), tuple([(g.group, g.term) for g in wire.groups[:]]))
+def _read_read_round(wire: pb.ReadRound) -> m.ReadRound:
+    led, followed = wire.led[:], wire.followed[:]
+    if len(led) % 2 or len(followed) % 2:
+        raise WireError("a read round with an incomplete row")
+    return _new(m.ReadRound, (wire.nonce, led, followed))
 
 
-def _read_confirm_reply(wire: pb.ConfirmReply) -> m.ConfirmReply:
-    others = tuple([(other.group, other.term) for other in wire.others[:]])
-    return m.ConfirmReply(m.Nonce(wire.boot, wire.counter), tuple(wire.groups[:]), others)
+def _read_read_round_reply(wire: pb.ReadRoundReply) -> m.ReadRoundReply:
+    others, indexes = wire.others[:], wire.indexes[:]
+    if len(others) % 2 or len(indexes) % 3:
+        raise WireError("a reply to a read round with an incomplete row")
+    return _new(m.ReadRoundReply, (wire.nonce, wire.confirmed[:], others, indexes))
 
 
 def _plain_reader(kind: type[Any]) -> Callable[[Any], Any]:
@@ -270,8 +275,8 @@ _NODE_READERS: dict[str, Callable[[Any], PeerMessage]] = {
     "appends_reply": _read_appends_reply,
     "heartbeats": _read_heartbeats,
     "heartbeat_replies": _read_heartbeat_replies,
-    "confirm": _read_confirm,
-    "confirm_reply": _read_confirm_reply,
+    "read_round": _read_read_round,
+    "read_round_reply": _read_read_round_reply,
     "node_payload": _plain_reader(m.NodePayload),
 }
 
@@ -280,7 +285,5 @@ _GROUP_READERS: dict[str, Callable[[Any], m.MessageBody]] = {
     "append": _read_append,
     "append_reply": lambda w: _new(m.AppendReply, (w.matched, w.index)),
     "match_notice": lambda w: m.MatchNotice(w.index),
-    "index_request": lambda w: m.IndexRequest(w.request),
-    "index_reply": lambda w: m.IndexReply(w.request, w.ok, w.index),
     "copy_entries": _read_copy_entries,
 }

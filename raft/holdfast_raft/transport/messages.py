@@ -10,6 +10,8 @@ from typing import Final, NamedTuple
 
 APPENDS_LEVEL: Final = 5
 """The feature level that a peer's program must know to read `Appends`. Others get each row by itself."""
+ROUNDS_LEVEL: Final = 6
+"""The same for `ReadRound` and its reply. released_rounds.py encodes them for the others."""
 
 
 class Append(NamedTuple):
@@ -94,18 +96,8 @@ class SnapshotReply(NamedTuple):
     refused: bool
 
 
-class IndexRequest(NamedTuple):
-    """A follower asks the leader for a read index. Request 0: it only says that it is no longer patient."""
-
-    request: int
-
-
-class IndexReply(NamedTuple):
-    """The answer to an IndexRequest. `index` is valid only if ok."""
-
-    request: int
-    ok: bool
-    index: int  # type: ignore[assignment]  # hides tuple.index, which is not used
+class Hurry(NamedTuple):
+    """A follower is no longer patient: somebody waits for its state."""
 
 
 class GroupPayload(NamedTuple):
@@ -198,8 +190,7 @@ MessageBody = (
     | TimeoutNow
     | SnapshotChunk
     | SnapshotReply
-    | IndexRequest
-    | IndexReply
+    | Hurry
     | GroupPayload
     | ReplicaRetired
     | ReplicaCreated
@@ -304,29 +295,33 @@ class Commits(NamedTuple):
     groups: tuple[tuple[int, int, int], ...]
 
 
-class Nonce(NamedTuple):
-    """Identifies one round of read confirmations for ever: a random id of the process and a counter."""
+class ReadRound(NamedTuple):
+    """Asks for the proofs that linearizable reads need. Each row is a group and the sender's term in it.
 
-    boot: int
-    counter: int
-
-
-class Confirm(NamedTuple):
-    """Asks whether the receiver accepts the sender as the leader of these (group, term) pairs."""
-
-    nonce: Nonce
-    groups: tuple[tuple[int, int], ...]
-
-
-class ConfirmReply(NamedTuple):
-    """The answer to a Confirm. A group that is in neither list does not accept the leader.
-
-    confirmed: groups that accept it. others: (group, higher term), or term 0 if there is no such replica.
+    Attributes:
+        nonce: higher than that of any earlier round of the sending process.
+        led: the groups that the sender leads. The receiver confirms those in which it has the same term.
+        followed: the groups that the receiver leads. It answers with their commit indexes.
     """
 
-    nonce: Nonce
-    confirmed: tuple[int, ...]
-    others: tuple[tuple[int, int], ...]
+    nonce: int
+    led: list[int]
+    followed: list[int]
+
+
+class ReadRoundReply(NamedTuple):
+    """The answer to some or all rows of a ReadRound.
+
+    Attributes:
+        confirmed: the led groups in which the sender has the term of the row.
+        others: for the other led groups, rows of group and term. Term 0: there is no such replica.
+        indexes: for followed groups, rows of group, term and commit index. Index 0: the sender does not lead.
+    """
+
+    nonce: int
+    confirmed: list[int]
+    others: list[int]
+    indexes: list[int]
 
 
 class NodePayload(NamedTuple):
@@ -336,6 +331,13 @@ class NodePayload(NamedTuple):
 
 
 NodeMessage = (
-    Appends | AppendsReply | Heartbeats | HeartbeatReplies | Commits | Confirm | ConfirmReply | NodePayload
+    Appends
+    | AppendsReply
+    | Heartbeats
+    | HeartbeatReplies
+    | Commits
+    | ReadRound
+    | ReadRoundReply
+    | NodePayload
 )
 PeerMessage = RaftMessage | NodeMessage

@@ -27,7 +27,15 @@ from holdfast_raft.transport.dialer import Dialer
 from holdfast_raft.transport.handshake_codec import Goodbye, Hello
 from holdfast_raft.transport.handshake_rules import HANDSHAKE_SECONDS, HandshakeRules, KnownNodes
 from holdfast_raft.transport.link import MESSAGE_BYTES_MAX, Lane, Link
-from holdfast_raft.transport.messages import APPENDS_LEVEL, Appends, PeerMessage
+from holdfast_raft.transport.messages import (
+    APPENDS_LEVEL,
+    ROUNDS_LEVEL,
+    Appends,
+    PeerMessage,
+    ReadRound,
+    ReadRoundReply,
+)
+from holdfast_raft.transport.released_rounds import encode_released
 from holdfast_raft.transport.stream import PeerStream, Resolver, unresolved
 from holdfast_raft.transport.tls import Certificate, PeerTls
 
@@ -164,7 +172,9 @@ class TcpTransport:
         if link.hello.program_level < APPENDS_LEVEL and isinstance(message, Appends):
             return all([self.send(peer, each) for each in message.each()])  # noqa: C419 - all are sent
         last, encoded = self._last_encoded
-        if message is not last:  # the same object often goes to several peers in a row
+        if link.hello.program_level < ROUNDS_LEVEL and isinstance(message, ReadRound | ReadRoundReply):
+            encoded = encode_released(message)
+        elif message is not last:  # the same object often goes to several peers in a row
             encoded = encode(message)
             assert len(encoded) <= MESSAGE_BYTES_MAX, f"a message has {len(encoded)} bytes"
             self._last_encoded = (message, encoded)

@@ -247,6 +247,8 @@ class Message(_message.Message):
     MATCH_NOTICE_FIELD_NUMBER: _builtins.int
     APPENDS_FIELD_NUMBER: _builtins.int
     APPENDS_REPLY_FIELD_NUMBER: _builtins.int
+    READ_ROUND_FIELD_NUMBER: _builtins.int
+    READ_ROUND_REPLY_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     """0 in a message of the node."""
     term: _builtins.int
@@ -313,6 +315,12 @@ class Message(_message.Message):
 
     @_builtins.property
     def appends_reply(self) -> Global___AppendsReply: ...
+    @_builtins.property
+    def read_round(self) -> Global___ReadRound:
+        """Only to a peer whose program knows feature level 6. Others get Confirm and IndexRequest."""
+
+    @_builtins.property
+    def read_round_reply(self) -> Global___ReadRoundReply: ...
     def __init__(
         self,
         *,
@@ -345,12 +353,14 @@ class Message(_message.Message):
         match_notice: Global___MatchNotice | None = ...,
         appends: Global___Appends | None = ...,
         appends_reply: Global___AppendsReply | None = ...,
+        read_round: Global___ReadRound | None = ...,
+        read_round_reply: Global___ReadRoundReply | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_round", b"read_round", "read_round_reply", b"read_round_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group", b"group", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group", b"group", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_round", b"read_round", "read_round_reply", b"read_round_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term", b"term", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["append", "append_reply", "vote", "vote_reply", "pre_vote", "pre_vote_reply", "term_notice", "timeout_now", "snapshot_chunk", "snapshot_reply", "index_request", "index_reply", "group_payload", "replica_retired", "heartbeats", "heartbeat_replies", "confirm", "confirm_reply", "replica_created", "node_payload", "copy_pull", "copy_chunk", "copy_entries", "copy_refused", "match_notice", "appends", "appends_reply"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["append", "append_reply", "vote", "vote_reply", "pre_vote", "pre_vote_reply", "term_notice", "timeout_now", "snapshot_chunk", "snapshot_reply", "index_request", "index_reply", "group_payload", "replica_retired", "heartbeats", "heartbeat_replies", "confirm", "confirm_reply", "replica_created", "node_payload", "copy_pull", "copy_chunk", "copy_entries", "copy_refused", "match_notice", "appends", "appends_reply", "read_round", "read_round_reply"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -630,7 +640,7 @@ Global___SnapshotReply: _TypeAlias = SnapshotReply  # noqa: Y015
 
 @_typing.final
 class IndexRequest(_message.Message):
-    """A follower asks the leader for a read index, for its own reads."""
+    """A follower asks the leader for a read index, for its own reads. Request 0: it is no longer patient."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1106,6 +1116,79 @@ class HigherTerm(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HigherTerm: _TypeAlias = HigherTerm  # noqa: Y015
+
+@_typing.final
+class ReadRound(_message.Message):
+    """Asks for the proofs that linearizable reads need. Each row is a group and the sender's term in it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NONCE_FIELD_NUMBER: _builtins.int
+    LED_FIELD_NUMBER: _builtins.int
+    FOLLOWED_FIELD_NUMBER: _builtins.int
+    nonce: _builtins.int
+    """Higher than that of any earlier round of the sending process, which starts at a random number."""
+    @_builtins.property
+    def led(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The groups that the sender leads."""
+
+    @_builtins.property
+    def followed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The groups that the receiver leads."""
+
+    def __init__(
+        self,
+        *,
+        nonce: _builtins.int = ...,
+        led: _abc.Iterable[_builtins.int] | None = ...,
+        followed: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["followed", b"followed", "led", b"led", "nonce", b"nonce"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadRound: _TypeAlias = ReadRound  # noqa: Y015
+
+@_typing.final
+class ReadRoundReply(_message.Message):
+    """The answer to some or all rows of a round."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NONCE_FIELD_NUMBER: _builtins.int
+    CONFIRMED_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
+    INDEXES_FIELD_NUMBER: _builtins.int
+    nonce: _builtins.int
+    @_builtins.property
+    def confirmed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The led groups in which the sender has the term of the row."""
+
+    @_builtins.property
+    def others(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For the other led groups, rows of group and term. Term 0: the sender has no such replica."""
+
+    @_builtins.property
+    def indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For followed groups, rows of group, term and commit index. Index 0: the sender does not lead."""
+
+    def __init__(
+        self,
+        *,
+        nonce: _builtins.int = ...,
+        confirmed: _abc.Iterable[_builtins.int] | None = ...,
+        others: _abc.Iterable[_builtins.int] | None = ...,
+        indexes: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed", b"confirmed", "indexes", b"indexes", "nonce", b"nonce", "others", b"others"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadRoundReply: _TypeAlias = ReadRoundReply  # noqa: Y015
 
 @_typing.final
 class Confirm(_message.Message):

@@ -1,4 +1,4 @@
-"""Passes the rows of a unary GetMany or PutMany to the gateway, and collects what becomes of each.
+"""Starts the rows of a unary GetMany or PutMany, and collects what becomes of each.
 
 A row is an operation like that of a Get or Put. So it shares batches with other calls, has its rights checked
 and keeps its identity through retries. Older nodes serve it too.
@@ -32,7 +32,11 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import Answered, Request
 from holdfast_node.rpc import errors
+from holdfast_node.rpc.cache import get_answers
+from holdfast_node.rpc.cache.call_gets import Asking, CallGets, Get, Origin
 from holdfast_node.rpc.cache.unary import Rows
+from holdfast_node.rpc.cache.unary_gets import asking_of
+from holdfast_node.shard.gets import Found as Value
 
 PASS_S: Final = 0.005
 SHARED_PASS_PARTS: Final = 10
@@ -77,6 +81,7 @@ class Runner:
         self.context = context
         self.gateway = gateway
         self.header_of = header_of
+        self.gets = _RowGets(context, gateway, header_of)
         self._pacer = Pacer(PASS_S)
         self._shared_pacers: defaultdict[str, Pacer] = defaultdict(partial(Pacer, PASS_S / SHARED_PASS_PARTS))
 
@@ -133,6 +138,23 @@ class Runner:
         )  # the highest index stays
 
 
+class _RowGets(CallGets):
+    """The short path for the rows of a GetMany. The request of a `Get` is its run and its position."""
+
+    def _answer(self, _: Asking, rows: list[Get], found: Iterable[Value], header: bytes, __: Origin) -> None:
+        for get, value in zip(rows, found, strict=True):
+            run, at = get.request
+            run.end_row(at, Success(header, get_answers.result(b"", value)))
+
+    def _pass_on(self, get: Get) -> None:
+        run, at = get.request
+        run.submit(at)
+
+    def _fail(self, get: Get, problem: HoldfastError) -> None:
+        run, at = get.request
+        run.end_row(at, problem)
+
+
 def _size_of(row: Found) -> int:
     return len(row.header) + len(row.result) if isinstance(row, Success) else 0
 
@@ -151,10 +173,13 @@ class _Run:
         self._answer = answer
         self._done = done
         self._found: list[Found] = [_NOT_STARTED] * rows.total
-        self._under_way: dict[int, Request] = {}
+        self._under_way: dict[int, Request | None] = {}  # None: it is on the short path
+        self._asking: Asking | None = None
+        if rows.reading is not None and not (call.is_forwarded or call.caller.has_node_secret):
+            self._asking = asking_of(rows.reading, runner.context)
         self._next = 0  # the first row that has not been started
         self._end = rows.total  # the first row that is left out
-        self._wave_end = WAVE_ROWS_MIN if rows.is_read else rows.total
+        self._wave_end = WAVE_ROWS_MIN if rows.reading else rows.total
         self._own_bytes = self._results_bytes = 0  # both count as in flight
         self._timer: asyncio.TimerHandle | None = None
         self._is_queued = self._is_closed = False
@@ -171,7 +196,7 @@ class _Run:
             return
         self._is_closed = True
         self._stop_timer()
-        for request in self._under_way.values():
+        for request in filter(None, self._under_way.values()):
             self._runner.gateway.cancel(request)
         self._under_way, self._found = {}, []
         self._hold(self._next - self._rows.total, -self._own_bytes - self._results_bytes)
@@ -213,30 +238,49 @@ class _Run:
         stop = min(self._wave_end, self._end)
         for at in range(self._next, min(stop, self._next + STEP_ROWS)):
             self._next += 1
-            self._hold(-1, 0)  # the gateway counts it from here
-            try:
-                asked = self._rows.asked(at)
-                self._under_way[at] = self._runner.gateway.submit(asked, self._call, partial(self._take, at))
-            except HoldfastError as problem:
-                self._found[at] = problem.with_traceback(None)
+            self._hold(-1, 0)  # its path counts it from here
+            self._under_way[at] = None
+            key = self._rows.keys[at] if self._asking is not None else b""
+            if self._asking is not None and 0 < len(key) <= limits.KEY_BYTES_MAX:
+                self._runner.gets.add(self._asking, Get(key, self._call, (self, at)))
+            else:
+                self.submit(at)
         if self._next < stop or not self._under_way:
             self._wake()
         elif self._next < self._end:
             self._timer = asyncio.get_running_loop().call_later(WAVE_S_MAX, self._wake)
 
+    def submit(self, at: int) -> None:
+        """Starts a row on the general path, unless it is no longer wanted."""
+        if at in self._under_way:
+            try:
+                asked = self._rows.asked(at)
+                self._under_way[at] = self._runner.gateway.submit(asked, self._call, partial(self._take, at))
+            except HoldfastError as problem:
+                self.end_row(at, problem.with_traceback(None))
+
     # ---- results ----
 
     def _take(self, at: int, found: Answered | HoldfastError) -> None:
+        if isinstance(found, HoldfastError):
+            self.end_row(at, found)
+        else:
+            self.end_row(at, Success(self._runner.header_of(found.answers), found.result.SerializeToString()))
+
+    def end_row(self, at: int, found: Found) -> None:
+        """Takes the outcome of a row, unless it is no longer wanted."""
+        if at not in self._under_way:
+            return
         del self._under_way[at]
         if isinstance(found, HoldfastError):
             self._found[at] = found
         else:
-            self._keep(at, Success(self._runner.header_of(found.answers), found.result.SerializeToString()))
+            self._keep(at, found)
         if not self._under_way:
             self._wake()
 
     def _keep(self, at: int, row: Success) -> None:
-        size_bytes, is_read = _size_of(row), self._rows.is_read
+        size_bytes, is_read = _size_of(row), self._rows.reading is not None
         if is_read and (refusal := admission.refusal(self._runner.context, self._tenant, size_bytes, 1, 0)):
             self._found[at] = refusal
             return

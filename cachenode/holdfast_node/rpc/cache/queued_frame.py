@@ -53,9 +53,16 @@ class Frame(Batch):
     Attributes:
         left: operations whose results have not been sent.
         working: operations that have no result yet, each row of columns counted as one.
+        pays_for_bytes: its answers count against a limit of its tenant.
+        access_table, started_at, ready_at: of its gets on the short path: the permissions by which they were
+            checked, when they started, and when the latest had their proof.
     """
 
-    __slots__ = ("left", "size_bytes", "tenant", "working")
+    __slots__ = (
+        "access_table", "left", "pays_for_bytes", "ready_at", "size_bytes", "started_at", "tenant", "working",
+    )  # fmt: skip
+    started_at: float
+    ready_at: float
 
     def __init__(
         self,
@@ -79,6 +86,8 @@ class Frame(Batch):
         )
         self.tenant = tenant
         self.size_bytes = self.left = self.working = 0
+        self.pays_for_bytes = False
+        self.access_table: object = None
 
 
 class Owner(Protocol):

@@ -26,8 +26,9 @@ from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import idempotency, many, ranges, unary
 from holdfast_node.rpc.cache.history import HistoryCalls
-from holdfast_node.rpc.cache.plain_calls import PlainGets, PlainPuts
+from holdfast_node.rpc.cache.plain_calls import PlainPuts
 from holdfast_node.rpc.cache.stream import CacheStream
+from holdfast_node.rpc.cache.unary_gets import UnaryGets
 from holdfast_node.rpc.text import add_text
 
 # Reasons that stay true after a retry: the first attempt was refused too, or the outcome is known.
@@ -60,7 +61,7 @@ class CacheService:
         others: dict[str, Handler] = {"History": self.history, "GetTime": self._time, "Stream": self.stream}
         found = methods_of(pb, "Cache", others, quick)
         parts = self._context, self._gateway, self._header
-        shortcuts = {pb.GetRequest: PlainGets(*parts).take, pb.PutRequest: PlainPuts(*parts).take}
+        shortcuts = {pb.GetRequest: UnaryGets(*parts).take, pb.PutRequest: PlainPuts(*parts).take}
         return [
             method._replace(
                 shortcut=shortcuts.get(method.request),

@@ -9,7 +9,7 @@ Pure: no clock, network, files. Raises nothing but HoldfastError.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -247,13 +247,15 @@ class Rows(NamedTuple):
     Attributes:
         size_bytes: of the request.
         asked: of the row with this number. Raises HoldfastError.
+        reading, keys: of a GetMany: what each row asks for apart from its key, and the keys.
     """
 
     namespace: str
     total: int
     size_bytes: int
-    is_read: bool
     asked: Callable[[int], Asked]
+    reading: Asked | None = None
+    keys: Sequence[bytes] = ()
 
 
 def rows_of_get(request: pb.GetManyRequest) -> Rows:
@@ -265,12 +267,13 @@ def rows_of_get(request: pb.GetManyRequest) -> Rows:
     get = pb.Get()
     get.CopyFrom(request.get)
     token = _session_token(get, request.token)
+    keys = request.keys or [text.encode() for text in request.keys_text]
+    reading = Asked(namespace, pb.Operation(get=get), token=token, is_row=True)
 
     def row(at: int) -> Asked:
-        key = request.keys[at] if request.keys else request.keys_text[at].encode()
-        return _checked_row(Asked(namespace, pb.Operation(key=key, get=get), token=token, is_row=True))
+        return _checked_row(reading._replace(operation=pb.Operation(key=keys[at], get=get)))
 
-    return Rows(namespace, total, size_bytes, True, row)
+    return Rows(namespace, total, size_bytes, row, reading, keys)
 
 
 def rows_of_put(request: pb.PutManyRequest) -> Rows:
@@ -288,7 +291,7 @@ def rows_of_put(request: pb.PutManyRequest) -> Rows:
                 f"is also the key of rows[{first_with[key]}]; rows have no order: send only the last value"
             )
             raise messages.invalid(f"rows[{at}].key", message)
-    return Rows(namespace, total, size_bytes, False, partial(_put_row, namespace, request))
+    return Rows(namespace, total, size_bytes, partial(_put_row, namespace, request))
 
 
 def _checked_size(request: Any, field: str, total: int) -> int:

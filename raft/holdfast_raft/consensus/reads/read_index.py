@@ -1,231 +1,365 @@
-"""Barrier rounds: the proof that a leader may serve a linearizable read (ReadIndex, Raft thesis 6.4).
+"""Read rounds: the proof that a replica may serve a linearizable read (ReadIndex, Raft thesis 6.4).
 
-A round belongs to one group. Groups whose rounds start together share only the messages: one to each peer,
-with a nonce and a list of (group, term). A round asks as few peers as make a majority, first those that
-completed the previous round. The others are asked only when a reply is late (LATE_AFTER), with a nonce of
-their own, because each exchange costs both sides, and about 0.1 ms to wake a sleeping core. The driver
-carries the messages.
+A round belongs to a peer. It is one message with a row for each group that has waiting reads: a group that
+is led here asks the peer to confirm its term, and one that the peer leads asks for its commit index. One
+round is in flight for each peer. Reads that arrive meanwhile wait for the next, and that is all the batching.
+
+A group takes part with one attempt at a time, and leaves the round by itself: one that gets no answer holds
+up no other. A leader asks as few peers as make a majority, and the others only when these are silent.
 
 Rules (docs/design/replication.md#reads; etcd issues 20418 and 21399 show what happens without them):
-- A read joins the *next* round, never one that has started.
-- A nonce is never used twice.
-- The commit index and the set of reads are fixed when the round starts.
-- A peer counts once for a group, and only for the term in the request.
-- At the end the group must still lead in that term.
+- The reads of an attempt, its term and a leader's index are fixed when the attempt starts.
+- Nonces only grow. A reply counts for an attempt only if its round was sent at or after that start.
+- A peer counts once for a group.
 
-A group has at most one round under way. Its next round starts when that one ends, together with the rounds of
-other waiting groups. A group whose round does not complete within `patience` (longer than a round trip, or no
-round would complete) joins the next round and delays no other group. Pure.
+barriers.py has the other side, which answers rounds. The driver carries the messages. Pure.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import Final, Protocol
 
-from holdfast_raft.errors import RaftError
-from holdfast_raft.transport.messages import Confirm, ConfirmReply, Nonce
+from holdfast_raft.errors import DeadlinePassed, NotLeader, RaftError
+from holdfast_raft.transport.messages import ReadRound, ReadRoundReply
 
-Done = Callable[[int | RaftError], None]
-
-LATE_AFTER = 0.01
-"""Seconds without a majority after which the remaining peers are asked."""
-_NEVER = float("inf")
+LATE_AFTER: Final = 0.01
+"""Seconds without a reply after which a peer counts as silent."""
+_NEVER: Final = float("inf")
 
 
-class RoundMember(Protocol):
-    """A group, as a round sees it."""
-
-    id: int
-
-    def barrier_point(self) -> tuple[int, int] | RaftError:
-        """(term, commit index) of a leader that has applied the first entry of its term, else the error."""
-        ...
-
-    def others(self) -> tuple[int, ...]:
-        """The nodes of the other members."""
-        ...
-
-    def confirmed(self, sent_at: float) -> None:
-        """A majority confirmed the leadership with replies to a message sent at `sent_at`."""
-        ...
-
-
-class _Waiting(NamedTuple):
-    deadline: float
-    done: Done
-
-
-class _RunningRound:
-    """One group's part of a round that is under way."""
-
-    __slots__ = (
-        "commit_index", "counters", "member", "needed", "not_asked", "others", "reads", "started_at", "term",
-        "voters",
-    )  # fmt: skip
-
-    def __init__(
-        self, member: RoundMember, term: int, commit_index: int, reads: list[_Waiting], counter: int,
-        started_at: float,
-    ) -> None:  # fmt: skip
-        self.counters = {counter}  # of the nonces in its requests
-        self.started_at = started_at
-        self.member = member
-        self.term = term
-        self.commit_index = commit_index
-        self.reads = reads
-        self.voters: set[int] = set()
-        self.others = member.others()
-        self.needed = (len(self.others) + 1) // 2  # besides ourselves
-        self.not_asked: list[int] = []  # peers that are not asked yet
-
-
-class BarrierRounds:
-    """The rounds of one node.
-
-    next_late_at: when the next round counts as late, so that a turn is needed.
-    started: the number of rounds so far.
-    """
-
-    def __init__(self, boot: int, patience: float) -> None:
-        """boot: random for each start of the process. patience: seconds a round waits."""
-        self._boot = boot
-        self._counter = 0
-        self._patience = patience
-        self._next: dict[int, tuple[RoundMember, list[_Waiting]]] = {}
-        self._running: dict[int, _RunningRound] = {}
-        self._fast_peers: set[int] = set()  # the peers that completed the last round
-        self.next_late_at = _NEVER
-        self.started = 0
-
-    def join(self, member: RoundMember, deadline: float, done: Done) -> None:
-        """Adds a read to the next round."""
-        found = self._next.get(member.id)
-        if found is None:
-            self._next[member.id] = (member, [_Waiting(deadline, done)])
-        else:
-            found[1].append(_Waiting(deadline, done))
-
-    def requests(self, now: float, is_connected: Callable[[int], bool]) -> list[tuple[int, Confirm]]:
-        """The messages to send, by peer: for a new round with the waiting reads, and for late rounds to the
-        peers that were not asked at first.
-        """
-        late = self._late_requests(now) if now >= self.next_late_at else []
-        if not self._next:  # the common turn
-            return late
-        waiting = {group: reads for group, reads in self._next.items() if group not in self._running}
-        if not waiting:
-            return late
-        self._next = {group: reads for group, reads in self._next.items() if group in self._running}
-        self._counter += 1
-        self.started += 1
-        by_peer: dict[int, list[tuple[int, int]]] = {}
-        ranked: dict[tuple[int, ...], list[int]] = {}  # most groups have the same members
-        for group, (member, reads) in waiting.items():
-            point = member.barrier_point()
-            if isinstance(point, RaftError):
-                _finish(reads, point)
-                continue
-            running = _RunningRound(member, *point, reads, self._counter, now)
-            if running.needed == 0:
-                _finish(reads, running.commit_index)
-                member.confirmed(now)
-                continue
-            self._running[group] = running
-            if (others := ranked.get(running.others)) is None:
-                others = ranked[running.others] = sorted(
-                    running.others, key=lambda p: (not is_connected(p), p not in self._fast_peers)
-                )
-            running.not_asked = others[running.needed :]
-            if running.not_asked:
-                self.next_late_at = min(self.next_late_at, now + LATE_AFTER)
-            for peer in others[: running.needed]:
-                by_peer.setdefault(peer, []).append((group, running.term))
-        nonce = Nonce(self._boot, self._counter)
-        return [*late, *((peer, Confirm(nonce, tuple(groups))) for peer, groups in by_peer.items())]
-
-    def _late_requests(self, now: float) -> list[tuple[int, Confirm]]:
-        self.next_late_at = _NEVER
-        by_peer: dict[int, list[tuple[int, int]]] = {}
-        for group, running in self._running.items():
-            late_at = running.started_at + LATE_AFTER
-            if not running.not_asked:
-                continue
-            if late_at > now:
-                self.next_late_at = min(self.next_late_at, late_at)
-                continue
-            for peer in running.not_asked:
-                by_peer.setdefault(peer, []).append((group, running.term))
-            running.not_asked = []
-            running.counters.add(self._counter + 1)
-        if not by_peer:
-            return []
-        self._counter += 1
-        nonce = Nonce(self._boot, self._counter)
-        return [(peer, Confirm(nonce, tuple(groups))) for peer, groups in by_peer.items()]
-
-    def replied(self, peer: int, reply: ConfirmReply) -> None:
-        """Takes a peer's reply. Replies to earlier rounds are ignored."""
-        boot, counter = reply.nonce
-        if boot != self._boot:
-            return
-        for group in reply.confirmed:
-            running = self._running.get(group)
-            if running is None or counter not in running.counters or peer not in running.others:
-                continue
-            running.voters.add(peer)
-            if len(running.voters) >= running.needed:
-                del self._running[group]
-                self._fast_peers = running.voters
-                self._complete(running)
-
-    def _complete(self, running: _RunningRound) -> None:
-        point = running.member.barrier_point()
-        if isinstance(point, RaftError):
-            _finish(running.reads, point)
-        elif point[0] != running.term:
-            self._requeue(running)
-        else:
-            running.member.confirmed(running.started_at)
-            _finish(running.reads, running.commit_index)
-
-    def tick(self, now: float, timed_out: Callable[[], RaftError]) -> None:
-        """Restarts rounds that took too long, and fails reads whose deadline has passed."""
-        for group, running in list(self._running.items()):
-            if now - running.started_at > self._patience:
-                del self._running[group]
-                self._requeue(running)
-        for group, (member, reads) in list(self._next.items()):
-            late = [read for read in reads if read.deadline <= now]
-            if not late:
-                continue
-            kept = [read for read in reads if read.deadline > now]
-            if kept:
-                self._next[group] = (member, kept)
-            else:
-                del self._next[group]
-            _finish(late, timed_out())
-
-    def drop(self, group: int, error: RaftError) -> None:
-        """The group no longer leads here: its reads fail."""
-        running = self._running.pop(group, None)
-        waiting = self._next.pop(group, None)
-        if running is not None:
-            _finish(running.reads, error)
-        if waiting is not None:
-            _finish(waiting[1], error)
-
-    def _requeue(self, running: _RunningRound) -> None:
-        member, reads = running.member, running.reads
-        found = self._next.get(member.id)
-        self._next[member.id] = (member, reads + (found[1] if found else []))
+class Waiter(Protocol):
+    """Some reads of one group. deadline: in monotonic seconds."""
 
     @property
-    def has_waiting(self) -> bool:
-        """Whether a round should start."""
-        return bool(self._next) and any(group not in self._running for group in self._next)
+    def deadline(self) -> float: ...
+
+    def done(self, outcome: int | RaftError, /) -> None:
+        """Called once. The reads are linearizable on a replica that has applied this index."""
 
 
-def _finish(reads: list[_Waiting], outcome: int | RaftError) -> None:
-    for read in reads:
-        read.done(outcome)
+class Position(Protocol):
+    """The state of a replica's engine."""
+
+    term: int
+    is_leader: bool
+    commit_index: int
+    applied_index: int
+
+
+class Replica(Protocol):
+    """A group, as rounds see it. is_leader: it has applied an entry of its own term."""
+
+    id: int
+    is_leader: bool
+
+    @property
+    def engine(self) -> Position: ...
+    @property
+    def leader(self) -> int | None: ...
+    def others(self) -> tuple[int, ...]: ...
+    def apply_now(self) -> None: ...
+    def round_confirmed(self, sent_at: float) -> None: ...
+
+
+class _Peer:
+    """Another node.
+
+    Attributes:
+        queue: the groups that wait for its next round.
+        nonce, late_at: of the round in flight. late_at is infinite if there is none.
+        is_silent: a round was late, and no reply has come since.
+        rank: lower ones are asked first.
+    """
+
+    __slots__ = ("is_silent", "late_at", "nonce", "queue", "rank")
+
+    def __init__(self) -> None:
+        self.queue: list[Member] = []
+        self.nonce = 0
+        self.late_at = _NEVER
+        self.is_silent = False
+        self.rank = 0
+
+
+class Member:
+    """One group's part in the rounds.
+
+    Attributes:
+        waiting: the reads for its next attempt.
+        peer: in whose queue it is; 0: in none.
+        asking: the reads of the attempt under way; empty: there is none. The rest describes that attempt.
+        since: the nonce of its first round.
+        leader: whom it asks for an index; 0: it leads, and `index` is its own commit index.
+        has_asked_all: no peer is held in reserve.
+        attempts: how many have started in this process.
+    """
+
+    __slots__ = (
+        "asked_at", "asking", "attempts", "group", "has_asked_all", "index", "leader", "needed", "others",
+        "peer", "since", "started_at", "term", "voters", "waiting",
+    )  # fmt: skip
+
+    def __init__(self, group: Replica) -> None:
+        self.group = group
+        self.others = group.others()
+        self.needed = (len(self.others) + 1) // 2  # besides this node
+        self.waiting: list[Waiter] = []
+        self.asking: list[Waiter] = []
+        self.voters: tuple[int, ...] = ()
+        self.peer = self.leader = 0
+        self.since = self.term = self.index = 0
+        self.started_at = self.asked_at = 0.0
+        self.has_asked_all = False
+        self.attempts = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.waiting or self.asking)
+
+
+class ReadRounds:
+    """The rounds of one node.
+
+    Attributes:
+        due_at: from this time on, `requests` has work.
+    """
+
+    def __init__(
+        self,
+        me: int,
+        nonce: int,
+        is_connected: Callable[[int], bool],
+        wake: Callable[[], None],
+        retry_s: float,
+    ) -> None:
+        """Starts without reads.
+
+        nonce: random for each start of the process, so that a reply to an earlier process matches nothing.
+        wake: called when `due_at` has moved closer.
+        retry_s: after so long without a proof, an attempt asks again.
+        """
+        self.due_at = _NEVER
+        self._me = me
+        self._nonce = nonce
+        self._is_connected = is_connected
+        self._wake = wake
+        self._retry_s = retry_s
+        self._peers: defaultdict[int, _Peer] = defaultdict(_Peer)
+        self._active: dict[int, Member] = {}  # by group; `_review` drops those without reads
+        self._ranked: dict[tuple[int, ...], list[int]] = {}  # most groups have the same members
+        self._rounds: dict[int, ReadRound] = {}  # of this turn, by peer
+        self._review_at = self._expire_at = _NEVER
+
+    # ---- reads arrive ----
+
+    def join(self, member: Member, waiter: Waiter) -> None:
+        """Adds reads to the group's next attempt."""
+        member.waiting.append(waiter)
+        if waiter.deadline < self._expire_at:
+            self._expire_at = waiter.deadline
+            self._plan(waiter.deadline)
+        if not (member.peer or member.asking):
+            self.schedule(member)
+
+    def schedule(self, member: Member) -> None:
+        """Puts a group with waiting reads, and without an attempt, into the queue of the peer to ask."""
+        group = member.group
+        if not (group.is_leader and group.engine.is_leader):
+            number = group.leader
+        elif member.others:
+            number = (self._ranked.get(member.others) or self._rank(member.others))[0]
+        else:
+            member.attempts += 1
+            self._end_waiting(member, group.engine.commit_index)
+            return
+        self._active[group.id] = member
+        if number == self._me:  # it was elected, and may not know all that earlier leaders have committed
+            return
+        if number is None:
+            self._end_waiting(member, NotLeader(None))
+            return
+        member.peer = number
+        peer = self._peers[number]
+        peer.queue.append(member)
+        if peer.late_at == _NEVER and self.due_at:
+            self._plan(0.0)
+
+    def _rank(self, others: tuple[int, ...]) -> list[int]:
+        ranked = sorted(others, key=lambda peer: (not self._is_connected(peer), self._peers[peer].rank))
+        self._ranked[others] = ranked
+        return ranked
+
+    def _plan(self, when: float) -> None:
+        if when < self.due_at:
+            self.due_at = when
+            self._wake()
+
+    def connections_changed(self) -> None:
+        """A peer has connected or disconnected."""
+        self._ranked.clear()
+
+    # ---- rounds leave ----
+
+    def requests(self, now: float) -> dict[int, ReadRound]:
+        """The rounds to send now, by peer. Also ends the reads whose deadline has passed."""
+        self._nonce += 1
+        if now >= self._expire_at:
+            self._expire(now)
+        if now >= self._review_at:
+            self._review(now)
+        for number, peer in list(self._peers.items()):
+            if peer.queue and peer.late_at == _NEVER:
+                self._start_round(number, peer, now)
+        self.due_at = min(self._review_at, self._expire_at)
+        rounds, self._rounds = self._rounds, {}
+        return rounds
+
+    def _round_for(self, number: int) -> ReadRound:
+        found = self._rounds.get(number)
+        if found is None:
+            found = self._rounds[number] = ReadRound(self._nonce, [], [])
+        return found
+
+    def _start_round(self, number: int, peer: _Peer, now: float) -> None:
+        nonce, led, followed = self._round_for(number)
+        queue, peer.queue = peer.queue, []
+        for member in queue:
+            if member.peer != number:  # its reads have ended meanwhile
+                continue
+            group = member.group
+            engine = group.engine
+            member.peer = 0
+            member.asking, member.waiting = member.waiting, []
+            member.since = nonce
+            member.term = engine.term
+            member.started_at = member.asked_at = now
+            member.attempts += 1
+            if group.is_leader and engine.is_leader:
+                member.leader = 0
+                member.index = engine.commit_index
+                member.voters = ()
+                member.has_asked_all = peer.is_silent
+                led += (group.id, member.term)
+                if peer.is_silent or member.needed > 1:
+                    self._ask_further(member, number)
+            else:
+                member.leader = number
+                member.has_asked_all = True
+                followed += (group.id, member.term)
+        peer.nonce = nonce
+        peer.late_at = now + LATE_AFTER
+        self._review_at = min(self._review_at, peer.late_at)
+
+    def _ask_further(self, member: Member, first: int) -> None:
+        further = [peer for peer in self._rank(member.others) if peer != first]
+        for peer in further if member.has_asked_all else further[: member.needed - 1]:
+            self._round_for(peer).led.extend((member.group.id, member.term))
+
+    def _review(self, now: float) -> None:
+        """Frees the rounds of silent peers, and asks again for the attempts that are late."""
+        for peer in self._peers.values():
+            if now >= peer.late_at:
+                peer.late_at = _NEVER
+                peer.is_silent = True
+        times = [peer.late_at for peer in self._peers.values()]
+        self._active = {number: member for number, member in self._active.items() if member}
+        for member in self._active.values():
+            if member.asking:
+                if now >= self._ask_again_at(member):
+                    self._ask_again(member, now)
+                times.append(self._ask_again_at(member))
+        self._review_at = min(times, default=_NEVER)
+
+    def _ask_again_at(self, member: Member) -> float:
+        return member.asked_at + (self._retry_s if member.has_asked_all else LATE_AFTER)
+
+    def _ask_again(self, member: Member, now: float) -> None:
+        member.asked_at = now
+        member.has_asked_all = True
+        row = (member.group.id, member.term)
+        if member.leader:
+            self._round_for(member.leader).followed.extend(row)
+        else:
+            for peer in member.others:
+                self._round_for(peer).led.extend(row)
+
+    # ---- attempts end ----
+
+    def replied(self, number: int, reply: ReadRoundReply) -> None:
+        """Takes a peer's reply. A peer may answer the rows of one round in several replies."""
+        nonce, peer = reply.nonce, self._peers[number]
+        if nonce > self._nonce:  # it is for an earlier process
+            return
+        peer.is_silent = False
+        if nonce >= peer.nonce:
+            peer.late_at = _NEVER
+            if peer.queue:
+                self._plan(0.0)
+        for group in reply.confirmed:
+            member = self._active.get(group)
+            if member is not None and member.asking and nonce >= member.since:
+                self._confirmed(member, number)
+        rows = iter(reply.indexes)
+        for group, _, index in zip(rows, rows, rows, strict=True):
+            member = self._active.get(group)
+            if member is not None and member.asking and nonce >= member.since:
+                if member.group.engine.applied_index < index:
+                    member.group.apply_now()
+                self._end_attempt(member, index or NotLeader(member.group.leader))
+
+    def _confirmed(self, member: Member, number: int) -> None:
+        if member.needed > 1:
+            if number not in member.voters:
+                member.voters += (number,)
+            if len(member.voters) < member.needed:
+                return
+        if member.has_asked_all:
+            self._prefer(member.voters or (number,))
+        member.group.round_confirmed(member.started_at)
+        self._end_attempt(member, member.index)
+
+    def _prefer(self, numbers: tuple[int, ...]) -> None:
+        """These peers have answered first when all were asked."""
+        for number in numbers:
+            self._peers[number].rank = -self._nonce
+        self._ranked.clear()
+
+    def _end_attempt(self, member: Member, outcome: int | RaftError) -> None:
+        waiters, member.asking = member.asking, []
+        if member.waiting and not member.peer:
+            self.schedule(member)
+        for waiter in waiters:
+            waiter.done(outcome)
+
+    def _end_waiting(self, member: Member, outcome: int | RaftError) -> None:
+        waiters, member.waiting = member.waiting, []
+        member.peer = 0
+        for waiter in waiters:
+            waiter.done(outcome)
+
+    def fail_attempt(self, member: Member, error: RaftError) -> None:
+        """Ends the attempt under way. The reads that wait for the next one are scheduled anew."""
+        member.peer = 0
+        self._end_attempt(member, error)
+
+    def fail_all(self, member: Member, error: RaftError) -> None:
+        """Ends all reads of a group."""
+        self._active.pop(member.group.id, None)
+        member.waiting[:0], member.asking = member.asking, []
+        self._end_waiting(member, error)
+
+    def _expire(self, now: float) -> None:
+        late: list[Waiter] = []
+        self._expire_at = _NEVER
+        for member in list(self._active.values()):
+            for waiters in (member.asking, member.waiting):
+                late += [waiter for waiter in waiters if waiter.deadline <= now]
+                waiters[:] = [waiter for waiter in waiters if waiter.deadline > now]
+                self._expire_at = min([self._expire_at, *[waiter.deadline for waiter in waiters]])
+            if not member.waiting:
+                member.peer = 0
+            elif not (member.peer or member.asking):
+                self.schedule(member)
+        for waiter in late:
+            waiter.done(DeadlinePassed("the deadline passed before the read was confirmed"))

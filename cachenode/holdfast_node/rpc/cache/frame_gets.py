@@ -1,0 +1,259 @@
+"""The short path for the gets of a stream's frames: sorts them by shard, and encodes their answers.
+
+A get that shard/gets.py cannot serve continues in the executor, as do all other operations.
+
+Invariants:
+- A get that follows a write to its key in the same frame is left to the executor, which orders the two.
+- Values are taken only when the stream can send them. A slow client costs the memory of its keys.
+- Permissions are checked when a frame starts. If they may have changed since, the executor checks again.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import Final
+
+from holdfast._shared.protocol.wire import varint
+from holdfast.errors import HoldfastError
+from holdfast.types import Level
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.encoding.operations import decode_each
+from holdfast_node.cache.op import GET, GET_MANY, Op
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Executor, Reply
+from holdfast_node.rpc import convert
+from holdfast_node.rpc.cache import get_answers
+from holdfast_node.rpc.cache.queued_frame import Frame
+from holdfast_node.shard.gets import ROW_BYTES, Gets, How, Miss
+from holdfast_node.shard.shard import Shard
+
+# How an Operation begins: its field `sequence`, then the tag and the length of a key below 128 bytes.
+_match_head = re.compile(rb"\x08[\x80-\xff]{0,8}[\x01-\x7f]\x12[\x01-\x7f]").match
+_GET_BYTES_MAX: Final = 16  # of the field `get`
+_GET_TAG: Final = b"\x42"
+_LINEARIZABLE: Final = How(Level.LINEARIZABLE)
+
+
+class Sorted:
+    """The operations of a frame, or of a piece of it.
+
+    Attributes:
+        short: the gets for the short path. A row is the field `sequence` of a Get, or the one Op of a GetMany.
+        operations, keys: how many these are.
+        data, ops: the other operations, encoded and decoded, in their order.
+    """
+
+    __slots__ = ("data", "keys", "operations", "ops", "short")
+
+    def __init__(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
+        self.short: list[Gets] = []
+        self.operations = self.keys = 0
+        self.data = data
+        self.ops = ops
+
+
+@lru_cache(maxsize=256)
+def _how_of(get_field: bytes) -> How | None:
+    """None: these bytes are not a valid field `get`."""
+    (op,) = decode_each([pb.Operation(sequence=1, key=b"k").SerializeToString() + get_field])
+    is_get = isinstance(op, Op) and (op.sequence, op.kind, op.key) == (1, GET, b"k")
+    is_alone = len(get_field) > 1 and get_field[1] == len(get_field) - 2
+    return _how_of_op(op) if is_get and is_alone else None  # type: ignore[arg-type]
+
+
+def _how_of_op(op: Op) -> How:
+    return How(Level(op.level), op.bound_ms, op.or_linearizable)
+
+
+class FrameGets:
+    """The gets of one stream. ready: those whose values can be taken."""
+
+    def __init__(
+        self, context: NodeContext, executor: Executor, wake: Callable[[], None],
+        note: Callable[[Reply, float], None],
+    ) -> None:  # fmt: skip
+        """wake: called when gets are ready. note: receives the replies that are slow or traced."""
+        self.ready: deque[Gets] = deque()
+        self._context = context
+        self._executor = executor
+        self._wake = wake
+        self._note = note
+        self._is_closed = False
+
+    # ---- frames in ----
+
+    def sort(self, frame: Frame, operations: Sequence[bytes]) -> Sorted:
+        """Finds the gets for the short path, and decodes the other operations. Starts nothing."""
+        context, found = self._context, Sorted([], [])
+        # The same version of the map turns keys into places and routes them, so an operation cannot reach a
+        # shard of a namespace with other units.
+        units = context.routing.hashed_by(frame.namespace)
+        starts, shards = context.routing.row(frame.namespace)
+        readable = frame.caller.readable(frame.namespace) if context.gate.is_active else (b"",)
+        if frame.earlier:  # they may have to wait for the writes of an earlier piece
+            readable = ()
+        written: set[bytes] = set()
+        by_field: dict[bytes, dict[Shard, Gets]] = {}
+        for data in operations:
+            if (head := _match_head(data)) is not None:
+                key_at = head.end()
+                key_end = key_at + data[key_at - 1]
+                if len(data) <= key_end + _GET_BYTES_MAX and data.startswith(_GET_TAG, key_end):
+                    key, field = data[key_at:key_end], data[key_end:]
+                    place = key if units is None else units.placed(key)
+                    shard = shards[bisect_right(starts, place) - 1]
+                    if shard is not None and place not in written and key.startswith(readable):
+                        if (parts := by_field.get(field)) is None:
+                            parts = by_field[field] = {}
+                        if (gets := parts.get(shard)) is not None:
+                            gets.places.append(place)
+                            gets.rows.append(data[: key_at - 2])
+                            continue
+                        if (how := self._with_token(frame, _how_of(field))) is not None:
+                            parts[shard] = Gets(shard, how, frame, [place], [data[: key_at - 2]])
+                            continue
+            op = convert.operation_of(data, units)
+            if isinstance(op, Op):
+                if op.is_write:
+                    written.update(op.keys())
+                    readable = readable if op.range is None else ()
+                elif self._add_decoded(found, frame, op, readable, written):
+                    continue
+            found.data.append(data)
+            found.ops.append(op)
+        plain = len(operations) - len(found.ops) - found.operations
+        found.operations += plain
+        found.keys += plain
+        for parts in by_field.values():
+            found.short += parts.values()
+        return found
+
+    def _add_decoded(
+        self, found: Sorted, frame: Frame, op: Op, readable: tuple[bytes, ...], written: set[bytes]
+    ) -> bool:
+        """For a GetMany, or a Get that is encoded in an unusual way. False: it takes the general path."""
+        if op.kind not in (GET, GET_MANY):
+            return False
+        places = [op.key] if op.many is None else list(op.many.keys)
+        starts, shards = self._context.routing.row(frame.namespace)
+        at = bisect_right(starts, min(places))
+        shard = shards[at - 1] if at == bisect_right(starts, max(places)) else None
+        how = self._with_token(frame, _how_of_op(op))
+        if shard is None or how is None or not written.isdisjoint(places):
+            return False
+        skip = self._context.key_offset(frame.namespace)
+        if b"" not in readable and not all(place.startswith(readable, skip) for place in places):
+            return False
+        row = b"\x08" + varint(op.sequence) if op.many is None else op
+        found.short.append(Gets(shard, how, frame, places, [row]))
+        found.operations += 1
+        found.keys += len(places)
+        return True
+
+    def _with_token(self, frame: Frame, how: How | None) -> How | None:
+        """None: the general path has an error for it."""
+        if how is None or how.level != Level.SESSION:
+            return how
+        if not frame.token:
+            return _LINEARIZABLE
+        token = frame.decoded_token(self._context)
+        return None if isinstance(token, HoldfastError) else replace(how, token=token)
+
+    def start(self, frame: Frame, short: list[Gets]) -> None:
+        """Their keys must count in `frame.working`."""
+        now, ready = self._context.now(), self._on_ready
+        frame.started_at = now
+        if frame.access_table is None:
+            frame.access_table = self._context.gate.table
+        for gets in short:
+            gets.start(now, frame.deadline, ready)
+
+    def _on_ready(self, gets: Gets) -> None:
+        if not self._is_closed:
+            frame, context, count = gets.asker, self._context, len(gets.places)
+            frame.working -= count
+            frame.ready_at = context.now()
+            context.hold(frame.tenant, -count, 0)
+            if not self.ready:
+                self._wake()
+            self.ready.append(gets)
+
+    # ---- answers out ----
+
+    def take(self, *, has_room: bool) -> tuple[bytes, dict[Frame, int]]:
+        """The next response, and how many operations of each frame it answers.
+
+        has_room: the node has memory for a large response.
+        """
+        context, ready = self._context, self.ready
+        gate, now, slow_s = context.gate, context.now(), context.slow.threshold_s
+        room = limits.SHARED_RESPONSE_BYTES if context.tenants.is_shared else limits.RESPONSE_BYTES
+        room = room if has_room else limits.RESPONSE_FREE_BYTES
+        fields: list[bytes] = []
+        answered: dict[Frame, int] = {}
+        while ready:
+            gets = ready[0]
+            frame = gets.asker
+            is_permitted = frame.access_table is gate.table and not gate.awaits_leader
+            miss = gets.take(room, frame.began, now) if is_permitted and now <= frame.deadline else Miss.OTHER
+            if miss is None:
+                ready.popleft()
+                fields.append(self._encoded(gets, frame))
+                answered[frame] = answered.get(frame, 0) + len(gets.rows)
+                room -= gets.size_bytes
+                context.traffic.reads += len(gets.places)
+                if frame.spans or frame.pays_for_bytes or now - frame.began >= slow_s:
+                    self._account(gets, frame, now)
+            elif miss is Miss.TOO_LARGE and fields:
+                break
+            elif miss is Miss.TOO_LARGE and len(gets.rows) > 1:
+                ready.appendleft(gets.split(len(gets.rows) // 2))
+            else:
+                self._pass_on(ready.popleft(), frame)
+        return b"".join(fields), answered
+
+    def _encoded(self, gets: Gets, frame: Frame) -> bytes:
+        if type(gets.rows[0]) is bytes:
+            results = list(map(get_answers.result, gets.rows, gets.found))
+        else:
+            results = [get_answers.many_result(gets.rows[0].sequence, gets.found)]
+        return get_answers.answers_field(self._context, gets, results, frame.tag)
+
+    def _account(self, gets: Gets, frame: Frame, now: float) -> None:
+        if frame.pays_for_bytes:
+            frame.tenant.rates.charge_answer(gets.size_bytes - ROW_BYTES * len(gets.places), now)
+        if frame.spans or self._context.slow.admits(frame.namespace, frame.began, now):
+            reply = Reply(
+                frame, gets.shard, _ops_of(gets), [], (frame.started_at, frame.ready_at, None, None)
+            )
+            reply.at = len(reply.ops)
+            self._note(reply, now)
+
+    def _pass_on(self, gets: Gets, frame: Frame) -> None:
+        frame.working += len(gets.places)
+        self._context.hold(frame.tenant, len(gets.places), 0)
+        self._executor.read(frame, gets.shard, _ops_of(gets), checked_by=frame.access_table)
+
+    def close(self) -> None:
+        """Drops everything after the client has disconnected."""
+        self._is_closed = True
+        self.ready.clear()
+
+
+def _ops_of(gets: Gets) -> list[Op]:
+    if isinstance(gets.rows[0], Op):
+        return gets.rows
+    how = gets.how
+    get = Op(0, GET, b"", level=how.level, bound_ms=how.bound_ms, or_linearizable=how.or_linearizable)
+    return [
+        get._replace(sequence=pb.Operation.FromString(row).sequence, key=place)
+        for row, place in zip(gets.rows, gets.places, strict=True)
+    ]

@@ -1,0 +1,118 @@
+"""Encodes the answers of the short path as bytes. Protobuf's objects would cost more than the rest of a get.
+
+What changes only with a shard's applied index is encoded once, by protobuf, and cached. The comments name
+the field of each tag.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from holdfast._shared.protocol.wire import varint
+from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
+
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.shard.gets import Found, Gets
+
+CACHED_MAX: Final = 1024
+Span = tuple[bytes, bytes]
+
+
+# ---- unary calls ----
+
+
+def header_of(context: NodeContext, gets: Gets) -> bytes:
+    """The field `header` of a response."""
+    shard = gets.shard
+    content = _header(
+        context.node, context.cluster_id, context.incarnation, shard.span, shard.entry.group,
+        gets.applied_index, gets.level, gets.by_lease,
+    )  # fmt: skip
+    content += _header_times(gets.age_ms, gets.stamp_ms)
+    return b"\x0a" + varint(len(content)) + content
+
+
+@lru_cache(CACHED_MAX)
+def _header(
+    node: int, cluster_id: str, incarnation: int, span: Span, group: int, index: int, level: types.Level,
+    by_lease: bool,
+) -> bytes:  # fmt: skip
+    entry = types.TokenEntry(start=span[0], end=span[1], group=group, index=index)
+    token = types.Token(cluster_id=cluster_id, incarnation=incarnation, entries=[entry])
+    header = pb.Header(node=node, level=level, applied_index=index, token=token, by_lease=by_lease)
+    return header.SerializeToString()
+
+
+@lru_cache(16)
+def _header_times(age_ms: int | None, stamp_ms: int) -> bytes:
+    return pb.Header(age_ms=age_ms, stamp_ms=stamp_ms).SerializeToString()
+
+
+def get_response(header: bytes, key: bytes, found: Found) -> bytes:
+    """A GetResponse."""
+    revision, value, ttl_ms = found
+    if not revision:
+        return header
+    # KeyValue.key, value, revision and ttl_ms
+    item = b"\x0a%b%b\x12%b%b\x18%b" % (varint(len(key)), key, varint(len(value)), value, varint(revision))
+    if ttl_ms:
+        item += b"\x20" + varint(ttl_ms)
+    return b"%b\x10\x01\x1a%b%b" % (header, varint(len(item)), item)  # `found` and `item`
+
+
+def result(sequence_field: bytes, found: Found) -> bytes:
+    """The Result of a Get. sequence_field: its encoded field `sequence`, or nothing."""
+    revision, value, ttl_ms = found
+    if not revision:
+        return sequence_field
+    # `revision`, `value` and `ttl_ms`
+    encoded = b"%b\x18%b\x22%b%b" % (sequence_field, varint(revision), varint(len(value)), value)
+    return encoded + b"\x30" + varint(ttl_ms) if ttl_ms else encoded
+
+
+# ---- streams ----
+
+
+def many_result(sequence: int, found: list[Found]) -> bytes:
+    """The Result of a GetMany."""
+    revisions, values, ttls = zip(*found, strict=True)
+    many = pb.ManyResults(revisions=revisions, values=values, ttl_ms=ttls)
+    return pb.Result(sequence=sequence, many=many).SerializeToString()
+
+
+def answers_field(context: NodeContext, gets: Gets, results: list[bytes], tag: int) -> bytes:
+    """One element of StreamResponse.answers."""
+    shard = gets.shard
+    parts = [
+        _origin(
+            context.node, shard.span, shard.entry.group, gets.applied_index, gets.level, gets.by_lease,
+            shard.group.leader,
+        ),
+        _answers_times(gets.age_ms, gets.stamp_ms),
+    ]  # fmt: skip
+    for encoded in results:
+        parts += (b"\x0a", varint(len(encoded)), encoded)  # `results`
+    if tag or shard.hot_reads.hot:
+        skip = context.key_offset(shard.entry.namespace)
+        hot_keys = [place[skip:] for place in shard.hot_reads.hot.intersection(gets.places)]
+        parts.append(pb.Answers(tag=tag, hot_keys=hot_keys).SerializeToString())
+    content = b"".join(parts)
+    return b"\x12%b%b" % (varint(len(content)), content)
+
+
+@lru_cache(CACHED_MAX)
+def _origin(
+    node: int, span: Span, group: int, index: int, level: types.Level, by_lease: bool, leader: int | None
+) -> bytes:
+    entry = types.TokenEntry(start=span[0], end=span[1], group=group, index=index)
+    answers = pb.Answers(
+        token=entry, level=level, node=node, applied_index=index, leader=leader, by_lease=by_lease
+    )
+    return answers.SerializeToString()
+
+
+@lru_cache(16)
+def _answers_times(age_ms: int | None, stamp_ms: int) -> bytes:
+    return pb.Answers(age_ms=age_ms, stamp_ms=stamp_ms).SerializeToString()
