@@ -100,6 +100,8 @@ func Connect(config Config, options ...grpc.DialOption) (*Client, error) {
 		grpc.WithResolvers(names), grpc.WithTransportCredentials(transport), grpc.WithNoProxy(),
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"holdfast": {}}]}`),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16 << 20)), // the largest answer to a transaction
+		// With windows that adapt, gRPC pings after nearly every response, which doubles the node's reads.
+		grpc.WithStaticStreamWindowSize(1 << 20), grpc.WithStaticConnWindowSize(16 << 20),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pauses, MinConnectTimeout: 10 * time.Second}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 	}, options...)...)

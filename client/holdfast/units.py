@@ -80,7 +80,9 @@ class Units(NamedTuple):
         """The place of a key."""
         if not self.hashed:
             return key
-        return hash_of(unit_of(key, self.parts, self.separator) if self.parts else key) + key
+        hasher = _new_hasher()  # as `hash_of`, which would be one more call for every key
+        hasher.update(unit_of(key, self.parts, self.separator) if self.parts else key)
+        return hasher.digest() + key
 
     def key_at(self, place: bytes) -> bytes:
         """The key at a place."""

@@ -283,7 +283,9 @@ class GrpcCall(Call, Divisible):
                 if self._buffer:
                     raise self._cut_off()
                 return EOF
-            self._consume()  # all that the buffer has is a part of the next message
+            # All that the buffer has is a part of the next message. Small ones need no flush each.
+            if self._buffer or self._unconsumed > self._owner.port.window_bytes // 8:
+                self._consume()
             self._in_a_row = 0
             self._readable = asyncio.get_running_loop().create_future()
             await self._readable

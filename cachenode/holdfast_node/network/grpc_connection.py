@@ -85,7 +85,10 @@ class GrpcConnection:
         try:
             before = h2.unsolicited if h2.is_open else math.inf
             if h2.receive(data) or h2.is_over:
-                if h2.unsolicited > before and not (self.is_uploading or h2.is_over):
+                has_ping = self._is_pong_due or h2.unsolicited > before
+                # An upload may wait for its window. A streaming call flushes when it opens its own.
+                may_wait_for_window = self.is_uploading and self.streaming < len(h2.streams)
+                if has_ping and not (may_wait_for_window or h2.is_over):
                     self._flush_later()
                 else:
                     self.flush_soon()

@@ -47,7 +47,8 @@ class ShardContext(Replica, Protocol):
         """The group's clock now. It also runs while no entry is applied."""
         ...
 
-    def stamp_ms(self) -> int:
+    @property
+    def stamp_ms(self) -> Callable[[], int]:
         """As `time_ms`, but at least the wall clock while the voters' time is not known."""
         ...
 

@@ -212,13 +212,15 @@ class Gets:
         reads, traffic = shard.reads, shard.traffic
         count = len(places)
         misses = self.found.count(_ABSENT)
+        hits = count - misses
         shard.operations += count
         shard.sampled.append(places[0])
         shard.hot_reads.count_keys(places, now)
-        reads.hits += count - misses
-        reads.misses += misses
-        traffic.hits += count - misses
-        traffic.misses += misses
+        reads.hits += hits
+        traffic.hits += hits
+        if misses:
+            reads.misses += misses
+            traffic.misses += misses
         traffic.reads.add(seconds, count)
         traffic.read_bytes += self.size_bytes
         if self.by_lease:
@@ -230,6 +232,6 @@ class Gets:
         if reads.is_sampled:
             op = Op(0, GET_MANY, b"", many=Columns(places))
             result = OpResult(many=ManyResults(*zip(*self.found, strict=True)))
-            reads.sample([op], [result], self.stamp_ms, count - misses, misses)
+            reads.sample([op], [result], self.stamp_ms, hits, misses)
         else:
-            traffic.sample.count(self.stamp_ms, count - misses, misses)
+            traffic.sample.count(self.stamp_ms, hits, misses)

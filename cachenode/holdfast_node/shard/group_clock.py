@@ -71,8 +71,10 @@ class GroupClock:
 
     def estimate(self, now: float) -> int:
         """The present stamp as far as this replica knows. 0: it knows nothing."""
-        slow_ms = self._slow(now)
-        return int(slow_ms if self._offset_ms is None else max(slow_ms, 1000 * now + self._offset_ms))
+        slow_ms = self._slow_ms and self._slow_ms + (now - self._slow_at) * SLOW_MS_PER_S  # `_slow`
+        if self._offset_ms is not None and (voters_ms := 1000 * now + self._offset_ms) > slow_ms:
+            return int(voters_ms)
+        return int(slow_ms)
 
     def ahead_ms(self, now: float) -> int:
         """How far it is ahead of the voters' time."""

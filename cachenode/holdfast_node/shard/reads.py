@@ -1,4 +1,4 @@
-"""The general path of one shard's reads. The operations of a frame that ask for the same level are served together.
+"""The general path of one shard's reads. A frame's operations of the same level are served together.
 
 Every read goes through these steps. Only step 2 depends on the level.
 
@@ -7,8 +7,8 @@ Every read goes through these steps. Only step 2 depends on the level.
 2. It waits until the applied state is fresh enough:
    - LINEARIZABLE: until a read round has confirmed the leader, and then until the index of that round is
      applied. A leader with a lease needs neither. If the time of one of its keys is over, also until an entry
-     is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way. A follower
-     waits only briefly, and then names the leader.
+     is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way.
+     A follower waits only briefly, and then names the leader.
    - SESSION: until the index that the token names is applied. The wait is short, to leave time for another
      replica.
    - BOUNDED: no wait. The proven age of the state must be within the bound. Otherwise the read becomes

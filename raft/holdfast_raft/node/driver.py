@@ -287,8 +287,14 @@ class Driver:
         return self.post(peer, RaftMessage(group, term, body), lsn, bulk=bulk)
 
     def flush(self) -> None:
-        self.rows.send()
-        self.commits.send()
+        if self.rows.waiting:
+            self.rows.send()
+        if self.commits.told:
+            self.commits.send()
+        if self._replies:  # last, because they name indexes that the rest brings
+            for peer, reply in self._replies:
+                self._transport.send(peer, reply)
+            self._replies.clear()
         self._transport.flush()
 
     def queued_bytes(self, peer: int) -> int:
@@ -370,8 +376,17 @@ class Driver:
     # ---- Receiver: what the transport reports --------------------------------------------------------
 
     def received(self, peer: int, message: PeerMessage) -> None:
-        self._inbox.append((peer, message))
         self._silent_ticks = 0
+        # Reads wait for a round and its reply. They need no turn, unless an earlier message waits for one.
+        if not (self._inbox or self._in_turn or self._closed):
+            if type(message) is ReadRound:
+                self._replies.append((peer, self._replicas.answer_round(peer, message)))
+                self.flush()
+                return
+            if type(message) is ReadRoundReply and not message.others:
+                self.rounds.replied(peer, message)
+                return
+        self._inbox.append((peer, message))
         if not self._turn_soon:
             self.wake_soon()
 
@@ -446,17 +461,8 @@ class Driver:
         if now >= self.rounds.due_at:
             for peer, asked in self.rounds.requests(now).items():
                 self._transport.send(peer, asked)
-        commits = self.commits
-        commits.run(now)
-        if self.rows.waiting:
-            self.rows.send()
-        if commits.told:
-            commits.send()
-        if self._replies:
-            for peer, reply in self._replies:
-                self._transport.send(peer, reply)
-            self._replies.clear()
-        self._transport.flush()
+        self.commits.run(now)
+        self.flush()
         self._wal_sync.start(now)  # last, because its thread competes for the interpreter
         if self.committed.unwritten and self._wal_sync.is_idle:
             self.committed.save(self.files, syncs=False)
@@ -465,7 +471,7 @@ class Driver:
         while self._inbox:
             peer, message = self._inbox.popleft()
             if type(message) is ReadRound:
-                self._replicas.answer_round(peer, message)
+                self._replies.append((peer, self._replicas.answer_round(peer, message)))
             elif type(message) is ReadRoundReply:
                 self.rounds.replied(peer, message)
                 if message.others:

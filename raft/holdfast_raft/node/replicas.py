@@ -213,8 +213,8 @@ class Replicas:
 
     # ---- barrier rounds ------------------------------------------------------------------------------
 
-    def answer_round(self, peer: int, asked: ReadRound) -> None:
-        """Replies to a peer's read round. A group whose term is not durable yet replies later, by itself."""
+    def answer_round(self, peer: int, asked: ReadRound) -> ReadRoundReply:
+        """The reply to a peer's read round. A group whose term is not durable yet replies later."""
         nonce, led, followed = asked
         reply = ReadRoundReply(nonce, [], [], [])
         rows = iter(led)
@@ -233,7 +233,7 @@ class Replicas:
                 reply.indexes.extend((number, 0, 0))
             elif (index := group.index_for(peer, term, nonce)) is not None:
                 reply.indexes.extend((number, group.engine.term, index))
-        self._node.reply_after_entries(peer, reply)
+        return reply
 
     # ---- retiring ------------------------------------------------------------------------------------
 

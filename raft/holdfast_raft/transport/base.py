@@ -30,7 +30,7 @@ class Receiver(Protocol):
         ...
 
     def received(self, peer: int, message: PeerMessage) -> None:
-        """Queues a message for the driver's next turn. Must not handle it within the call."""
+        """Takes a message. It may call `send` and `flush`."""
         ...
 
 

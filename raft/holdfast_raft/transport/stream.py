@@ -244,7 +244,8 @@ class PeerStream(asyncio.Protocol):
             while not self._ignores_input and len(buffer) - at >= _HEADER_BYTES:
                 (length,) = _LENGTH.unpack_from(buffer, at)
                 end = at + _HEADER_BYTES + length
-                self._check(length)
+                if length > HELLO_BYTES_MAX:
+                    self._check(length)
                 if len(buffer) < end:
                     break
                 envelope = bytes(memoryview(buffer)[at + _HEADER_BYTES : end])

@@ -37,7 +37,7 @@ from holdfast_node.shard.shard import Shard
 
 # How an Operation begins: its field `sequence`, then the tag and the length of a key below 128 bytes.
 _match_head = re.compile(rb"\x08[\x80-\xff]{0,8}[\x01-\x7f]\x12[\x01-\x7f]").match
-_GET_BYTES_MAX: Final = 16  # of the field `get`
+_GET_BYTES_END: Final = 16  # a field `get` on the short path is shorter
 _GET_TAG: Final = b"\x42"
 _LINEARIZABLE: Final = How(Level.LINEARIZABLE)
 
@@ -46,16 +46,16 @@ class Sorted:
     """The operations of a frame, or of a piece of it.
 
     Attributes:
-        short: the gets for the short path. A row is the field `sequence` of a Get, or the one Op of a GetMany.
-        operations, keys: how many these are.
+        short: the gets for the short path. A row is the encoded `sequence` of a Get, or the Op of a GetMany.
+        keys: how many they have.
         data, ops: the other operations, encoded and decoded, in their order.
     """
 
-    __slots__ = ("data", "keys", "operations", "ops", "short")
+    __slots__ = ("data", "keys", "ops", "short")
 
     def __init__(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         self.short: list[Gets] = []
-        self.operations = self.keys = 0
+        self.keys = 0
         self.data = data
         self.ops = ops
 
@@ -65,7 +65,7 @@ def _how_of(get_field: bytes) -> How | None:
     """None: these bytes are not a valid field `get`."""
     (op,) = decode_each([pb.Operation(sequence=1, key=b"k").SerializeToString() + get_field])
     is_get = isinstance(op, Op) and (op.sequence, op.kind, op.key) == (1, GET, b"k")
-    is_alone = len(get_field) > 1 and get_field[1] == len(get_field) - 2
+    is_alone = 1 < len(get_field) < _GET_BYTES_END and get_field[1] == len(get_field) - 2
     return _how_of_op(op) if is_get and is_alone else None  # type: ignore[arg-type]
 
 
@@ -90,7 +90,7 @@ class FrameGets:
 
     # ---- frames in ----
 
-    def sort(self, frame: Frame, operations: Sequence[bytes]) -> Sorted:
+    def sort(self, frame: Frame, operations: Sequence[bytes]) -> Sorted:  # noqa: C901 - the hot loop
         """Finds the gets for the short path, and decodes the other operations. Starts nothing."""
         context, found = self._context, Sorted([], [])
         # The same version of the map turns keys into places and routes them, so an operation cannot reach a
@@ -100,40 +100,41 @@ class FrameGets:
         readable = frame.caller.readable(frame.namespace) if context.gate.is_active else (b"",)
         if frame.earlier:  # they may have to wait for the writes of an earlier piece
             readable = ()
+        may_read_all = b"" in readable
         written: set[bytes] = set()
-        by_field: dict[bytes, dict[Shard, Gets]] = {}
+        # Most frames have one level. At a change, the gets that follow are collected anew.
+        field, how = b"", None
+        parts: dict[Shard, Gets] = {}
         for data in operations:
             if (head := _match_head(data)) is not None:
                 key_at = head.end()
                 key_end = key_at + data[key_at - 1]
-                if len(data) <= key_end + _GET_BYTES_MAX and data.startswith(_GET_TAG, key_end):
-                    key, field = data[key_at:key_end], data[key_end:]
+                if (rest := data[key_end : key_end + _GET_BYTES_END]) != field and rest[:1] == _GET_TAG:
+                    field, how, parts = rest, self._with_token(frame, _how_of(rest)), {}
+                if rest == field and how is not None:
+                    key = data[key_at:key_end]
                     place = key if units is None else units.placed(key)
                     shard = shards[bisect_right(starts, place) - 1]
-                    if shard is not None and place not in written and key.startswith(readable):
-                        if (parts := by_field.get(field)) is None:
-                            parts = by_field[field] = {}
-                        if (gets := parts.get(shard)) is not None:
-                            gets.places.append(place)
-                            gets.rows.append(data[: key_at - 2])
-                            continue
-                        if (how := self._with_token(frame, _how_of(field))) is not None:
-                            parts[shard] = Gets(shard, how, frame, [place], [data[: key_at - 2]])
-                            continue
+                    if (
+                        shard is not None
+                        and place not in written
+                        and (may_read_all or key.startswith(readable))
+                    ):
+                        found.keys += 1
+                        if (gets := parts.get(shard)) is None:
+                            gets = parts[shard] = Gets(shard, how, frame, [], [])
+                            found.short.append(gets)
+                        gets.places.append(place)
+                        gets.rows.append(data[: key_at - 2])
+                        continue
             op = convert.operation_of(data, units)
-            if isinstance(op, Op):
-                if op.is_write:
-                    written.update(op.keys())
-                    readable = readable if op.range is None else ()
-                elif self._add_decoded(found, frame, op, readable, written):
-                    continue
-            found.data.append(data)
-            found.ops.append(op)
-        plain = len(operations) - len(found.ops) - found.operations
-        found.operations += plain
-        found.keys += plain
-        for parts in by_field.values():
-            found.short += parts.values()
+            if isinstance(op, Op) and op.is_write:
+                written.update(op.keys())
+                if op.range is not None:
+                    readable, may_read_all = (), False
+            if not (isinstance(op, Op) and self._add_decoded(found, frame, op, readable, written)):
+                found.data.append(data)
+                found.ops.append(op)
         return found
 
     def _add_decoded(
@@ -154,7 +155,6 @@ class FrameGets:
             return False
         row = b"\x08" + varint(op.sequence) if op.many is None else op
         found.short.append(Gets(shard, how, frame, places, [row]))
-        found.operations += 1
         found.keys += len(places)
         return True
 
@@ -206,7 +206,7 @@ class FrameGets:
             miss = gets.take(room, frame.began, now) if is_permitted and now <= frame.deadline else Miss.OTHER
             if miss is None:
                 ready.popleft()
-                fields.append(self._encoded(gets, frame))
+                fields.append(get_answers.answers_field(context, gets, frame.tag))
                 answered[frame] = answered.get(frame, 0) + len(gets.rows)
                 room -= gets.size_bytes
                 context.traffic.reads += len(gets.places)
@@ -219,13 +219,6 @@ class FrameGets:
             else:
                 self._pass_on(ready.popleft(), frame)
         return b"".join(fields), answered
-
-    def _encoded(self, gets: Gets, frame: Frame) -> bytes:
-        if type(gets.rows[0]) is bytes:
-            results = list(map(get_answers.result, gets.rows, gets.found))
-        else:
-            results = [get_answers.many_result(gets.rows[0].sequence, gets.found)]
-        return get_answers.answers_field(self._context, gets, results, frame.tag)
 
     def _account(self, gets: Gets, frame: Frame, now: float) -> None:
         if frame.pays_for_bytes:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from holdfast._shared.protocol.wire import varint
+from holdfast._shared.protocol.wire import VARINTS, VARINTS_END, varint
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
@@ -31,7 +31,7 @@ def header_of(context: NodeContext, gets: Gets) -> bytes:
         gets.applied_index, gets.level, gets.by_lease,
     )  # fmt: skip
     content += _header_times(gets.age_ms, gets.stamp_ms)
-    return b"\x0a" + varint(len(content)) + content
+    return b"\x0a" + VARINTS[len(content)] + content
 
 
 @lru_cache(CACHED_MAX)
@@ -47,7 +47,8 @@ def _header(
 
 @lru_cache(16)
 def _header_times(age_ms: int | None, stamp_ms: int) -> bytes:
-    return pb.Header(age_ms=age_ms, stamp_ms=stamp_ms).SerializeToString()
+    age = b"" if age_ms is None else b"\x20" + varint(age_ms)  # `age_ms`
+    return age + b"\x30" + varint(stamp_ms)  # `stamp_ms`
 
 
 def get_response(header: bytes, key: bytes, found: Found) -> bytes:
@@ -56,10 +57,12 @@ def get_response(header: bytes, key: bytes, found: Found) -> bytes:
     if not revision:
         return header
     # KeyValue.key, value, revision and ttl_ms
-    item = b"\x0a%b%b\x12%b%b\x18%b" % (varint(len(key)), key, varint(len(value)), value, varint(revision))
+    item = b"".join(
+        (b"\x0a", VARINTS[len(key)], key, b"\x12", varint(len(value)), value, b"\x18", varint(revision))
+    )
     if ttl_ms:
         item += b"\x20" + varint(ttl_ms)
-    return b"%b\x10\x01\x1a%b%b" % (header, varint(len(item)), item)  # `found` and `item`
+    return b"".join((header, b"\x10\x01\x1a", varint(len(item)), item))  # `found` and `item`
 
 
 def result(sequence_field: bytes, found: Found) -> bytes:
@@ -67,39 +70,43 @@ def result(sequence_field: bytes, found: Found) -> bytes:
     revision, value, ttl_ms = found
     if not revision:
         return sequence_field
+    size = VARINTS[len(value)] if len(value) < VARINTS_END else varint(len(value))
     # `revision`, `value` and `ttl_ms`
-    encoded = b"%b\x18%b\x22%b%b" % (sequence_field, varint(revision), varint(len(value)), value)
+    encoded = b"".join((sequence_field, b"\x18", varint(revision), b"\x22", size, value))
     return encoded + b"\x30" + varint(ttl_ms) if ttl_ms else encoded
 
 
 # ---- streams ----
 
 
-def many_result(sequence: int, found: list[Found]) -> bytes:
+def _many_result(sequence: int, found: list[Found]) -> bytes:
     """The Result of a GetMany."""
     revisions, values, ttls = zip(*found, strict=True)
     many = pb.ManyResults(revisions=revisions, values=values, ttl_ms=ttls)
     return pb.Result(sequence=sequence, many=many).SerializeToString()
 
 
-def answers_field(context: NodeContext, gets: Gets, results: list[bytes], tag: int) -> bytes:
-    """One element of StreamResponse.answers."""
+def answers_field(context: NodeContext, gets: Gets, tag: int) -> bytes:
+    """One element of StreamResponse.answers. The rows are as frame_gets.py makes them."""
     shard = gets.shard
-    parts = [
-        _origin(
-            context.node, shard.span, shard.entry.group, gets.applied_index, gets.level, gets.by_lease,
-            shard.group.leader,
-        ),
-        _answers_times(gets.age_ms, gets.stamp_ms),
-    ]  # fmt: skip
-    for encoded in results:
-        parts += (b"\x0a", varint(len(encoded)), encoded)  # `results`
+    origin = _origin(
+        context.node, shard.span, shard.entry.group, gets.applied_index, gets.level, gets.by_lease,
+        shard.group.leader,
+    )  # fmt: skip
+    parts = [origin, _answers_times(gets.age_ms, gets.stamp_ms)]
+    if type(gets.rows[0]) is bytes:
+        for encoded in map(result, gets.rows, gets.found):
+            size = len(encoded)
+            parts += (b"\x0a", VARINTS[size] if size < VARINTS_END else varint(size), encoded)  # `results`
+    else:
+        encoded = _many_result(gets.rows[0].sequence, gets.found)
+        parts += (b"\x0a", varint(len(encoded)), encoded)
     if tag or shard.hot_reads.hot:
         skip = context.key_offset(shard.entry.namespace)
         hot_keys = [place[skip:] for place in shard.hot_reads.hot.intersection(gets.places)]
         parts.append(pb.Answers(tag=tag, hot_keys=hot_keys).SerializeToString())
     content = b"".join(parts)
-    return b"\x12%b%b" % (varint(len(content)), content)
+    return b"\x12" + varint(len(content)) + content
 
 
 @lru_cache(CACHED_MAX)
@@ -115,4 +122,5 @@ def _origin(
 
 @lru_cache(16)
 def _answers_times(age_ms: int | None, stamp_ms: int) -> bytes:
-    return pb.Answers(age_ms=age_ms, stamp_ms=stamp_ms).SerializeToString()
+    age = b"" if age_ms is None else b"\x30" + varint(age_ms)  # `age_ms`
+    return age + b"\x38" + varint(stamp_ms)  # `stamp_ms`

@@ -51,14 +51,15 @@ COLUMNS_LEVEL = 3
 
 _LAST = [bytes((n,)) for n in range(128)]
 _FIRST = [bytes((n,)) for n in range(128, 256)]
-# The varints below 1 << 14. Joining bytes makes the table in a tenth of the time, at every import.
-_SHORT = (*_LAST, *(first + last for last in _LAST[1:] for first in _FIRST))
+VARINTS_END = 1 << 14
+# The varints below that number. Joining bytes makes the table in a tenth of the time, at every import.
+VARINTS = (*_LAST, *(first + last for last in _LAST[1:] for first in _FIRST))
 
 
 def varint(number: int) -> bytes:
     """Encodes a non-negative number in protobuf's base-128 format."""
-    if number < 1 << 14:
-        return _SHORT[number]
+    if number < VARINTS_END:
+        return VARINTS[number]
     if number < 1 << 21:
         return bytes((number & 127 | 128, number >> 7 & 127 | 128, number >> 14))
     out = bytearray()
@@ -82,7 +83,7 @@ def operation(sequence: int, key: bytes, not_after: bytes, kind: bytes) -> bytes
     """
     number = varint(sequence)
     if key:
-        length = _SHORT[len(key)]
+        length = VARINTS[len(key)]
         size = 2 + len(number) + len(length) + len(key) + len(not_after) + len(kind)
         return b"".join((b"\x1a", varint(size), b"\x08", number, b"\x12", length, key, not_after, kind))
     size = 1 + len(number) + len(not_after) + len(kind)
