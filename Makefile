@@ -5,6 +5,8 @@ SAFETY := $(foreach module,consensus/guard wal/wal consensus/reads/read_index co
 SERVICE_CHAOS = --nemesis kill-leader,isolate-leader,partition-clients,pause-leader,pause-follower,reshape \
   --time $(or $(CHAOS_SECONDS),90) --interval 2 --clients 3 --rate 150 --rate-min 20 $(if $(SEED),--seed $(SEED)) \
   $(if $(OUT),--out $(OUT)) $(ARGS)
+# Vetted with the libraries of client/go. Its own module has etcd's versions of them, and would compile gRPC a second time.
+GOLOAD := $(abspath $(filter-out %/peers.go,$(wildcard bench/goload/*.go)))
 # Two workers for each core, because many tests wait for other processes. JOBS=0: no workers, as for --pdb.
 JOBS ?= $(shell $(PY) -c 'import os; print(min(16, 2 * len(os.sched_getaffinity(0))))')
 # The tests of a file share their cluster, so a file stays on one worker. tests/conftest.py orders the files.
@@ -53,7 +55,8 @@ lint-proto: setup #: buf, and whether the committed stubs are those of proto/
 	.ci/buf lint
 lint-clients: #: linters and type checkers of all Go code, and of the packages for Node.js and Java (needs Go, npm, Maven)
 	! gofmt -d client/go examples/go bench tests 2>&1 | grep .
-	for module in client/go examples/go bench/goload tests/conformance/drivers; do go vet -C $$module -trimpath ./... || exit; done
+	for module in client/go examples/go tests/conformance/drivers; do go vet -C $$module -trimpath ./... || exit; done
+	go vet -C client/go -trimpath $(GOLOAD)
 	npm ci --prefix client/node --no-audit --no-fund --prefer-offline && npm test --prefix client/node
 	mvn --batch-mode --quiet --file client/java compile spotless:check pmd:check
 types: setup #: mypy --strict
@@ -130,7 +133,7 @@ example-regions: setup #: two regions 50 ms apart, of which one is lost: the run
 	$(PY) -m holdfast_chaos regions $(if $(OUT),--out $(OUT)) $(ARGS)
 outages: setup #: Django, FastAPI and Flask on Holdfast and on Redis while the cache fails, about 11 min (ARGS=--help)
 	$(PY) -m bench.outages $(ARGS)
-bench: setup #: measure beside etcd and Redis, about 40 min (needs Go), or BEFORE=a version or commit (ROWS=unary,put-256,...; ARGS=--help)
+bench: setup #: the mission's load beside etcd and Redis, then all other rows (needs Go); or BEFORE=a version or commit (ROWS=mission,secured,...; ARGS=--help)
 	$(PY) -m bench $(if $(BEFORE),--before $(BEFORE)) $(if $(ROWS),--rows $(ROWS)) $(ARGS)
 bench-scale: setup #: curves: shards, keys, values, callers, watchers, prefixes, connections, hot, overload, churn (CURVES=, POINTS=)
 	$(PY) -m bench.scale $(if $(CURVES),--curves $(CURVES)) $(if $(POINTS),--points $(POINTS)) $(ARGS)

@@ -1,15 +1,16 @@
 """`make bench`: compares Holdfast with its peers on this machine, row by row, and checks the targets.
 
-    python -m bench                         all rows, about 40 minutes; writes .cache/bench
-    python -m bench --rows unary,put-256    some rows. `unary`: all rows that start with it
-    python -m bench --smoke                 all rows for a moment each: tests the program, not the speed
-    python -m bench --before 0.3.0          compares with a version or commit instead of the peers
+    python -m bench                           all rows, the mission's load first; writes .cache/bench
+    python -m bench --rows mission,put-256    some rows. `mission`: all rows that start with it
+    python -m bench --smoke                   all rows for a moment each: tests the program, not the speed
+    python -m bench --before 0.4.0            compares with a version or commit instead of the peers
 
 Three nodes run as processes with fsync on and the default configuration, except that policies which split
-shards are paused. This program also starts and stops etcd (and Redis, for orientation). Each round starts
+shards are paused. This program also builds etcd, and starts it and Redis. Each round starts
 fresh clusters, which take short turns and are frozen outside their own. Figures are medians of the rounds,
 with minimum and maximum. Each ratio comes with its noise, a 95 % confidence interval: more rounds make it
 smaller. The load and the servers share the cores. The figures so far are in .cache/bench/latest.json.
+The exit status is 1 if a row could not be shown, but not if it has missed its target.
 """
 
 from __future__ import annotations
@@ -36,10 +37,8 @@ from bench import (
     idle_row,
     machine,
     million_rows,
-    mixed_row,
+    mission_rows,
     rate_rows,
-    redis_row,
-    unary_rows,
 )
 from bench.bench import Bench, exit_on_sigterm
 from bench.driving import ROOT
@@ -51,14 +50,11 @@ from bench.targets import ROWS
 Measuring = Callable[[Bench], RowResult]
 
 SINGLE: dict[str, Measuring] = {
-    **{row: partial(unary_rows.secured, row=row) for row in unary_rows.SECURED},
     blocking_row.ROW: blocking_row.beside_async,
-    mixed_row.ROW: mixed_row.mixed,
     **{row: partial(idle_row.idle, row=row) for row in idle_row.SHARDS},
-    redis_row.ROW: redis_row.beside,
 }
 SHARED: dict[str, Callable[[Bench, Sequence[str]], list[RowResult]]] = {
-    **dict.fromkeys(unary_rows.PAIRED, unary_rows.against_etcd),
+    **dict.fromkeys(mission_rows.ROWS, mission_rows.beside_peers),
     **dict.fromkeys(growth_rows.SHARDED, growth_rows.more_shards),
     **dict.fromkeys(growth_rows.NODES, growth_rows.more_nodes),
     **dict.fromkeys(rate_rows.PAIRINGS, rate_rows.against_etcd),
@@ -115,9 +111,6 @@ def options_of(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=Bench.turn_seconds, help="duration of a turn")
     parser.add_argument("--warmup", type=float, default=Bench.warmup, help="seconds before the first turn")
     parser.add_argument("--generators", type=int, default=1, help="processes that generate our load")
-    parser.add_argument("--mixed-rate", type=float, default=Bench.mixed_rate)
-    parser.add_argument("--mixed-seconds", type=float, default=Bench.mixed_seconds)
-    parser.add_argument("--secured-seconds", type=float, default=Bench.secured_seconds)
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies keys and times of big rows")
     parser.add_argument("--smoke", action="store_true", help="very short; the figures mean nothing")
     parser.add_argument("--evidence", action="store_true", help="write .cache/bench/bench.* in any case")
@@ -152,31 +145,17 @@ def bench_of(options: argparse.Namespace, folder: Path) -> Bench:
         turn_seconds=options.seconds,
         warmup=options.warmup,
         generators=options.generators,
-        mixed_rate=options.mixed_rate,
-        mixed_seconds=options.mixed_seconds,
-        secured_seconds=options.secured_seconds,
         scale=options.scale,
     )
     if options.smoke:
-        return replace(
-            bench,
-            rounds=1,
-            turn_seconds=0.3,
-            warmup=0.3,
-            mixed_seconds=2.0,
-            mixed_rate=4_000,
-            secured_seconds=1.0,
-            scale=0.02,
-        )
+        return replace(bench, rounds=1, turn_seconds=0.3, warmup=0.3, scale=0.02)
     return bench
 
 
 def is_complete(options: argparse.Namespace, results: Sequence[RowResult]) -> bool:
     """Whether the results may be published: every row was measured, and nothing was scaled down."""
-    whole = options.scale >= 1 and options.mixed_seconds >= Bench.mixed_seconds
-    whole &= options.secured_seconds >= Bench.secured_seconds
     shown = {result.row for result in results if not result.skipped}
-    return not options.smoke and whole and set(ROWS) <= shown
+    return not options.smoke and options.scale >= 1 and set(ROWS) <= shown
 
 
 def main() -> None:
@@ -204,7 +183,7 @@ def main() -> None:
             return
         results = measured(bench, options.rows)
     except PeerAbsentError as problem:
-        sys.exit(f"{problem}. The unary rows need it: choose others with --rows")
+        sys.exit(f"{problem}. The rows of the mission's load need it: choose others with --rows")
     finally:
         shutil.rmtree(place, ignore_errors=True)
     facts["how"] = {
@@ -215,9 +194,11 @@ def main() -> None:
         "generators": bench.generators,
         "load_after": machine.machine(options.folder)["load_before"],
     }
-    print("\n".join(f"{result.row:<25}{result.verdict}" for result in results))
+    print("\n".join(result.summary() for result in results))
     if options.evidence or is_complete(options, results):
         print("written: " + ", ".join(evidence.written(facts, results)))
+    if not_shown := [result.row for result in results if result.skipped]:
+        sys.exit(f"not shown: {', '.join(not_shown)}")
 
 
 if __name__ == "__main__":

@@ -11,18 +11,17 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from bench import etcd_side, holdfast_side, redis_side
 from bench.etcd_side import Etcd
-from bench.go_driver import PeerAbsentError
-from bench.holdfast_side import Holdfast
+from bench.holdfast_side import Holdfast, Setup
 from bench.redis_side import Redis
 from bench.result import RowResult
-from bench.turns import Row, Runs, Schedule, Start, compared
+from bench.turns import Schedule
 
 
 @dataclass(frozen=True)  # no slots: the command line reads the defaults off the class
@@ -43,9 +42,6 @@ class Bench:
     seconds: float = 4.0
     warmup: float = 1.0
     generators: int = 1
-    mixed_rate: float = 36_000
-    mixed_seconds: float = 60.0
-    secured_seconds: float = 120.0
     scale: float = 1.0
     keep: Callable[[Sequence[RowResult]], None] = lambda _: None
 
@@ -68,7 +64,6 @@ class Bench:
         nodes: int = 3,
         splits: tuple[str, ...] = (),
         budget_bytes: int = 0,
-        leases: bool = False,
         module: str = "holdfast_node",
         environment: dict[str, str] | None = None,
     ) -> Iterator[Holdfast]:
@@ -80,7 +75,6 @@ class Bench:
                 nodes=nodes,
                 splits=splits,
                 budget_bytes=budget_bytes,
-                leases=leases,
                 module=module,
                 environment=environment,
             ) as side,
@@ -88,9 +82,9 @@ class Bench:
             yield side
 
     @contextmanager
-    def secured(self) -> Iterator[tuple[Holdfast, dict[str, str]]]:
-        with self._home() as home, holdfast_side.secured(home) as side_and_credentials:
-            yield side_and_credentials
+    def for_mission(self, setup: Setup, environment: dict[str, str] | None = None) -> Iterator[Holdfast]:
+        with self._home() as home, holdfast_side.for_mission(home, setup, environment) as side:
+            yield side
 
     @contextmanager
     def etcd(self) -> Iterator[Etcd]:
@@ -105,21 +99,6 @@ class Bench:
     @property
     def schedule(self) -> Schedule:
         return Schedule(self.rounds, self.turns, self.turn_seconds, self.warmup)
-
-    def beside(
-        self,
-        peer: str,
-        rows: Mapping[str, Row],
-        ours: Mapping[str, Start] | None = None,
-        after_round: Callable[[dict[str, Runs]], None] = lambda _: None,
-    ) -> tuple[dict[str, Runs], str]:
-        """Our sides and a peer in turns. If the peer is missing: one round of ours, and the reason."""
-        ours = ours or {Holdfast.name: self.ours}
-        theirs: Start = {Etcd.name: self.etcd, Redis.name: self.redis}[peer]
-        try:
-            return compared(self.schedule, {peer: theirs, **ours}, rows, after_round), ""
-        except PeerAbsentError as problem:
-            return compared(self.schedule._replace(rounds=1), ours, rows), str(problem)
 
 
 def exit_on_sigterm() -> None:

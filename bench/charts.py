@@ -15,16 +15,17 @@ from bench.spread import shown
 
 MET, MISSED = "tab:blue", "tab:orange"
 LATENCY_ROWS = {
+    "mission-r1000": ("Holdfast", "etcd"),
     "put-256": ("Holdfast", "etcd"),
     "lget-256": ("Holdfast", "etcd"),
-    "mixed-36k": ("from when it was due",),
 }
 NAMES = {
+    ("mission-r1000", "Holdfast"): "get, 1000 calls a second",
+    ("mission-r1000", "etcd"): "etcd get, 1000 calls a second",
     ("put-256", "Holdfast"): "put, 256 callers",
     ("put-256", "etcd"): "etcd put",
     ("lget-256", "Holdfast"): "linearizable get, 256",
     ("lget-256", "etcd"): "etcd linearizable get",
-    ("mixed-36k", "from when it was due"): "mixed, open loop",
 }
 
 
@@ -69,7 +70,7 @@ def ratio_bars(results: Sequence[RowResult]) -> list[Bar]:
     found = []
     for result in results:
         for each in result.measures:
-            if each.target is None or each.what == "rate kept":
+            if each.target is None:
                 continue
             bar = faster(each) if each.target.of_ratio else within(each)
             if bar is not None:

@@ -83,7 +83,7 @@ def main() -> None:
             CACHES={
                 "django-redis": {
                     "BACKEND": "django_redis.cache.RedisCache",
-                    "LOCATION": f"redis://127.0.0.1:{redis._ports[0]}",
+                    "LOCATION": f"redis://127.0.0.1:{redis.port}",
                 },
                 "holdfast": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 5}},
                 "leases": {**ours, "OPTIONS": {"CACHE_TIMEOUT": 5, "NAMESPACE": "leased"}},

@@ -17,13 +17,13 @@ from array import array
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from bench import percentiles
 from bench.load import Load, shares
-from bench.processes import CpuMeter
+from bench.processes import CpuMeter, rss_bytes
 
 ROOT = Path(__file__).parents[1]
 PATIENCE_S = 1800.0
@@ -36,7 +36,14 @@ class GeneratorFailedError(RuntimeError):
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """The result of one measurement, or of several turns. elections: counted only for turns."""
+    """The result of one measurement, or of several turns.
+
+    Attributes:
+        samples: the latencies in seconds, ascending. If goload mixes gets and puts, only those of the gets.
+        put_samples: the latencies of the puts in such a mix.
+        elections: counted only for turns.
+        resident_bytes: the memory of all servers together, at the end.
+    """
 
     operations: int
     errors: int
@@ -45,6 +52,8 @@ class Run:
     cpu_us: dict[str, float]
     said: list[dict[str, Any]]
     elections: int = 0
+    put_samples: array[float] = field(default_factory=lambda: array("d"))
+    resident_bytes: int = 0
 
     @property
     def last_error(self) -> str:
@@ -53,6 +62,14 @@ class Run:
     @property
     def rate(self) -> float:
         return self.operations / self.seconds
+
+    @property
+    def servers_cpu_us(self) -> float:
+        return sum(us for name, us in self.cpu_us.items() if not name.startswith("generator"))
+
+    @property
+    def client_cpu_us(self) -> float:
+        return sum(us for name, us in self.cpu_us.items() if name.startswith("generator"))
 
     @property
     def points(self) -> dict[str, float]:
@@ -77,10 +94,10 @@ class Generator:
     def pid(self) -> int:
         return self.process.pid
 
-    def go(self, seconds: float | None = None, rate: float = 0.0) -> None:
-        """Starts a measurement; by default, as the generator was started. Only goload takes a rate."""
+    def go(self, seconds: float | None = None) -> None:
+        """Starts a measurement; by default, as the generator was started."""
         assert self.process.stdin is not None
-        self.process.stdin.write(f"{seconds} {rate}\n" if rate else f"{seconds or ''}\n")
+        self.process.stdin.write(f"{seconds or ''}\n")
         self.process.stdin.flush()
 
     def expect(self, event: str) -> dict[str, Any]:
@@ -140,6 +157,8 @@ def added(turns: Sequence[Run]) -> Run:
         dict(cpu_us),
         [said for turn in turns for said in turn.said],
         sum(turn.elections for turn in turns),
+        array("d", sorted(sample for turn in turns for sample in turn.put_samples)),
+        turns[-1].resident_bytes,
     )
 
 
@@ -163,8 +182,7 @@ def ours(load: Load, generators: int) -> list[Load]:
 
 def command(load: Load) -> list[str]:
     """The command that starts one of our generators."""
-    module = "gateway" if load.kind == "gateway" else "generator"
-    return [sys.executable, "-m", f"bench.{module}", load.text()]
+    return [sys.executable, "-m", "bench.generator", load.text()]
 
 
 @contextmanager
@@ -185,30 +203,32 @@ def warm(
 
 
 class Driver:
-    """Generators that are warm. pids: further processes whose CPU time counts."""
+    """Generators that are warm. pids: the servers, whose CPU time and memory are measured."""
 
     def __init__(self, generators: Sequence[Generator], folder: Path, pids: Mapping[str, int]) -> None:
         self._generators, self._folder = generators, folder
         is_one = len(generators) == 1
         names = {"generator" if is_one else f"generator {n + 1}": g.pid for n, g in enumerate(generators)}
+        self._servers = [*pids.values()]
         self._pids = {**pids, **names}
 
     def processes(self) -> list[int]:
         return [generator.pid for generator in self._generators]
 
-    def measure(
-        self, seconds: float | None = None, meanwhile: Callable[[], None] = lambda: None, *, rate: float = 0.0
-    ) -> Run:
-        """One measurement. meanwhile: called during it. rate: in place of that of an open load."""
+    def measure(self, seconds: float | None = None, meanwhile: Callable[[], None] = lambda: None) -> Run:
+        """One measurement. meanwhile: called during it."""
         meter = CpuMeter(self._pids)
         for generator in self._generators:
-            generator.go(seconds, rate)
+            generator.go(seconds)
         meanwhile()
         said = [generator.expect("measured") for generator in self._generators]
         used = meter.seconds()
         for generator in self._generators:
             generator.expect("written")
-        return joined(said, percentiles.read(self._folder.iterdir()), used)
+        of_puts = set(self._folder.glob("*.puts"))
+        run = joined(said, percentiles.read(set(self._folder.iterdir()) - of_puts), used)
+        resident_bytes = sum(map(rss_bytes, self._servers))
+        return replace(run, put_samples=percentiles.read(of_puts), resident_bytes=resident_bytes)
 
 
 @contextmanager

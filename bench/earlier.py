@@ -1,7 +1,7 @@
 """Compares this checkout with an earlier commit: `make bench BEFORE=COMMIT`.
 
-The nodes and the SDK of the earlier side come from that commit or version. The generators and their loops are
-those of this checkout on both sides. The sides take turns as turns.py describes.
+The nodes and the SDK of the earlier side come from that commit or version. The generators and their loops,
+and the Go package, are those of this checkout on both sides. The sides take turns as turns.py describes.
 """
 
 from __future__ import annotations
@@ -9,16 +9,19 @@ from __future__ import annotations
 import os
 import statistics
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from holdfast_chaos.cluster import releases
 
-from bench import go_driver, growth_rows, spread, turns, unary_rows
+from bench import go_driver, growth_rows, mission_rows, spread, turns
 from bench.bench import Bench
 from bench.cuts import cuts
 from bench.driving import Run
-from bench.go_driver import Asked
+from bench.go_driver import GoLoad
+from bench.holdfast_side import Holdfast, Setup
 from bench.load import Load
 from bench.rate_rows import PAIRINGS, notes
 from bench.turns import Entry, Runs
@@ -26,26 +29,33 @@ from bench.turns import Entry, Runs
 SIDES = ("now", "before")
 
 
-def _loads(shards: int, sdk: Mapping[str, Load]) -> dict[str, Load | Asked]:
-    """Reads come first, so that the snapshots that writes cause do not disturb them.
+class SdkSetup(NamedTuple):
+    """A cluster for the SDK's rows, whose keys are spread evenly over its shards."""
 
-    Unary gets come before all others, because they check for the values that goload has put.
-    """
-    loads = {
-        row: each.calls.asked("Holdfast")
-        for row, each in unary_rows.PAIRED.items()
-        if each.shards == shards and not (each.leases or each.calls.search)
-    } | dict(sdk)
-    return dict(sorted(loads.items(), key=lambda each: "put" in each[0]))
+    shards: int
 
 
-_SDK = {1: {row: pairing.load for row, pairing in PAIRINGS.items()}, growth_rows.SHARDS: growth_rows.SHARDED}
-LOADS = {
-    shards: _loads(shards, _SDK.get(shards, {}))
-    for shards in sorted({*_SDK, *(each.shards for each in unary_rows.PAIRED.values())})
-}
-"""By the number of shards, the load of each row."""
+def _loads() -> dict[Setup | SdkSetup, dict[str, Load | GoLoad]]:
+    made: dict[Setup | SdkSetup, dict[str, Load | GoLoad]] = {}
+    for name in mission_rows.in_order_of_loads([*mission_rows.ROWS]):
+        row = mission_rows.ROWS[name]
+        made.setdefault(row.variant.setup, {})[name] = row.go_load
+    made[SdkSetup(1)] = {name: pairing.load for name, pairing in PAIRINGS.items()}
+    made[SdkSetup(growth_rows.SHARDS)] = {**growth_rows.SHARDED}
+    return made
+
+
+LOADS = _loads()
+"""For each cluster, the load of each of its rows, in the order in which they are measured."""
 ROWS = tuple(row for loads in LOADS.values() for row in loads)
+
+
+def started(
+    bench: Bench, setup: Setup | SdkSetup, environment: dict[str, str] | None = None
+) -> AbstractContextManager[Holdfast]:
+    if isinstance(setup, Setup):
+        return bench.for_mission(setup, environment)
+    return bench.ours(splits=cuts(setup.shards, Load("put", "")), environment=environment)
 
 
 def environment_of(release: str, folder: Path) -> dict[str, str]:
@@ -56,46 +66,47 @@ def environment_of(release: str, folder: Path) -> dict[str, str]:
 
 def measured(bench: Bench, release: str, rows: Sequence[str]) -> dict[str, Runs]:
     """The runs of both SIDES for each row. Raises PeerAbsentError if a row needs Go and it is missing."""
-    if any(isinstance(loads.get(row), Asked) for loads in LOADS.values() for row in rows):
+    if any(row in mission_rows.ROWS for row in rows):
         go_driver.built()
     environment = environment_of(release, bench.folder / "before")
     found: dict[str, Runs] = {}
-    for shards, loads in LOADS.items():
+    for setup, loads in LOADS.items():
         chosen = {
             row: {side: Entry(side, load) for side in SIDES} for row, load in loads.items() if row in rows
         }
         if chosen:
             print(f"--- {', '.join(chosen)}", flush=True)
-            now = partial(bench.ours, splits=cuts(shards, Load("put", "")))
+            now = partial(started, bench, setup)
             starts = {"now": now, "before": partial(now, environment=environment)}
             found |= turns.compared(bench.schedule, starts, chosen)
     return found
 
 
-def cpu_us(run: Run, *, of_nodes: bool = True, of_client: bool = True) -> float:
-    """The CPU time per operation, summed over processes."""
-    return sum(
-        us for name, us in run.cpu_us.items() if (of_client if name.startswith("generator") else of_nodes)
-    )
-
-
 def our_cpu_us(run: Run) -> float:
     """That of nodes and SDK. goload is the same on both sides, so it would only dilute a difference."""
-    return cpu_us(run, of_client="sdk" in run.said[0])
+    return run.servers_cpu_us + (run.client_cpu_us if "sdk" in run.said[0] else 0)
+
+
+def memory_mb(run: Run) -> float:
+    return run.resident_bytes / 1e6
 
 
 FIGURES: dict[str, Callable[[Run], float]] = {
     "CPU per operation": our_cpu_us,
-    "of the nodes": partial(cpu_us, of_client=False),
-    "of the client": partial(cpu_us, of_nodes=False),
+    "of the nodes": lambda run: run.servers_cpu_us,
+    "of the client": lambda run: run.client_cpu_us,
     "rate": lambda run: run.rate,
+    "p50": lambda run: run.ms(50),
+    "p99": lambda run: run.ms(99),
+    "nodes' memory": memory_mb,
 }
+MEDIANS = {"us now / before": our_cpu_us, "MB now / before": memory_mb}
 LEGEND = "±: the 95 % confidence interval of the rounds. ~: the difference is within the noise."
 
 
 def table(found: Mapping[str, Runs]) -> list[str]:
     """A line with the ratios now / before for each row, one for all rows together, and what went wrong."""
-    lines = [["row", *FIGURES, "us now / before"]]
+    lines = [["row", *FIGURES, *MEDIANS]]
     # A run without one success has no CPU time per operation.
     void = [
         row
@@ -104,10 +115,11 @@ def table(found: Mapping[str, Runs]) -> list[str]:
     ]
     valid = {row: runs for row, runs in found.items() if row not in void}
     for row, runs in valid.items():
-        medians = (spread.shown(spread.of([*map(our_cpu_us, runs[side])]).median) for side in SIDES)
-        lines.append([row, *(cell(of, [runs]) for of in FIGURES.values()), " / ".join(medians)])
+        ratios = (cell(of, [runs]) for of in FIGURES.values())
+        lines.append([row, *ratios, *(medians(of, runs) for of in MEDIANS.values())])
     if len(valid) > 1:
-        lines.append(["all rows", *(cell(of, [*valid.values()]) for of in FIGURES.values()), ""])
+        ratios = (cell(of, [*valid.values()]) for of in FIGURES.values())
+        lines.append(["all rows", *ratios, *("" for _ in MEDIANS)])
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return [
         *("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines),
@@ -120,6 +132,10 @@ def table(found: Mapping[str, Runs]) -> list[str]:
             for note in notes(runs[side], f"{row}, {side}")
         ),
     ]
+
+
+def medians(of: Callable[[Run], float], runs: Runs) -> str:
+    return " / ".join(spread.shown(statistics.median(map(of, runs[side]))) for side in SIDES)
 
 
 def cell(of: Callable[[Run], float], rows: Sequence[Runs]) -> str:

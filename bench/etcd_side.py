@@ -1,9 +1,8 @@
-"""etcd: three members on loopback with fsync on and default settings."""
+"""etcd: three members on loopback with fsync on and default settings, built from its Go module."""
 
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from holdfast_chaos.cluster.layout import free_ports
 
 from bench import go_driver
 from bench.driving import Driver
-from bench.go_driver import Asked, PeerAbsentError
+from bench.go_driver import GoLoad
 from tests.integration.process_cluster import eventually
 
 MEMBERS = 3
@@ -66,19 +65,16 @@ class Etcd:
     def processes(self) -> list[int]:
         return [process.pid for process in self._processes]
 
-    def driven(self, load: Asked, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
-        """Starts goload."""
-        ports = self._ports if load.to_all else [self._ports[self.leader()]]
-        addresses = [f"127.0.0.1:{port}" for port in ports]
+    def driven(self, load: GoLoad, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
+        """Starts goload. etcd's client calls all members in turn."""
+        addresses = [f"127.0.0.1:{port}" for port in self._ports]
         return go_driver.driven(load, addresses, self.pids(), warmup=warmup, fill=fill)
 
 
 @contextmanager
 def running(home: Path) -> Iterator[Etcd]:
     """Runs a fresh cluster, and stops it at the end. Raises PeerAbsentError."""
-    program = shutil.which("etcd")
-    if program is None:
-        raise PeerAbsentError(f"etcd is not installed: {go_driver.PACKAGES}")
+    program = go_driver.built("etcd")
     ports = free_ports(2 * MEMBERS)
     clients, peers = ports[:MEMBERS], ports[MEMBERS:]
     cluster = ",".join(f"m{n}=http://127.0.0.1:{peers[n]}" for n in range(MEMBERS))
@@ -97,7 +93,6 @@ def running(home: Path) -> Iterator[Etcd]:
                 "initial-cluster": cluster,
                 "initial-cluster-state": "new",
                 "initial-cluster-token": "bench",
-                "logger": "zap",
             }
             with (place / "log").open("wb") as log:
                 processes.append(

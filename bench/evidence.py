@@ -13,20 +13,19 @@ from typing import Any
 
 from bench import charts, plots
 from bench.driving import ROOT
-from bench.gateway import PACK_S
 from bench.result import CLOSE, Measure, RowResult
 from bench.spread import Spread
 
 PLACE = ROOT / ".cache" / "bench"
 METHOD = (
     "Three nodes and the load share the cores. fsync is on. The configuration is the default unless a row"
-    " states otherwise; policies that split shards are paused. Values have 256 bytes, and there are 10 000"
-    " keys. The sides take short turns, and each is frozen outside its own; each round uses fresh clusters."
+    " states otherwise; policies that split shards are paused. Values have 256 bytes."
+    " The sides take short turns, and each is frozen outside its own; each round uses fresh clusters."
     " Figures are medians of the rounds (minimum..maximum). Ratios are ours / theirs: the geometric mean of"
     " the rounds, with its 95 % confidence interval."
     " Targets are judged by the median of the ratios. Open loads measure latency from the time at"
-    " which a request was due. One Go program makes the calls of the unary and secured rows, and all calls"
-    " of etcd, over up to 16 connections to a server. Similar rows share their clusters. Our"
+    " which a request was due. One Go program makes the mission's load, and calls etcd and Redis through"
+    " their Go clients. Redis is one process without disk or replicas. Similar rows share their clusters. Our"
     " generators collect cyclic garbage every 100 000 objects, nodes every 10 000."
 )
 
@@ -79,8 +78,7 @@ def page(facts: Mapping[str, Any], results: Sequence[RowResult]) -> str:
             f"Written by `make bench` at {environment_of(facts)}. System load before the run:"
             f" {facts['machine']['load_before']}, after it: {how['load_after']}."
         ),
-        METHOD + f" Our other rows use {how['generators']} SDK process(es), and mixed-36k a gateway"
-        f" that collects requests for {1e3 * PACK_S:g} ms.",
+        METHOD + f" The rows of the Python SDK use {how['generators']} process(es).",
         "![ratios and latencies](bench.svg)",
         table(results),
         "## CPU time",

@@ -26,8 +26,6 @@ from bench import percentiles, traffic
 from bench.load import Load
 from bench.tally import Tally, tallied
 
-LATE_POINTS = (50.0, 99.0)
-
 
 async def wait_for_start() -> str:
     """Waits for a line from the parent process, and returns it."""
@@ -83,7 +81,6 @@ def measured(tally: Tally, seconds: float, batch: int) -> dict[str, Any]:
         "last_error": ", ".join(tally.reasons),
         "seconds": seconds,
         "sdk": holdfast.__file__,
-        "late_ms": percentiles.summary_ms(sorted(tally.late), LATE_POINTS),
     }
 
 

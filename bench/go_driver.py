@@ -1,7 +1,7 @@
-"""Builds goload, the compiled client for unary calls, peers and devices, and runs it.
+"""Builds and runs the Go programs: goload, which makes the load, and etcd's server.
 
-Go fetches the modules that goload/go.mod names, and its cache makes later builds quick. The program is in
-`.cache/`.
+Both come from the module in goload/, whose go.mod names their versions. The first build takes some minutes,
+and Go's cache makes later ones quick. The programs are in `.cache/`.
 """
 
 from __future__ import annotations
@@ -15,47 +15,48 @@ from typing import NamedTuple
 
 from bench import driving
 from bench.driving import ROOT, Driver
-from bench.load import KEYS, VALUE_BYTES
+from bench.load import KEYS, TIMEOUT_S, VALUE_BYTES
 
 SOURCES = Path(__file__).with_name("goload")
-PROGRAM = ROOT / ".cache" / "goload"
-PACKAGES = "apt-get install etcd-server redis-server redis-tools"
+ETCD_MODULE = "go.etcd.io/etcd/server/v3"
+PACKAGES = {"goload": ".", "etcd": ETCD_MODULE}
 
 
 class PeerAbsentError(RuntimeError):
     """A peer or Go is not installed. The rows that need it are skipped."""
 
 
-class Asked(NamedTuple):
-    """A load of goload.
+class GoLoad(NamedTuple):
+    """A load of goload. The fields after the first are its flags.
 
     Attributes:
-        conns: the connections to each server that is called.
-        to_all: calls go to all servers in turn; otherwise only to the leader.
-        deadline_s: of each call; 0: none.
-        flags: further ones, by name.
+        client: package, stub or stream for Holdfast; etcd; redis.
+        callers: each has one call under way. Not used with a rate.
+        rate: calls a second, at random times.
+        put_share: the share of the calls that are puts. The others are gets.
+        batch, serializable: only for etcd.
     """
 
-    load: str
-    callers: int
-    conns: int
-    to_all: bool
+    client: str
+    callers: int = 1
+    rate: float = 0.0
+    put_share: float = 0.0
+    keys: int = KEYS
     batch: int = 1
-    deadline_s: float = 0.0
-    flags: tuple[tuple[str, object], ...] = ()
+    serializable: bool = False
 
 
 @functools.cache
-def built() -> Path:
-    """Builds the program if it has changed; returns its path. Raises PeerAbsentError."""
+def built(name: str = "goload") -> Path:
+    """Builds one of PACKAGES if it has changed; returns the program. Raises PeerAbsentError."""
+    program = ROOT / ".cache" / name
     try:
-        # With -trimpath, as in the tests, all Go programs of all checkouts share their compiled packages.
-        subprocess.run(["go", "build", "-trimpath", "-o", str(PROGRAM), "."], cwd=SOURCES, check=True)
+        subprocess.run(["go", "build", "-o", program, PACKAGES[name]], cwd=SOURCES, check=True)
     except FileNotFoundError:
         raise PeerAbsentError("Go is not installed: see https://go.dev/doc/install") from None
     except subprocess.CalledProcessError as problem:
-        raise PeerAbsentError(f"goload does not build: {problem}") from None
-    return PROGRAM
+        raise PeerAbsentError(f"{name} does not build: {problem}") from None
+    return program
 
 
 def command(load: str, addresses: Sequence[str], **flags: object) -> list[str]:
@@ -65,19 +66,10 @@ def command(load: str, addresses: Sequence[str], **flags: object) -> list[str]:
 
 
 def driven(
-    asked: Asked, addresses: Sequence[str], pids: Mapping[str, int], **flags: object
+    load: GoLoad, addresses: Sequence[str], pids: Mapping[str, int], **flags: object
 ) -> AbstractContextManager[Driver]:
     """Starts goload. pids: the servers. flags: further ones, such as warmup and fill."""
-    words = command(
-        asked.load,
-        addresses,
-        callers=asked.callers,
-        conns=min(asked.conns, asked.callers),
-        batch=asked.batch,
-        deadline=asked.deadline_s,
-        keys=KEYS,
-        value=VALUE_BYTES,
-        **dict(asked.flags),
-        **flags,
-    )
+    flags |= load._asdict()
+    del flags["client"]
+    words = command(load.client, addresses, deadline=TIMEOUT_S, value=VALUE_BYTES, **flags)
     return driving.driven(lambda _, samples: [*words, f"-samples={samples}"], 1, pids)

@@ -9,14 +9,16 @@ from bench import go_driver, turns
 from bench.bench import Bench
 from bench.cuts import cuts
 from bench.driving import Run
+from bench.go_driver import GoLoad
 from bench.load import Load
+from bench.mission_rows import PUT_SHARE
 from bench.rate_rows import PAIRINGS, notes
 from bench.result import RowResult, cpu_medians, measure
 from bench.turns import Entry
-from bench.unary_rows import MIXED, SERVERS, servers_cpu_us
 
 SHARDS = 64
 SHARDED = {"shards-lget": PAIRINGS["lget-256"].load, "shards-put": PAIRINGS["put-256"].load}
+SERVERS = 3
 NODES = {"nodes-6": 6, "nodes-12": 12}
 NODE_SHARDS = 4
 NODE_RATE = 40
@@ -57,11 +59,14 @@ def more_nodes(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
     }
     rates = {side: NODE_RATE * nodes for side, nodes in sizes.items()}
     loads = {  # goload comes first, because it checks for the values that it has put
-        "stubs": {side: Entry(side, MIXED._replace(rate=rates[side]).asked("Holdfast")) for side in sizes},
+        "stubs": {side: Entry(side, GoLoad("stub", rate=rates[side], put_share=PUT_SHARE)) for side in sizes},
         "SDK": {side: Entry(side, Load("mixed", "", rate=rates[side])) for side in sizes},
     }
     found = turns.compared(bench.schedule, starts, loads)
-    cpu = {who: {side: [*map(servers_cpu_us, runs[side])] for side in sizes} for who, runs in found.items()}
+    cpu = {
+        who: {side: [run.servers_cpu_us for run in runs[side]] for side in sizes}
+        for who, runs in found.items()
+    }
     return [
         RowResult(
             row,

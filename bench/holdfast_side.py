@@ -9,31 +9,60 @@ the same cores, more shards would not add capacity.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from bench import exposition, go_driver
 from bench.driving import Driver, Run, driven_by_ours
-from bench.go_driver import Asked
+from bench.go_driver import GoLoad
 from bench.load import Load
 from bench.quiet import wait
-from tests.integration import command_line, secured_cluster
+from tests.integration import command_line, process_cluster, secured_cluster
 from tests.integration.process_cluster import FIRST_GROUP, NodeProcess, ProcessCluster, eventually
+from tests.integration.secured_cluster import SecuredCluster
 
 REST_WITHIN_S = 120
 CALM_S = 5.0
 PAUSED = ("split-by-size", "split-by-load", "merge")
+NAMESPACE = "mission"
+FIRST_REST_S = 3.0
+"""Calls are slower in the first seconds of a namespace, which would count against the first row."""
+TTL = "1h"
+"""Of the keys of a secured cluster. None expires during a run."""
+
+
+class Setup(NamedTuple):
+    """A cluster for the mission's load, with a hashed namespace.
+
+    is_secured: calls have mutual TLS and the token of a user who is no admin, and keys have a time to live.
+    """
+
+    shards: int = 48
+    is_secured: bool = False
+    has_leases: bool = False
+
+    def __str__(self) -> str:
+        words = ["1 shard" if self.shards == 1 else f"{self.shards} shards"]
+        if self.is_secured:
+            words.append("TLS, token and TTL")
+        if self.has_leases:
+            words.append("leases")
+        return ", ".join(words)
 
 
 class Holdfast:
-    """A running Holdfast cluster."""
+    """A running Holdfast cluster. go_flags: what goload needs for it, such as a namespace or credentials."""
 
     name = "Holdfast"
     settle_s = 0.0
 
-    def __init__(self, cluster: ProcessCluster, generators: int) -> None:
+    def __init__(
+        self, cluster: ProcessCluster, generators: int, go_flags: Mapping[str, object] | None = None
+    ) -> None:
+        self._go_flags = go_flags or {}
         self.cluster = cluster
         self.generators = generators
 
@@ -53,11 +82,11 @@ class Holdfast:
     def processes(self) -> list[int]:
         return [node.pid for node in self.nodes]
 
-    def driven(self, load: Load | Asked, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
-        """Starts generators: goload for unary calls, otherwise ours with the SDK of the cluster's commit."""
-        if isinstance(load, Asked):
-            addresses = [node.address for node in (self.nodes if load.to_all else [self.cluster.leader()])]
-            return go_driver.driven(load, addresses, self.pids(), warmup=warmup, fill=fill)
+    def driven(self, load: Load | GoLoad, warmup: float, *, fill: bool) -> AbstractContextManager[Driver]:
+        """Starts generators: goload, or ours with the SDK of the cluster's commit."""
+        if isinstance(load, GoLoad):
+            addresses = [node.address for node in self.nodes]
+            return go_driver.driven(load, addresses, self.pids(), warmup=warmup, fill=fill, **self._go_flags)
         load = replace(load, endpoints=self.endpoints, warmup=warmup, fill=fill)
         return driven_by_ours(load, self.generators, self.pids(), self.cluster.environment)
 
@@ -111,7 +140,6 @@ def running(
     nodes: int = 3,
     splits: tuple[str, ...] = (),
     budget_bytes: int = 0,
-    leases: bool = False,
     module: str = "holdfast_node",
     environment: dict[str, str] | None = None,
 ) -> Iterator[Holdfast]:
@@ -125,19 +153,45 @@ def running(
         cluster.start(init=True)
         paused = command_line.Holdfast(cluster.endpoints)("plan", "pause", *PAUSED)
         assert paused.status == 0, paused.err
-        if leases:
-            chosen = command_line.Holdfast(cluster.endpoints)("namespace", "set", "default", "--leases")
-            assert chosen.status == 0, chosen.err
         yield Holdfast(cluster, generators)
     finally:
         cluster.close()
 
 
 @contextmanager
-def secured(home: Path) -> Iterator[tuple[Holdfast, dict[str, str]]]:
-    """Runs a fresh cluster with TLS and rights. Also yields goload's flags for a user who is no admin."""
-    with secured_cluster.secured(home) as cluster:
-        cluster.run(f"plan pause {' '.join(PAUSED)}")
-        token = cluster.user("bench", "read write -n default --prefix device/")
-        tls = cluster.certificates.client("bench")
-        yield Holdfast(cluster, 1), {"ca": tls.ca, "cert": tls.cert, "key": tls.key, "token": token}
+def for_mission(home: Path, setup: Setup, environment: dict[str, str] | None = None) -> Iterator[Holdfast]:
+    """Runs a fresh cluster whose planner is paused, and stops it at the end. environment: for its nodes."""
+    flags: dict[str, object] = {"namespace": NAMESPACE}
+    create = f"namespace create {NAMESPACE} --hashed --shards {setup.shards}"
+    if setup.has_leases:
+        create += " --leases"
+    with ExitStack() as stack:
+        if setup.is_secured:
+            cluster = stack.enter_context(_secured(home, environment or {}))
+        else:
+            cluster = stack.enter_context(process_cluster.running(home, environment=environment))
+            secured_cluster.all_connected(cluster)
+        secured_cluster.command(cluster, "plan pause --all")
+        secured_cluster.command(cluster, create)
+        if setup.is_secured:
+            token = cluster.user("bench", f"read write -n {NAMESPACE} --prefix device/")
+            tls = cluster.certificates.client("bench")
+            flags |= {"ca": tls.ca, "cert": tls.cert, "key": tls.key, "token": token, "ttl": TTL}
+        eventually(lambda: _shards_with_leader(cluster) == setup.shards, "all shards have a leader")
+        wait(FIRST_REST_S)
+        yield Holdfast(cluster, 1, flags)
+
+
+def _secured(home: Path, environment: dict[str, str]) -> AbstractContextManager[SecuredCluster]:
+    def configured(folder: Path, nodes: int) -> SecuredCluster:
+        cluster = SecuredCluster(folder, nodes)
+        cluster.environment |= environment
+        return cluster
+
+    return secured_cluster.secured(home, kind=configured)
+
+
+def _shards_with_leader(cluster: ProcessCluster) -> int:
+    replicas = (replica for node in cluster.nodes.values() for replica in node.replicas())
+    leaders = (replica for replica in replicas if replica.role == replica.ROLE_LEADER and replica.has_quorum)
+    return len({leader.shard.group for leader in leaders if leader.shard.namespace == NAMESPACE})

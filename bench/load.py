@@ -8,18 +8,17 @@ from dataclasses import asdict, dataclass
 KEYS = 10_000
 VALUE_BYTES = 256
 STRIDE = 104_729
-"""Prime, so that a caller visits the whole key space. goload's main.go has the same number."""
+"""Prime, so that a caller visits the whole key space."""
 CALLER_STRIDE = 7_919
 TIMEOUT_S = 5.0
-"""For each of our operations. An open loop counts a failure as a request that took this long."""
+"""For each operation."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
     """The work of one generator.
 
-    kind: put, lget, sget, batch (put_many of `batch` pairs), mixed (reads and writes); gateway: like
-        mixed, but sent by gateway.py instead of the SDK.
+    kind: put, lget, sget, batch (put_many of `batch` pairs), mixed (reads and writes).
     rate: requests per second of an open loop; 0: closed loop with `callers`.
     first: number of the first caller, so that generators do not use the same keys at the same time.
     """
@@ -40,7 +39,6 @@ class Load:
     rate: float = 0.0
     timeout_s: float = TIMEOUT_S
     reads: float = 0.95
-    zipf: float = 0.0
     hot: float = 0.0
     """The share of all reads that go to one key."""
     seed: int = 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import os
 import platform
 import re
@@ -11,6 +10,7 @@ import subprocess
 from importlib import metadata
 from pathlib import Path
 
+from bench import go_driver
 from bench.driving import ROOT
 
 OURS = ("grpcio", "protobuf", "uvloop", "pysyncobj")
@@ -29,10 +29,15 @@ def first_version(text: str) -> str:
     return found.group() if found else ""
 
 
-@functools.cache
+def etcd_version() -> str:
+    """The version that go.mod names, so that it is known without a build."""
+    requirements = (go_driver.SOURCES / "go.mod").read_text()
+    return first_version(requirements.partition(f"{go_driver.ETCD_MODULE} v")[2])
+
+
 def etcd() -> str:
     """Its name with its version, as it stands beside a figure."""
-    return f"etcd {first_version(asked('etcd', '--version'))}".strip()
+    return f"etcd {etcd_version()}"
 
 
 def versions() -> dict[str, str]:
@@ -41,7 +46,7 @@ def versions() -> dict[str, str]:
         # Two builds of one version can differ in speed by 20 %.
         "python": f"{platform.python_version()} (built {platform.python_build()[1]})",
         **{name: metadata.version(name) for name in OURS},
-        "etcd": first_version(asked("etcd", "--version")),
+        "etcd": etcd_version(),
         "redis": first_version(asked("redis-server", "--version")),
         "go": first_version(asked("go", "version")),
     }

@@ -139,7 +139,7 @@ def near(bench: Bench, side: Holdfast) -> None:
         return (time.perf_counter() - began) / count * 1e6
 
     connected = holdfast.connect_blocking(side.endpoints, near_cache=holdfast.NearCache("near"))
-    with connected as ours, bench.redis() as server, redis.Redis(port=server._ports[0]) as theirs:
+    with connected as ours, bench.redis() as server, redis.Redis(port=server.port) as theirs:
         ours.put("near", VALUE)
         theirs.set("near", VALUE)
         rounds = [

@@ -15,8 +15,6 @@ from statistics import median
 
 POINTS = (50.0, 75.0, 90.0, 95.0, 99.0, 99.5, 99.9)
 """The percentiles that are reported."""
-CURVE = (0.0, 25.0, 50.0, 75.0, 87.5, 93.75, 96.875, 98.4375, 99.0, 99.5, 99.75, 99.9, 99.95, 99.99)
-"""The percentiles of a chart: about the steps of an HDR histogram, each of which halves the rest."""
 
 
 def at(ordered: Sequence[float], percent: float) -> float:

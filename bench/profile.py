@@ -1,4 +1,4 @@
-"""Where the CPU of a row goes: `python -m bench.profile put-256 unary-put-any`. Needs py-spy.
+"""Where the CPU of a row goes: `python -m bench.profile put-256 mission-c256`. Needs py-spy.
 
 Prints the share of each folder and function, without the functions that it calls: in all nodes together, and
 in the SDK. A system call counts for its caller.
@@ -14,24 +14,23 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench import growth_rows, unary_rows
+from bench import earlier
 from bench.bench import Bench
-from bench.go_driver import Asked
+from bench.go_driver import GoLoad
+from bench.holdfast_side import Setup
 from bench.load import Load
-from bench.rate_rows import PAIRINGS
 
 SECONDS = 4
 SHOWN = 12
 FOLDER = re.compile(r"\((holdfast\w*/\w+|\w+)")
 
 
-def setting(row: str) -> tuple[unary_rows.Paired, Load | Asked]:
+def setting(row: str) -> tuple[Setup | earlier.SdkSetup, Load | GoLoad]:
     """The cluster and the load of a row."""
-    if paired := unary_rows.PAIRED.get(row):
-        return paired, paired.calls.asked("Holdfast")
-    if row in growth_rows.SHARDED:
-        return unary_rows.Paired(unary_rows.MIXED, growth_rows.SHARDS), growth_rows.SHARDED[row]
-    return unary_rows.Paired(unary_rows.MIXED), PAIRINGS[row].load
+    for setup, loads in earlier.LOADS.items():
+        if row in loads:
+            return setup, loads[row]
+    sys.exit(f"unknown row: {row}; available are {', '.join(earlier.ROWS)}")
 
 
 def recording(pid: int, folder: Path) -> subprocess.Popen[bytes]:
@@ -55,10 +54,10 @@ def show(name: str, files: Sequence[Path]) -> None:
 
 def main(rows: list[str]) -> None:
     for row in rows:
-        cluster, load = setting(row)
+        setup, load = setting(row)
         with (
             tempfile.TemporaryDirectory() as name,
-            cluster.start(Bench(folder := Path(name)))() as side,
+            earlier.started(Bench(folder := Path(name)), setup) as side,
             side.driven(load, 0.5, fill=True) as driver,
         ):
             chosen = {"nodes": side.processes(), "SDK": driver.processes() if isinstance(load, Load) else []}

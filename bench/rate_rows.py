@@ -1,14 +1,14 @@
-"""The SDK's rows against etcd, closed loop: the latency of one caller, and the rate of 256 callers."""
+"""The Python SDK beside etcd's Go client, on one shard: the latency of one caller, and the rate of 256."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from bench import percentiles
+from bench import percentiles, turns
 from bench.bench import Bench
 from bench.driving import Run
-from bench.go_driver import Asked
+from bench.go_driver import GoLoad, PeerAbsentError
 from bench.load import Load
 from bench.machine import etcd
 from bench.result import RowResult, cpu_medians, measure
@@ -17,48 +17,49 @@ from bench.turns import Entry, Row, Runs
 MANY = 256
 BATCHERS = 16
 BATCH = 100
-CONNS = 16
-"""Connections of the Go client. etcd's own benchmarks use several too."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pairing:
-    """A row: our load, and how etcd is used. by_latency: the main figure is p50, not the rate.
-
-    etcd is used in the way that was fastest for it: see etcd_choices.py.
-    """
+    """A row: the kind of our load, and etcd's load. by_latency: the main figure is p50, not the rate."""
 
     kind: str
-    asked: Asked
+    of_etcd: GoLoad
     by_latency: bool = False
 
     @property
     def load(self) -> Load:
-        return Load(self.kind, "", callers=self.asked.callers, batch=self.asked.batch)
+        return Load(self.kind, "", callers=self.of_etcd.callers, batch=self.of_etcd.batch)
 
 
 SESSIONS = "sget-256"
 PAIRINGS = {
-    "lget-1": Pairing("lget", Asked("etcd-lget", 1, 1, to_all=False), by_latency=True),
-    "lget-256": Pairing("lget", Asked("etcd-lget", MANY, CONNS, to_all=False)),
-    SESSIONS: Pairing("sget", Asked("etcd-sget", MANY, CONNS, to_all=True)),
-    "put-1": Pairing("put", Asked("etcd-put", 1, 1, to_all=False), by_latency=True),
-    "put-256": Pairing("put", Asked("etcd-put", MANY, CONNS, to_all=False)),
-    "batch-put-100": Pairing("batch", Asked("etcd-txn", BATCHERS, CONNS, to_all=False, batch=BATCH)),
+    "lget-1": Pairing("lget", GoLoad("etcd"), by_latency=True),
+    "lget-256": Pairing("lget", GoLoad("etcd", MANY)),
+    SESSIONS: Pairing("sget", GoLoad("etcd", MANY, serializable=True)),
+    "put-1": Pairing("put", GoLoad("etcd", put_share=1), by_latency=True),
+    "put-256": Pairing("put", GoLoad("etcd", MANY, put_share=1)),
+    "batch-put-100": Pairing("batch", GoLoad("etcd", BATCHERS, put_share=1, batch=BATCH)),
 }
 """Reads come first, so that the snapshots that writes cause do not disturb them."""
 
 
 def against_etcd(bench: Bench, rows: Sequence[str]) -> list[RowResult]:
-    """The rows of a round share its clusters."""
-    found, skipped = bench.beside("etcd", {row: entries(row) for row in PAIRINGS if row in rows})
+    """The rows of a round share its clusters. Without etcd, Holdfast alone runs one round."""
+    chosen = {row: entries(row) for row in PAIRINGS if row in rows}
+    skipped = ""
+    try:
+        found = turns.compared(bench.schedule, {"etcd": bench.etcd, "Holdfast": bench.ours}, chosen)
+    except PeerAbsentError as problem:
+        skipped = str(problem)
+        found = turns.compared(bench.schedule._replace(rounds=1), {"Holdfast": bench.ours}, chosen)
     return [(sessions if row == SESSIONS else paired)(row, found[row], skipped) for row in rows]
 
 
 def entries(row: str) -> Row:
     """Session gets are also compared with linearizable ones on the same cluster."""
     pairing = PAIRINGS[row]
-    both = {"Holdfast": Entry("Holdfast", pairing.load), "etcd": Entry("etcd", pairing.asked)}
+    both = {"Holdfast": Entry("Holdfast", pairing.load), "etcd": Entry("etcd", pairing.of_etcd)}
     return {"linearizable": Entry("Holdfast", PAIRINGS["lget-256"].load), **both} if row == SESSIONS else both
 
 

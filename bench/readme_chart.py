@@ -1,118 +1,158 @@
-"""Publishes the unary rows: `python -m bench.readme_chart [RESULTS.json ...]`.
+"""Publishes the mission's load: `python -m bench.readme_chart RESULTS.json ...`.
 
-It writes the results into the table of docs/measurements.md, and draws the README's chart from that table.
-Together the files must have every unary row. Of a row that several have, the last one counts.
+From the result files of `make bench`, it writes the table in docs/measurements.md and draws the README's
+chart. Together the files must have every row of `ROWS=mission`, with Redis. The chart shows these, and the
+table also the other rows of mission_rows.py that the files have. Of a row that several have, the last counts.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import re
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from bench import plots
+from bench.mission_rows import MISSION, ROWS, Variant, beside_redis
 from bench.spread import shown
-from bench.unary_rows import PAIRED
 
 DOCS = Path(__file__).parents[1] / "docs"
-TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| (etcd [\d.]+) \|.*\n(?:\|.*\n)+")
-FASTER, SLOWER = "#2f6fdb", "#e08a1e"
-RATIO_MAX = 8.0
-"""A bar ends here, so that it does not squeeze the others."""
+TABLE = re.compile(r"(?m)^\| row \| load \| Holdfast \| etcd [\d.]+ \|.*\n(?:\|.*\n)+")
+COLOURS = ("#2f6fdb", "#7d8590", "#c5cad1")
+"""Of Holdfast, etcd and Redis."""
+COLUMNS = 3
+CAPTION = (
+    "Each system through its Go client, on one machine with the load. Redis is one process without a disk.\n"
+    "Holdfast (48 shards) and etcd have three nodes that sync to disk, and their gets are linearizable."
+)
 
 
-class Bar(NamedTuple):
-    """times: how many times faster Holdfast is; None: a side kept no rate."""
+class Line(NamedTuple):
+    """A figure that has a target, and the CPU time of its row: measures as a result file has them."""
 
-    load: str
-    ours: str
-    theirs: str
-    times: float | None
+    row: str
+    figure: Mapping[str, Any]
+    of_redis: Mapping[str, Any] | None
+    cpu: Mapping[str, Any]
 
+    @property
+    def is_rate(self) -> bool:
+        return self.figure["what"] == "rate"
 
-def table(rows: Sequence[Mapping[str, Any]]) -> str:
-    """rows: of result files. Raises ValueError unless all were measured, without a skip, beside one etcd."""
-    found = {row["row"]: row for row in rows if row["row"] in PAIRED and row["peer_name"]}
-    if missing := [row for row in PAIRED if row not in found]:
-        raise ValueError(f"the results lack {', '.join(missing)}: measure them, and name that file too")
-    if len(peers := {row["peer_name"] for row in found.values()}) > 1:
-        raise ValueError(f"the results are of {' and '.join(sorted(peers))}: measure all beside one")
-    lines = [["row", "load", "Holdfast", *peers, "ratio", "target", "CPU of a call, us"], ["---"] * 7]
-    for name in PAIRED:
-        figures = [found[name], *found[name]["also"]]
-        cpu = next(each for each in figures if each["what"] == "servers' CPU")
-        costs = f"{shown(cpu['ours'])} / {shown(cpu['peer'])}"
-        judged = [each for each in figures if each["target"] and each is not cpu]
-        lines += [[f"`{name}`", *_cells(PAIRED[name].what, each), costs] for each in judged]
-    return "".join(f"| {' | '.join(line)} |\n" for line in lines)
+    @property
+    def load(self) -> str:
+        calls = ROWS[self.row].calls
+        if self.is_rate:
+            return str(calls)
+        return f"{calls}: {'put' if calls.put_share == 1 else 'get'} {self.figure['what']}"
+
+    def with_unit(self, value: float) -> str:
+        return shown(value) + ("/s" if self.is_rate else " ms")
 
 
-def _cells(load: str, figure: Mapping[str, Any]) -> list[str]:
-    is_rate, pairs = figure["what"] == "rate", figure["pairs"]
+class Results(NamedTuple):
+    """systems: the names of Holdfast, etcd and Redis, the peers with their versions."""
+
+    systems: list[str]
+    lines: list[Line]
+
+
+def read(documents: Sequence[Mapping[str, Any]]) -> Results:
+    """documents: result files. Raises ValueError if they would give an incomplete or mixed picture."""
+    systems = ["Holdfast"]
+    for peer in ("etcd", "Redis"):
+        versions = sorted({document["versions"][peer.lower()] or "missing" for document in documents})
+        if len(versions) > 1:
+            raise ValueError(f"the results are of {peer} {' and '.join(versions)}: measure all beside one")
+        systems.append(f"{peer} {versions[0]}")
+    found = {row["row"]: row for document in documents for row in document["rows"] if row["peer_name"]}
+    lines = [line for name in ROWS if name in found for line in _lines_of(found[name])]
+    complete = {line.row for line in lines if line.of_redis}
+    if missing := [row for row in MISSION if row not in complete]:
+        raise ValueError(
+            f"the results lack {', '.join(missing)} beside both peers: measure them, and name that file too"
+        )
+    return Results(systems, lines)
+
+
+def _lines_of(row: Mapping[str, Any]) -> list[Line]:
+    figures = {each["what"]: each for each in (row, *row["also"])}
     return [
-        load if is_rate else f"{load}, {figure['what']}",
-        *(shown(figure[side]) + ("/s" if is_rate else " ms") for side in ("ours", "peer")),
-        "{median:.2f} ({least:.2f} to {greatest:.2f})".format(**pairs) if pairs else "none",
-        figure["target"].removesuffix("x")
-        + {True: "", False: ", **missed**", None: ", not shown"}[figure["met"]],
+        Line(row["row"], figure, figures.get(beside_redis(what)), figures["servers' CPU"])
+        for what, figure in figures.items()
+        if figure["target"]
     ]
 
 
-def bars(page: str) -> tuple[str, list[Bar]]:
-    """The peer with its version, and a bar for each line of the table."""
-    (found,) = TABLE.finditer(page)
-    made = []
-    for line in found.group().splitlines()[2:]:
-        load, ours, theirs, ratio = line.split(" | ")[1:5]
-        median = 0.0 if ratio == "none" else float(ratio.split()[0])
-        times = None if not median else median if ours.endswith("/s") else 1 / median
-        made.append(Bar(load, ours, theirs, times))
-    return found.group(1), made
+def table(results: Results) -> str:
+    head = ["row", "load", *results.systems, "ratio to etcd", "target", "servers' CPU for a call, us"]
+    lines = [head, ["---"] * len(head), *map(_cells, results.lines)]
+    return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
-def drawn(page: str) -> Figure:
-    """It has a white background of its own, so it is readable on a dark page too."""
-    peer, rows = bars(page)
-    figure = Figure(figsize=(9.5, 1.3 + 0.25 * len(rows)), layout="constrained", facecolor="white")
-    axes, figures = figure.subplots(ncols=2, sharey=True, width_ratios=(2.5, 1))
-    axes.set_xscale("log")
-    for place, bar in enumerate(rows):
-        if bar.times is not None:
-            width = min(max(bar.times, 1 / RATIO_MAX), RATIO_MAX) - 1
-            made = axes.barh(place, width, left=1, height=0.7, color=SLOWER if width < 0 else FASTER)
-            axes.bar_label(made, [f"{bar.times:.2f}"], padding=3, size=9)
-    for place, pair in enumerate([("Holdfast", peer), *(bar[1:3] for bar in rows)], -1):
-        for right, text in zip((0.4, 1), pair, strict=True):
-            figures.text(
-                right, place, text, ha="right", va="center", size=9, weight=700 if place < 0 else 400
-            )
-    figures.set_axis_off()
-    low, high = axes.get_xlim()
-    axes.set(xlim=(min(low, 0.7) / 1.3, max(high, 1.5) * 1.3), ylim=(len(rows) - 0.4, -1.4), xticks=[])
-    axes.minorticks_off()
-    axes.set_yticks(range(len(rows)), [bar.load for bar in rows], size=9)
-    axes.tick_params(length=0)
-    axes.axvline(1, color="gray", linewidth=1)
-    axes.spines[:].set_visible(False)
-    figure.suptitle(f"Holdfast's speed as a multiple of that of {peer}")
-    figure.supxlabel("Three nodes and the load on one machine. Orange: Holdfast is slower.", size=9)
+def _cells(line: Line) -> list[str]:
+    row, figure = ROWS[line.row], line.figure
+    load = line.load if row.variant == Variant() else f"{line.load}; {row.variant}"
+    theirs = line.with_unit(figure["peer"])
+    ratio = "{median:.2f} ({least:.2f} to {greatest:.2f})".format(**figure["pairs"])
+    if row.plain:
+        ratio += f" to {theirs} without them"
+    target = figure["target"].removesuffix("x")
+    return [
+        f"`{line.row}`",
+        load,
+        line.with_unit(figure["ours"]),
+        "" if row.plain else theirs,
+        line.with_unit(line.of_redis["peer"]) if line.of_redis else "",
+        ratio,
+        target if figure["met"] else f"{target}, **missed**",
+        f"{shown(line.cpu['ours'])} / {shown(line.cpu['peer'])}",
+    ]
+
+
+def drawn(results: Results) -> Figure:
+    """A panel for each figure. It has a white background, so it is readable on a dark page too."""
+    lines = sorted((line for line in results.lines if line.row in MISSION), key=lambda line: line.is_rate)
+    rows = math.ceil(len(lines) / COLUMNS)
+    figure = Figure(figsize=(10, 1.2 + 1.35 * rows), layout="constrained", facecolor="white")
+    figure.get_layout_engine().set(h_pad=0.1, w_pad=0.08)
+    for number, line in enumerate(lines, 1):
+        _draw_panel(figure.add_subplot(rows, COLUMNS, number), line, results.systems)
+    figure.suptitle("Latency (shorter is better) and calls a second (longer is better)")
+    figure.supxlabel(CAPTION, size=9)
     return figure
 
 
+def _draw_panel(axes: Axes, line: Line, systems: Sequence[str]) -> None:
+    assert line.of_redis
+    values = [line.figure["ours"], line.figure["peer"], line.of_redis["peer"]]
+    bars = axes.barh(systems, values, height=0.7, color=COLOURS)
+    axes.bar_label(bars, [line.with_unit(value) for value in values], padding=3, size=9)
+    axes.set_title(line.load, size=9, weight=700, loc="right")
+    axes.set(xlim=(0, 1.4 * max(values)), xticks=[])
+    axes.invert_yaxis()
+    axes.tick_params(length=0, labelsize=9)
+    axes.spines[["top", "right", "bottom"]].set_visible(False)
+
+
 def main(files: Sequence[str], docs: Path = DOCS) -> None:
-    page = (docs / "measurements.md").read_text()
-    if files:
-        try:
-            made = table([row for file in files for row in json.loads(Path(file).read_text())["rows"]])
-        except (OSError, ValueError) as problem:
-            sys.exit(str(problem))
-        (docs / "measurements.md").write_text(page := TABLE.sub(made, page))
-    (docs / "images/beside-etcd.svg").write_text(plots.as_svg(drawn(page)))
+    if not files:
+        sys.exit("name a result file of `make bench ROWS=mission`, such as .cache/bench/latest.json")
+    try:
+        results = read([json.loads(Path(file).read_text()) for file in files])
+    except (OSError, ValueError) as problem:
+        sys.exit(str(problem))
+    page, tables = TABLE.subn(table(results), (docs / "measurements.md").read_text())
+    if tables != 1:
+        sys.exit(f"measurements.md must have one table that starts with `| row | load |`, but has {tables}")
+    (docs / "measurements.md").write_text(page)
+    (docs / "images/beside-etcd.svg").write_text(plots.as_svg(drawn(results)))
 
 
 if __name__ == "__main__":

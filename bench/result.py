@@ -129,6 +129,16 @@ class RowResult:
             "details": self.details,
         }
 
+    def summary(self) -> str:
+        """One line with the main figure and the verdict."""
+        if not self.measures:
+            return f"{self.row:<22}{self.verdict}"
+        main = self.measures[0]
+        text = f"{main.what} {spread.shown(main.ours.median)} {main.unit}"
+        if main.peer and main.pairs:
+            text += f"; {main.peer_name} {spread.shown(main.peer.median)}; ratio {main.pairs}"
+        return f"{self.row:<22}{text}: {self.verdict}"
+
     def lines(self) -> list[str]:
         """The lines to print."""
         made = [f"{self.row}: {self.verdict}"]

@@ -20,14 +20,12 @@ class Tally:
 
     Attributes:
         samples: the seconds of each success.
-        late: in an open loop, the seconds by which requests started late.
         dropped: requests of an open loop that were never sent.
     """
 
     def __init__(self) -> None:
         self.samples: array[float] = array("d")
         self.reasons: Counter[str] = Counter()
-        self.late: array[float] = array("d")
         self.dropped = 0
 
 
@@ -39,8 +37,6 @@ async def tallied(
     take = tally.samples.append
 
     async def operate(counts_from: float, _is_counted: bool) -> None:
-        if rate:
-            tally.late.append(clock() - counts_from)
         try:
             await call(next(numbers))
         except holdfast.HoldfastError as problem:

@@ -28,45 +28,45 @@ class Target(NamedTuple):
         return f"{sign} {self.bound:g}" + ("x" if self.of_ratio else f" {self.unit}".rstrip())
 
 
+NO_LONGER = Target(1, at_least=False)
+NO_FEWER = Target(1, at_least=True)
+SECURED_RATE = Target(0.8, at_least=True)
+SECURED_LATENCY = Target(1 / SECURED_RATE.bound, at_least=False)
+
+
+def _for_all_loads(family: str, *, latency: Target, rate: Target) -> dict[tuple[str, str], Target]:
+    latencies = {(f"{family}-{load}", "p50"): latency for load in ("c1", "r1000", "r4000", "c1p", "r1000p")}
+    rates = {(f"{family}-{load}", "rate"): rate for load in ("c256g", "c256", "c256p")}
+    return latencies | rates
+
+
 # (row, measure) -> target. The names are those in the rows' code.
 TARGETS: dict[tuple[str, str], Target] = {
-    ("unary-get-1", "p50"): Target(1.1, at_least=False),
-    ("unary-get-1-leases", "p50"): Target(0.7, at_least=False),
-    ("unary-get-any", "p50"): Target(1, at_least=False),
-    ("unary-get-any-leases", "p50"): Target(0.85, at_least=False),
-    ("unary-get-any-48", "p50"): Target(1, at_least=False),
-    ("unary-get-any-48-leases", "p50"): Target(0.85, at_least=False),
-    ("unary-get-256", "rate"): Target(2, at_least=True),
-    ("unary-get-256", "servers' CPU"): Target(0.4, at_least=False),
-    ("unary-get-256-leases", "rate"): Target(2.7, at_least=True),
-    ("unary-get-all", "rate"): Target(2, at_least=True),
-    ("unary-get-all", "servers' CPU"): Target(0.4, at_least=False),
-    ("unary-get-all-leases", "rate"): Target(2.7, at_least=True),
-    ("unary-get-shards", "rate"): Target(1, at_least=True),
-    ("unary-get-shards-leases", "rate"): Target(2, at_least=True),
-    ("unary-get-48", "rate"): Target(1, at_least=True),
-    ("unary-get-48-leases", "rate"): Target(1, at_least=True),
-    ("unary-mixed", "rate"): Target(1.5, at_least=True),
-    ("unary-mixed-leases", "rate"): Target(1.5, at_least=True),
-    ("unary-put-1", "p50"): Target(1, at_least=False),
-    ("unary-put-any", "p50"): Target(1.25, at_least=False),
-    ("unary-put-any-48", "p50"): Target(1.25, at_least=False),
-    ("unary-put-1000", "p50"): Target(1.25, at_least=False),
-    ("unary-put-1000", "p99"): Target(1.25, at_least=False),
-    ("unary-put-256", "rate"): Target(1.7, at_least=True),
-    ("unary-put-256", "servers' CPU"): Target(0.75, at_least=False),
-    ("unary-put-all", "rate"): Target(1.7, at_least=True),
-    ("unary-put-all", "servers' CPU"): Target(0.75, at_least=False),
-    ("unary-put-shards", "rate"): Target(1.2, at_least=True),
-    ("unary-put-48", "rate"): Target(1, at_least=True),
-    ("shards-lget", "rate"): Target(0.5, at_least=True),
+    ("mission-c1", "p50"): Target(0.7, at_least=False),
+    ("mission-r1000", "p50"): Target(0.75, at_least=False),
+    ("mission-r1000", "p99"): Target(1.4, at_least=False),
+    ("mission-r4000", "p50"): NO_LONGER,
+    ("mission-c256g", "rate"): Target(1.15, at_least=True),
+    ("mission-c256", "rate"): NO_FEWER,
+    ("mission-c1p", "p50"): NO_LONGER,
+    ("mission-r1000p", "p50"): NO_LONGER,
+    ("mission-c256p", "rate"): NO_FEWER,
+    ("stream-c256g", "rate"): Target(4, at_least=True),
+    ("unary-c1", "p50"): NO_LONGER,
+    ("unary-c256g", "rate"): NO_FEWER,
+    ("unary-c256", "rate"): NO_FEWER,
+    ("unary-c256p", "rate"): Target(0.7, at_least=True),
+    **_for_all_loads("one-shard", latency=NO_LONGER, rate=NO_FEWER),
+    ("leases-c1", "p50"): Target(0.7, at_least=False),
+    ("leases-c256g", "rate"): Target(1.15, at_least=True),
+    **_for_all_loads("secured", latency=SECURED_LATENCY, rate=SECURED_RATE),
+    ("secured-stream-c256g", "rate"): SECURED_RATE,
+    ("shards-lget", "rate"): Target(0.55, at_least=True),
     ("shards-put", "rate"): Target(0.5, at_least=True),
     ("nodes-6", "CPU, stubs"): Target(1.3, at_least=False),
     ("nodes-6", "CPU, SDK"): Target(1.3, at_least=False),
     ("nodes-12", "CPU, stubs"): Target(1.3, at_least=False),
     ("nodes-12", "CPU, SDK"): Target(1.3, at_least=False),
-    ("secured-get", "rate"): Target(0.75, at_least=True),
-    ("secured-put", "rate"): Target(0.75, at_least=True),
     ("put-1", "p50"): Target(1.3, at_least=False),
     ("put-256", "rate"): Target(4, at_least=True),
     ("put-256", "p99 against its p50"): Target(1, at_least=False),
@@ -77,10 +77,6 @@ TARGETS: dict[tuple[str, str], Target] = {
     ("sget-256", "rate against our lget-256"): Target(1, at_least=True),
     ("sget-256", "leader's CPU against our lget-256"): Target(0.333, at_least=False),
     ("batch-put-100", "rate"): Target(1.3, at_least=True),
-    ("redis-256", "puts, acknowledged"): Target(1, at_least=True),
-    ("mixed-36k", "p99"): Target(5, at_least=False, of_ratio=False, unit="ms"),
-    ("mixed-36k", "leader changes"): Target(0, at_least=False, of_ratio=False),
-    ("mixed-36k", "rate kept"): Target(0.99, at_least=True),
     ("memory-1m", "bytes a key over key and value"): Target(250, at_least=False, of_ratio=False, unit="B"),
     ("memory-1m", "RSS"): Target(530, at_least=False, of_ratio=False, unit="MB"),
     ("snapshot-stall", "longest stall"): Target(20, at_least=False, of_ratio=False, unit="ms"),

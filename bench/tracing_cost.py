@@ -1,4 +1,4 @@
-"""What traces cost: `python -m bench.tracing_cost`. Needs Go, as the unary rows do.
+"""What traces cost: `python -m bench.tracing_cost`. Needs Go.
 
 It compares the CPU time per operation of two sides, each a node and a program that calls it:
 
@@ -73,9 +73,9 @@ class Side:
     def turn(self, kind: str, callers: int, calls: int) -> int:
         """Returns the number of operations. All sides get headers, so that their transport is the same."""
         if kind in ("unary", "fill"):
-            asked = go_driver.Asked("holdfast-lget", callers, conns=4, to_all=False)
+            load = go_driver.GoLoad("stub", callers)
             flags = {"traced": "true", "sampled_one_in": self._one_in, "fill": kind == "fill"}
-            with go_driver.driven(asked, [self._address], {}, warmup=0, **flags) as driver:
+            with go_driver.driven(load, [self._address], {}, warmup=0, **flags) as driver:
                 return driver.measure(UNARY_TURN_S).operations
         process = self._program.process
         print(kind, callers, calls, file=process.stdin, flush=True)

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Iterator
 
 import holdfast
 from holdfast import Level
-from holdfast_cli.tools.bench.zipf import Zipf
 
 from bench.load import CALLER_STRIDE, STRIDE, Load
 from bench.tally import Call
@@ -62,11 +61,7 @@ def by_number(client: holdfast.Client, load: Load) -> Call:
 
 def drawn(load: Load) -> tuple[list[bytes], list[str]]:
     """PLAN random keys and kinds of requests, from the seed."""
-    if load.zipf:
-        law = Zipf(load.keys, load.zipf, random.Random(load.seed))
-        places = [law.place() for _ in range(PLAN)]
-    else:
-        places = random.Random(load.seed).choices(range(load.keys), k=PLAN)
+    places = random.Random(load.seed).choices(range(load.keys), k=PLAN)
     rng = random.Random(load.seed + 1)
     kinds = rng.choices(("lget", "sget", "put"), (load.reads / 2, load.reads / 2, 1 - load.reads), k=PLAN)
     if load.hot:

@@ -28,7 +28,6 @@ from typing import Any, NamedTuple, Protocol
 
 from bench.driving import Run, added
 from bench.quiet import wait
-from bench.search import Search
 
 LEAD_IN_S = 0.2
 ATTEMPTS = 3
@@ -40,7 +39,7 @@ class Driver(Protocol):
 
     def processes(self) -> list[int]: ...
 
-    def measure(self, seconds: float, *, rate: float = 0.0) -> Run: ...
+    def measure(self, seconds: float) -> Run: ...
 
 
 class Side(Protocol):
@@ -59,11 +58,10 @@ class Side(Protocol):
 
 
 class Entry(NamedTuple):
-    """A load on the side of that name. search: it chooses the rate of each turn, and the one that counts."""
+    """A load on the side of that name."""
 
     side: str
     load: Any
-    search: Search | None = None
 
 
 Row = Mapping[str, Entry]
@@ -123,9 +121,8 @@ def one_round(
 def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set[str]) -> dict[str, Run]:
     terms, drivers, changes = {}, {}, {}
     runs: defaultdict[str, list[Run]] = defaultdict(list)
-    turns = max((entry.search.turns for entry in row.values() if entry.search), default=schedule.turns)
     with ExitStack() as stack:
-        for name, (side_name, load, _) in row.items():
+        for name, (side_name, load) in row.items():
             side = sides[side_name]
             with thawed(side.processes()):
                 wait(side.settle_s)
@@ -135,21 +132,17 @@ def _attempt(schedule: Schedule, sides: Mapping[str, Side], row: Row, empty: set
                 )
                 stack.enter_context(frozen(drivers[name].processes()))
             empty.discard(side_name)
-        for turn in range(turns):
+        for turn in range(schedule.turns):
             for name in in_order([*row], turn):
-                side, driver, search = sides[row[name].side], drivers[name], row[name].search
-                rate = search.next_rate(runs[name]) if search else 0.0
+                side, driver = sides[row[name].side], drivers[name]
                 # Generators run only while their servers do, or they would give up their connections.
                 with thawed(side.processes()), thawed(driver.processes()):
                     wait(side.settle_s)
-                    driver.measure(min(LEAD_IN_S, schedule.seconds), rate=rate)
-                    runs[name].append(driver.measure(schedule.seconds, rate=rate))
-                    if turn == turns - 1:
+                    driver.measure(min(LEAD_IN_S, schedule.seconds))
+                    runs[name].append(driver.measure(schedule.seconds))
+                    if turn == schedule.turns - 1:
                         changes[name] = elections(terms[name], side.terms())
-    return {
-        name: replace((entry.search.best if entry.search else added)(runs[name]), elections=changes[name])
-        for name, entry in row.items()
-    }
+    return {name: replace(added(runs[name]), elections=changes[name]) for name in row}
 
 
 def in_order(names: Sequence[str], number: int) -> Sequence[str]:

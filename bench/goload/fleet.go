@@ -3,6 +3,7 @@ package main
 // Devices: a fleet that returns, and connections that stay idle.
 
 import (
+	"context"
 	"flag"
 	"fmt"
 	"math/rand"
@@ -12,11 +13,16 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
+	health "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
 var (
+	conns       = flag.Int("conns", 1, "fleet: shared connections to each endpoint; idle: connections")
 	devicesFile = flag.String("devices", "", "file with a line for each device: NAME POINT PATCH")
 	window      = flag.Int("window", 1<<20, "devices that call at a time")
 	limit       = flag.Float64("limit", 600, "seconds after which a return is reported unfinished")
@@ -28,14 +34,37 @@ func ownConnection(address string, secured grpc.DialOption) *grpc.ClientConn {
 	return dial(address, secured, grpc.WithReadBufferSize(4096), grpc.WithWriteBufferSize(4096))
 }
 
+// connected waits until a connection is ready, so that no measured call pays for the handshake.
+func connected(conn *grpc.ClientConn) *grpc.ClientConn {
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	conn.Connect()
+	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
+		if !conn.WaitForStateChange(ctx, state) {
+			check("connecting to "+conn.Target(), ctx.Err())
+		}
+	}
+	return conn
+}
+
+// pool opens -conns rows. Each has one connection to each endpoint.
+func pool() [][]*grpc.ClientConn {
+	rows, secured := make([][]*grpc.ClientConn, *conns), security()
+	for row := range rows {
+		for _, address := range addresses() {
+			rows[row] = append(rows[row], connected(dial(address, secured)))
+		}
+	}
+	return rows
+}
+
 // idle opens -conns connections to the first endpoint. Each makes one call and stays open.
 func idle() {
 	secured := security()
-	forEach(*conns, func(int) call {
-		return func(int) error {
-			_, err := invoke(ownConnection(addresses()[0], secured), "/grpc.health.v1.Health/Check", []byte{})
-			return err
-		}
+	forEach(*conns, func(ctx context.Context, _ int) error {
+		conn := ownConnection(addresses()[0], secured)
+		_, err := health.NewHealthClient(conn).Check(ctx, &health.HealthCheckRequest{})
+		return err
 	})
 	waitForStart()
 }
@@ -69,12 +98,12 @@ func returning() {
 	}
 	waitForStart()
 	f := &fleet{began: time.Now(), room: make(chan bool, *window), counts: map[string]int{}, connect: connect}
-	reported := part(4, []byte(fmt.Sprintf(`{"boots":%d}`, f.began.UnixMilli()%9973))) // new in each run
+	reported := fmt.Sprintf(`{"boots":%d}`, f.began.UnixMilli()%9973) // new in each run
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 	devices := len(lines)
 	for _, line := range lines {
 		words := strings.SplitN(line, " ", 3)
-		request := join(part(1, []byte("fleet")), part(2, []byte(words[0])), part(3, []byte(words[1])), reported)
+		request := &pb.DevicesSyncRequest{Namespace: "fleet", Device: words[0], Since: words[1], Reported: reported}
 		f.room <- true
 		f.left.Add(1)
 		time.AfterFunc(duration(*jitter*rand.Float64()), func() { f.sync(connect(nil), request, words[2], time.Second) })
@@ -87,13 +116,15 @@ func returning() {
 	}
 	f.lock.Lock() // for good: the devices that are left stop here
 	f.counts["not synced"] = devices - len(f.took)
-	report([]outcome{f.outcome}, f.began, f.counts)
+	report(f.outcome, f.began, f.counts)
 }
 
 // sync makes one attempt, and retries as docs/guide/small-devices.md says.
-func (f *fleet) sync(conn *grpc.ClientConn, request []byte, patch string, pause time.Duration) {
+func (f *fleet) sync(conn *grpc.ClientConn, request *pb.DevicesSyncRequest, patch string, pause time.Duration) {
 	var trailer metadata.MD
-	answer, err := invoke(conn, "/holdfast.v1.Devices/Sync", request, grpc.Trailer(&trailer))
+	ctx, cancel := withDeadline()
+	defer cancel()
+	answer, err := pb.NewDevicesClient(conn).Sync(ctx, request, grpc.Trailer(&trailer))
 	f.lock.Lock()
 	defer f.lock.Unlock()
 	if told := trailer.Get("holdfast-retry-after-ms"); len(told) > 0 {
@@ -108,12 +139,12 @@ func (f *fleet) sync(conn *grpc.ClientConn, request []byte, patch string, pause 
 		time.AfterFunc(time.Duration(rand.Int63n(int64(2*pause))), func() { f.sync(f.connect(conn), request, patch, 2*pause) })
 		return
 	}
-	if isFull := field(answer, 3) != nil; isFull || string(field(answer, 1)) != patch {
-		f.fail(fmt.Errorf("wrong answer: %.200q", answer))
+	if answer.Full || answer.Patch != patch {
+		f.fail(fmt.Errorf("wrong answer: %.200q", answer.String()))
 		f.counts["wrong"]++
 	}
-	f.counts["request bytes"] += len(request)
-	f.counts["response bytes"] += len(answer)
+	f.counts["request bytes"] += proto.Size(request)
+	f.counts["response bytes"] += proto.Size(answer)
 	f.took = append(f.took, time.Since(f.began).Seconds())
 	<-f.room
 	f.left.Done()

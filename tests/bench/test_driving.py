@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from array import array
+from dataclasses import replace
 
 import pytest
 
@@ -57,6 +58,16 @@ def test_turns_are_added_to_one_run():
     assert run.ms(50) == 1.0
 
 
+def test_turns_add_the_latencies_of_their_puts_and_keep_the_last_memory():
+    turn = joined([parsed(MEASURED, "measured")], array("d"), {})
+    first = replace(turn, put_samples=array("d", [0.004]), resident_bytes=100)
+    second = replace(turn, put_samples=array("d", [0.002]), resident_bytes=120)
+
+    run = added([first, second])
+
+    assert (list(run.put_samples), run.resident_bytes) == ([0.002, 0.004], 120)
+
+
 def test_a_run_without_success_has_no_cpu_time_per_operation():
     """There is no division by zero."""
     nothing = {**parsed(MEASURED, "measured"), "operations": 0}
@@ -77,6 +88,6 @@ def test_a_load_is_divided_completely():
 
 def test_a_load_survives_a_round_trip():
     """The generator gets what the parent process wrote."""
-    load = Load("mixed", "127.0.0.1:1", rate=36_000, zipf=0.99, samples="x")
+    load = Load("mixed", "127.0.0.1:1", rate=36_000, hot=0.5, samples="x")
 
     assert Load.parsed(load.text()) == load

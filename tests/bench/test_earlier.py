@@ -15,7 +15,8 @@ from bench.driving import Run
 def run(rate: int, node_us: float, client_us: float, errors: int = 0, *, is_sdk: bool = True) -> Run:
     cpu_us = {"leader": node_us, "node 2": node_us, "generator": client_us} if rate else {}
     said = {"errors": errors, "last_error": "BUSY"} | ({"sdk": "file"} if is_sdk else {})
-    return Run(rate, errors, 1.0, array("d"), cpu_us, [said])
+    samples = array("d", [node_us / 1e4] if rate else [])
+    return Run(rate, errors, 1.0, samples, cpu_us, [said], resident_bytes=int(client_us * 1e7))
 
 
 def cells(lines: list[str], row: str) -> dict[str, str]:
@@ -36,7 +37,11 @@ def test_each_ratio_has_its_noise():
         "of the nodes": "1.200 ± 0.0 %",
         "of the client": "0.9000 ± 0.0 %",
         "rate": "1.000 ± 2.5 % ~",
+        "p50": "1.200 ± 0.0 %",
+        "p99": "1.200 ± 0.0 %",
+        "nodes' memory": "0.9000 ± 0.0 %",
         "us now / before": "33 / 30",
+        "MB now / before": "90 / 100",
     }
     assert lines[-1] == "put-256, now: 2 requests failed: BUSY"
 
@@ -46,9 +51,9 @@ def test_the_cpu_of_goload_does_not_dilute_that_of_the_nodes():
     unary = {"now": [run(1, 20, 500, is_sdk=False)], "before": [run(1, 10, 500, is_sdk=False)]}
     sdk = {"now": [run(1, 10, 10)], "before": [run(1, 10, 10)]}
 
-    lines = earlier.table({"unary-get-1": unary, "lget-1": sdk})
+    lines = earlier.table({"mission-c1": unary, "lget-1": sdk})
 
-    shown = [cells(lines, row)["CPU per operation"] for row in ("unary-get-1", "all rows")]
+    shown = [cells(lines, row)["CPU per operation"] for row in ("mission-c1", "all rows")]
     assert shown == ["2.000 ± ? ~", "1.414 ± ? ~"]
 
 

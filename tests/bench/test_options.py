@@ -18,6 +18,10 @@ def test_every_row_can_be_measured():
     assert set(ROWS) == set(SINGLE) | set(SHARED)
 
 
+def test_the_missions_load_comes_first():
+    assert options_of([]).rows[:8] == options_of(["--rows", "mission"]).rows
+
+
 def test_only_a_complete_run_is_published():
     """All rows with their peers, and nothing scaled down."""
     whole = options_of([])
@@ -27,8 +31,6 @@ def test_only_a_complete_run_is_published():
     assert not is_complete(whole, shown(ROWS[1:]))
     assert not is_complete(whole, absent)
     assert not is_complete(options_of(["--scale", "0.5"]), shown(ROWS))
-    assert not is_complete(options_of(["--mixed-seconds", "5"]), shown(ROWS))
-    assert not is_complete(options_of(["--secured-seconds", "5"]), shown(ROWS))
     assert not is_complete(options_of(["--smoke"]), shown(ROWS))
 
 
@@ -46,8 +48,8 @@ def test_an_unknown_row_is_refused():
 
 def test_the_start_of_a_name_selects_its_rows():
     """Up to a hyphen. A whole name selects only its row."""
-    assert options_of(["--rows", "secured,put-1"]).rows == ["secured-get", "secured-put", "put-1"]
-    assert options_of(["--rows", "unary-get-1"]).rows == ["unary-get-1"]
+    assert options_of(["--rows", "leases,put-1"]).rows == ["leases-c1", "leases-c256g", "put-1"]
+    assert options_of(["--rows", "mission-c256"]).rows == ["mission-c256"]
 
 
 def test_a_failed_row_does_not_stop_the_others(tmp_path, monkeypatch):

@@ -8,8 +8,7 @@ import xml.etree.ElementTree as ET
 import pytest
 
 from bench import charts, evidence, exposition, plots, spread
-from bench.machine import first_version
-from bench.redis_side import rates
+from bench.machine import etcd_version, first_version
 from bench.result import RowResult, measure
 
 FACTS = {
@@ -47,18 +46,12 @@ def test_metrics_are_parsed():
     assert exposition.total({}, "x") == 0.0
 
 
-def test_the_output_of_redis_benchmark_is_parsed():
-    """Warnings may precede it."""
-    table = 'WARNING: CONFIG\n"test","rps","avg_latency_ms"\n"SET","102000.50","1.2"\n"GET","78000","1.1"\n'
-
-    assert rates(table) == {"SET": 102000.5, "GET": 78000.0}
-
-
 def test_versions_are_found():
     """Each program prints them differently."""
     assert first_version("etcd Version: 3.4.23\nGit SHA: x") == "3.4.23"
     assert first_version("go version go1.19.8 linux/amd64") == "1.19.8"
     assert first_version("") == ""
+    assert etcd_version().startswith("3.")
 
 
 def test_the_three_files_agree(tmp_path):

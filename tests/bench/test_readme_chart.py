@@ -4,47 +4,86 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 from array import array
 
 import pytest
 
-from bench import evidence, readme_chart, unary_rows
+from bench import evidence, mission_rows, readme_chart
 from bench.driving import Run
-from bench.readme_chart import DOCS, Bar, bars
+from bench.readme_chart import DOCS, TABLE
+
+FIGURE = r"[\d. ]+(?:/s| ms)|etcd [\d.]+"
 
 
-def results(tmp_path, monkeypatch):
-    """In every row Holdfast has three times the rate and twice the latency."""
-    monkeypatch.setattr(unary_rows.machine, "etcd", lambda: "etcd 9.8.7")
-    ours, theirs = (
-        Run(n, 0, 1.0, array("d", [s]), {"leader": 5.0}, []) for n, s in ((300, 0.002), (100, 0.001))
-    )
-    latest = evidence.Latest({}, tmp_path)
-    for row in unary_rows.PAIRED:
-        latest.keep([unary_rows.paired(row, [ours], [theirs])])
-    return json.loads((tmp_path / "latest.json").read_text())["rows"]
+def run(rate: int, ms: float) -> list[Run]:
+    return [Run(rate, 0, 1.0, array("d", [ms / 1000]), {"server": 1500 / rate}, [])]
+
+
+def result_file(folder, rows=tuple(mission_rows.ROWS), etcd="9.8.7", *, has_redis=True) -> str:
+    """In every row Holdfast has three times etcd's rate and twice its latency."""
+    runs = {str(row.variant): run(300, 2) for row in mission_rows.ROWS.values()}
+    runs |= {"etcd": run(100, 1), "Redis": run(900, 0.1) if has_redis else []}
+    latest = evidence.Latest({"versions": {"etcd": etcd, "redis": "6.5.4"}}, folder)
+    latest.keep([mission_rows.result(row, runs) for row in rows])
+    return str(folder / "latest.json")
+
+
+def table_of(docs) -> list[list[str]]:
+    (table,) = TABLE.findall((docs / "measurements.md").read_text())
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in table.splitlines()]
+
+
+def texts_of_chart(docs) -> list[str]:
+    return re.findall(r">([^<]*)</text>", (docs / "images/beside-etcd.svg").read_text())
 
 
 def test_the_chart_has_the_figures_of_the_measurements():
-    """Otherwise run `python -m bench.readme_chart`."""
-    peer, rows = bars((DOCS / "measurements.md").read_text())
-    drawn = re.findall(
-        r">([^<]*(?:/s| ms)|etcd [\d.]+)</text>", (DOCS / "images/beside-etcd.svg").read_text()
-    )
+    """`python -m bench.readme_chart` writes both."""
+    head, _, *lines = table_of(DOCS)
+    texts = texts_of_chart(DOCS)
+    charted = [cell for line in lines if line[1] in texts for cell in line]
 
-    assert [text for text in drawn if "," not in text] == [peer, *(text for bar in rows for text in bar[1:3])]
+    in_chart = {text for text in texts if re.fullmatch(FIGURE, text)}
 
-
-def test_every_row_gets_a_bar_also_one_that_is_lost(tmp_path, monkeypatch):
-    """More latency is less speed. A row with two targets has two bars."""
-    peer, rows = bars(readme_chart.table(results(tmp_path, monkeypatch)))
-
-    assert (peer, len(rows)) == ("etcd 9.8.7", len(unary_rows.PAIRED) + 1)
-    assert Bar("one caller, put at the leader, p50", "2 ms", "1 ms", 0.5) in rows
-    assert Bar("256 callers, gets at all nodes, 48 shards, leases", "300/s", "100/s", 3) in rows
+    assert charted
+    assert in_chart == {cell for cell in (*head, *charted) if re.fullmatch(FIGURE, cell)}
 
 
-def test_results_without_some_row_are_not_published(tmp_path, monkeypatch):
+def test_every_target_of_the_mission_is_drawn_beside_both_peers_also_one_that_is_missed(tmp_path):
+    """The table has the other families too."""
+    (tmp_path / "images").mkdir()
+    shutil.copy(DOCS / "measurements.md", tmp_path)
+
+    readme_chart.main([result_file(tmp_path)], tmp_path)
+
+    head, _, *lines = table_of(tmp_path)
+    rows = {line[0].strip("`"): line[1:] for line in lines}
+    assert (head[2:5], [*rows]) == (["Holdfast", "etcd 9.8.7", "Redis 6.5.4"], [*mission_rows.ROWS])
+    assert rows["mission-c1p"] == [
+        "one caller, only puts: put p50", "2 ms", "1 ms", "0.1 ms",
+        "2.00 (2.00 to 2.00)", "<= 1, **missed**", "5 / 15",
+    ]  # fmt: skip
+    assert rows["secured-c256"][1:5] == ["300/s", "", "", "1.00 (1.00 to 1.00) to 300/s without them"]
+    texts = texts_of_chart(tmp_path)
+    assert [texts.count(text) for text in ("2 ms", "1 ms", "0.1 ms")] == [6] * 3
+    assert [texts.count(text) for text in ("300/s", "100/s", "900/s")] == [3] * 3
+
+
+@pytest.mark.parametrize(
+    ("files", "message"),
+    [
+        ([{"rows": [*mission_rows.MISSION][1:]}], "lack mission-c1 beside"),
+        ([{"has_redis": False}], "lack mission-c1, mission-r1000,"),
+        ([{}, {"etcd": "1.2.3"}], "of etcd 1.2.3 and 9.8.7"),
+    ],
+)
+def test_incomplete_or_mixed_results_are_not_published(tmp_path, files, message):
     """The chart would hide it."""
-    with pytest.raises(ValueError, match="lack unary-get-1:"):
-        readme_chart.table(results(tmp_path, monkeypatch)[1:])
+    documents = []
+    for how in files:
+        result_file(tmp_path, **how)
+        documents.append(json.loads((tmp_path / "latest.json").read_text()))
+
+    with pytest.raises(ValueError, match=message):
+        readme_chart.read(documents)

@@ -9,7 +9,7 @@ import pytest
 
 from bench import spread
 from bench.result import HEADLINE, RowResult, cpu_medians, measure
-from bench.targets import ROWS, TARGETS, Target
+from bench.targets import Target
 
 
 def test_a_spread_has_median_minimum_and_maximum():
@@ -123,9 +123,11 @@ def test_cpu_time_is_the_median_by_process():
     }
 
 
-def test_every_row_has_a_target():
-    """And every target has a row."""
-    assert {row for row, _ in TARGETS} == {*ROWS, "redis-256"}
+def test_the_summary_has_the_main_figure_and_the_verdict():
+    assert row(GOOD, BAD).summary().split(maxsplit=1) == [
+        "put-256",
+        "rate 60 operations/s; etcd 10; ratio 6: missed",
+    ]
 
 
 def test_a_target_is_readable():

@@ -1,73 +1,98 @@
-"""How rows evaluate their runs."""
+"""What the rows of the mission's load compare, and how they evaluate their runs."""
 
 from __future__ import annotations
 
 from array import array
+from dataclasses import replace
 
 import pytest
 
-from bench import unary_rows
+from bench import mission_rows, redis_side
 from bench.driving import Run
-from bench.mixed_row import Trial
 from bench.result import measure
-from bench.search import Search
 from bench.turns import elections
 
-
-def run(operations: int, seconds: float, errors: int = 0, **said: object) -> Run:
-    return Run(operations, errors, seconds, array("d", [0.001] * 100), {}, [said])
+PLAIN, SECURED = "Go package, 48 shards", "Go package, 48 shards, TLS, token and TTL"
 
 
-def test_a_rate_is_kept_if_all_requests_are_answered_in_time():
-    """Refused requests and late answers lower it."""
-    assert Trial(100.0, 10.0, run(1000, 10.5), array("d", [0.001]), 0).kept == 1.0
-    assert Trial(100.0, 10.0, run(900, 10.5), array("d", [0.001]), 0).kept == pytest.approx(0.9)
-    assert Trial(100.0, 10.0, run(1000, 21.0), array("d", [0.001]), 0).kept == pytest.approx(0.5)
+def run(rate: int, ms: float = 1.0, **cpu_us: float) -> Run:
+    return Run(rate, 0, 1.0, array("d", [ms / 1000]), cpu_us, [])
 
 
-@pytest.mark.parametrize(
-    ("p99_s", "operations", "changes", "good"),
-    [(0.005, 1000, 0, True), (0.0051, 1000, 0, False), (0.004, 980, 0, False), (0.004, 1000, 1, False)],
-)
-def test_a_rate_needs_latency_answers_and_stable_leaders(p99_s, operations, changes, good):
-    """All three conditions of the target."""
-    trial = Trial(100.0, 10.0, run(operations, 10.0), array("d", [p99_s]), changes)
-
-    assert trial.is_good is good
+def ratios(result) -> dict[str, float]:
+    return {each.what: each.ratio.mean for each in result.measures if each.ratio}
 
 
-def test_a_unary_row_counts_the_cpu_of_all_servers_and_not_that_of_the_client():
-    """A rate that meets its target does not hide a cost that misses it."""
-    ours = Run(300, 0, 1.0, array("d", [0.001]), {"leader": 30.0, "node 2": 20.0, "generator": 1.0}, [])
-    etcd = Run(100, 0, 1.0, array("d", [0.002]), {"etcd leader": 100.0, "generator": 900.0}, [])
+def test_rows_with_the_same_load_share_their_peers_and_puts_come_last():
+    loads = mission_rows.entries(["mission-c256p", "one-shard-c1", "mission-c1", "stream-c256g"])
 
-    result = unary_rows.paired("unary-get-256", [ours], [etcd])
-
-    ratios = [(each.what, each.ratio.mean) for each in result.measures]
-    assert ratios == [("rate", 3), ("servers' CPU", 0.5), ("p50", 0.5), ("p99", 0.5)]
-    assert result.verdict == "missed"
+    assert [(load, set(entries)) for load, entries in loads.items()] == [
+        ("c1", {PLAIN, "Go package, 1 shard", "etcd", "Redis"}),
+        ("c256g", {"bare stream, 48 shards", "etcd"}),
+        ("c256p", {PLAIN, "etcd", "Redis"}),
+    ]
 
 
-@pytest.mark.parametrize("limit", [0, 300, 2900, 40_000])
-def test_a_search_ends_just_below_the_rate_at_which_calls_become_slow(limit):
-    """A side that keeps no rate gets 0."""
-    search, runs = Search(), []
-    for _ in range(search.turns):
-        rate = search.next_rate(runs)
-        runs.append(Run(int(rate), 0, 1.0, array("d", [0.005 if rate <= limit else 0.0051]), {}, []))
-
-    assert 0.95 * limit <= search.best(runs).rate <= limit
+def test_all_sides_of_a_row_get_the_same_load():
+    for entries in mission_rows.entries([*mission_rows.ROWS]).values():
+        assert len({entry.load._replace(client="") for entry in entries.values()}) == 1
 
 
-def test_a_failed_call_counts_as_slow():
-    """Otherwise refusing would raise the rate."""
-    assert [Search().is_kept(run(100, 1.0, errors)) for errors in (1, 2)] == [True, False]
+def test_a_secured_row_is_compared_with_the_plain_cluster():
+    """Also if the plain row was not asked for."""
+    assert set(mission_rows.entries(["secured-c256"])["c256"]) == {SECURED, PLAIN}
+
+    result = mission_rows.result("secured-c256", {SECURED: [run(79)], PLAIN: [run(100)], "etcd": [run(1)]})
+
+    assert (ratios(result)["rate"], result.verdict) == (0.79, "missed")
+
+
+def test_the_cpu_of_the_servers_is_apart_from_that_of_the_client():
+    ours, etcd = run(300, leader=30, follower=20, generator=9), run(100, 2.0, etcd=100, generator=3)
+
+    result = mission_rows.result("mission-c256g", {PLAIN: [ours], "etcd": [etcd], "Redis": [run(600, 0.25)]})
+
+    assert ratios(result) == {
+        "rate": 3,
+        "p50": 0.5,
+        "p99": 0.5,
+        "servers' CPU": 0.5,
+        "client's CPU": 3,
+        "rate beside Redis": 0.5,
+        "p99 beside Redis": 4,
+    }
+
+
+def test_the_puts_among_gets_have_their_own_latencies():
+    ours, etcd = (replace(run(100), put_samples=array("d", [seconds])) for seconds in (0.006, 0.002))
+
+    found = ratios(mission_rows.result("mission-r1000", {PLAIN: [ours], "etcd": [etcd], "Redis": []}))
+
+    assert (found["p50"], found["put p50"]) == (1, 3)
+
+
+@pytest.mark.parametrize("side", [PLAIN, "etcd", "Redis"])
+def test_a_row_with_a_failed_call_is_not_shown(side):
+    """Otherwise refusing would raise the rate, and a peer's failure the ratio."""
+    runs = {PLAIN: [run(900)], "etcd": [run(100)], "Redis": [run(100)]}
+    runs[side] = [replace(run(900), errors=1, said=[{"errors": 1, "last_error": "wrong value"}])]
+
+    result = mission_rows.result("mission-c256", runs)
+
+    assert result.verdict == "NOT SHOWN: calls have failed"
+    assert result.notes[0].endswith("1 requests failed: wrong value")
+
+
+def test_without_redis_a_row_is_still_compared_with_etcd():
+    result = mission_rows.result("mission-c256", {PLAIN: [run(200)], "etcd": [run(100)], "Redis": []})
+
+    assert (result.verdict, result.notes[-1]) == ("met", redis_side.ABSENT)
 
 
 def test_a_target_is_judged_by_the_median_of_the_pairs():
     """One disturbed round neither meets nor misses it."""
-    assert measure("unary-put-1", "p50", "ms", [0.9, 0.9, 9.0], [1.0] * 3).met is True
-    assert measure("unary-put-1", "p50", "ms", [1.1, 1.1, 0.1], [1.0] * 3).met is False
+    assert measure("mission-c1p", "p50", "ms", [0.9, 0.9, 9.0], [1.0] * 3).met is True
+    assert measure("mission-c1p", "p50", "ms", [1.1, 1.1, 0.1], [1.0] * 3).met is False
 
 
 def test_elections_are_counted_by_terms():

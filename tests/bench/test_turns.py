@@ -55,7 +55,7 @@ class Part:
         self._stage.filled += [self._name] * fill
         return self._stage.started(f"load of {self._name}")
 
-    def measure(self, seconds, rate):
+    def measure(self, seconds):
         self._stage.measured.append((self._name[-1], seconds, set(self._stage.running)))
         return Run(10, 0, seconds, array("d"), {}, [])
 
