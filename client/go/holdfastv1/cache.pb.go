@@ -4757,7 +4757,7 @@ type StreamRequest struct {
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// At most 4096 operations and 4 MiB. They are independent: a frame is not a transaction.
 	Operations []*Operation `protobuf:"bytes,3,rep,name=operations,proto3" json:"operations,omitempty"`
-	// What the session has seen. Required if a read of the frame has level SESSION.
+	// What the session has seen, for the reads of level SESSION. Absent: they are served LINEARIZABLE.
 	Token *Token `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
 	// All writes with a lower sequence have their outcome, so the server may drop their records.
 	AnsweredBelow uint64 `protobuf:"varint,5,opt,name=answered_below,json=answeredBelow,proto3" json:"answered_below,omitempty"`

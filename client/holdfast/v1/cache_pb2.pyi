@@ -2377,7 +2377,7 @@ class StreamRequest(_message.Message):
 
     @_builtins.property
     def token(self) -> _types_pb2.Token:
-        """What the session has seen. Required if a read of the frame has level SESSION."""
+        """What the session has seen, for the reads of level SESSION. Absent: they are served LINEARIZABLE."""
 
     @_builtins.property
     def traces(self) -> _containers.RepeatedCompositeFieldContainer[Global___OperationTrace]:

@@ -7,7 +7,7 @@ the field of each tag.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 from holdfast._shared.protocol.wire import VARINTS, VARINTS_END, varint
 from holdfast.v1 import cache_pb2 as pb
@@ -36,7 +36,7 @@ def header_of(context: NodeContext, gets: Gets) -> bytes:
 
 @lru_cache(CACHED_MAX)
 def _header(
-    node: int, cluster_id: str, incarnation: int, span: Span, group: int, index: int, level: types.Level,
+    node: int, cluster_id: str, incarnation: int, span: Span, group: int, index: int, level: Any,
     by_lease: bool,
 ) -> bytes:  # fmt: skip
     entry = types.TokenEntry(start=span[0], end=span[1], group=group, index=index)
@@ -111,11 +111,11 @@ def answers_field(context: NodeContext, gets: Gets, tag: int) -> bytes:
 
 @lru_cache(CACHED_MAX)
 def _origin(
-    node: int, span: Span, group: int, index: int, level: types.Level, by_lease: bool, leader: int | None
+    node: int, span: Span, group: int, index: int, level: Any, by_lease: bool, leader: int | None
 ) -> bytes:
     entry = types.TokenEntry(start=span[0], end=span[1], group=group, index=index)
     answers = pb.Answers(
-        token=entry, level=level, node=node, applied_index=index, leader=leader, by_lease=by_lease
+        token=entry, level=level, node=node, applied_index=index, leader=leader or 0, by_lease=by_lease
     )
     return answers.SerializeToString()
 
