@@ -50,7 +50,7 @@ CONFIG = SimpleNamespace(
 )
 
 
-def _access_table() -> AccessTable:
+def access_table() -> AccessTable:
     rows = {ENABLED: b"1"}
     for name, prefixes in RIGHTS.items():
         rights = [
@@ -110,7 +110,7 @@ class Node:
             wall_ms=lambda: WALL_MS + int(1000 * time()),
             address_of=lambda node: f"node:{node}",
             feature_level=LEVEL_MAX,
-            gate=Gate(_access_table()),
+            gate=Gate(access_table()),
             is_node_proof=lambda _: True,
         )
         self.gateway = Gateway(self.context, self)

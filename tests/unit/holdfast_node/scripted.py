@@ -20,6 +20,7 @@ from holdfast_node.cache.policy import Policy
 from holdfast_node.cache.state import State
 from holdfast_node.shard.shard import Shard
 from holdfast_raft.consensus.proposals import Applied, EntryTimes
+from holdfast_raft.consensus.reads.read_index import Waiter
 from holdfast_raft.errors import LeadershipLost, NotLeader, RaftError
 from holdfast_raft.status import GroupStatus, Role
 
@@ -115,6 +116,7 @@ class Group:
     def commit_index(self) -> int:
         return self.applied_index
 
+    read_rounds = 0
     is_leased = False
     eager_s = float("inf")
 
@@ -180,6 +182,9 @@ class Group:
 
     def barrier(self, deadline: float, done: Callable[[Any], None]) -> None:
         self.barriers.append((deadline, done))
+
+    def join_round(self, waiter: Waiter) -> None:
+        self.barrier(waiter.deadline, waiter.done)
 
     def confirm(self, index: int | None = None) -> None:
         """Confirms all open barriers."""

@@ -13,24 +13,24 @@ import holdfast
 import pytest
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1 import devices_pb2 as pb
-from holdfast_node.cache.op import GET, GET_MANY
 from holdfast_node.devices import service as devices_service
 from holdfast_node.devices.service import DevicesService
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.executor import Executor
+from holdfast_node.shard.gets import Gets
 
 from tests.one_node import config_of, led, one_node
 
 
 class Node:
-    """reads: the keys that its executor was asked for, by the kind of operation."""
+    """reads: how many keys were asked for, by path."""
 
     service: DevicesService
     client: holdfast.Client
 
     def __init__(self) -> None:
-        self.reads: Counter[int] = Counter()
+        self.reads: Counter[str] = Counter()
 
     async def sync(self, device: str, reported: Any = None, namespace: str = "") -> Any:
         """The response, or the reason of the error."""
@@ -53,16 +53,21 @@ Run = Callable[[Callable[[Node], Awaitable[None]]], None]
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    node, create, execute = Node(), DevicesService.__init__, Executor.run
+    node, create, execute, start = Node(), DevicesService.__init__, Executor.run, Gets.start
 
     def creating(self: DevicesService, *arguments: Any) -> None:
         node.service = self
         create(self, *arguments)
 
     def counting(self: Executor, batch: Any, data: Any, ops: Any) -> None:
-        node.reads.update(op.kind for op in ops if op.level for _ in op.keys())  # noqa: SIM118 - no dict
+        node.reads.update("general" for op in ops if op.level for _ in op.keys())  # noqa: SIM118 - no dict
         execute(self, batch, data, ops)
 
+    def starting(self: Gets, *arguments: Any) -> None:
+        node.reads["short"] += len(self.places)
+        start(self, *arguments)
+
+    monkeypatch.setattr(Gets, "start", starting)
     monkeypatch.setattr(DevicesService, "__init__", creating)
     monkeypatch.setattr(Executor, "run", counting)
 
@@ -76,8 +81,8 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     return lambda test: asyncio.run(main(test))
 
 
-def test_syncs_read_as_columns_and_each_gets_its_own_document(run: Run) -> None:
-    """The columns end after the two large values. An unknown namespace has none."""
+def test_syncs_read_on_the_short_path_and_each_gets_its_own_document(run: Run) -> None:
+    """Also beside large values, and in an unknown namespace."""
 
     async def scenario(node: Node) -> None:
         for name in "abcd":
@@ -99,7 +104,7 @@ def test_syncs_read_as_columns_and_each_gets_its_own_document(run: Run) -> None:
             '{"d":1}',
             *[Reason.UNKNOWN_NAMESPACE] * 3,
         ]
-        assert node.reads == {GET_MANY: 7, GET: 3}  # one for the version of a deleted "new"
+        assert node.reads == {"short": 8}  # one for the version of a deleted "new"
 
     run(scenario)
 

@@ -151,7 +151,7 @@ def test_settings_of_a_namespace_reach_its_shards() -> None:
 
     cluster.until(lambda: leader.hosted(SOURCE).state.policy == Policy(3 * MIB, Eviction.NOEVICT))
 
-    cluster.until(lambda: all(node.hosted(SOURCE)._reads.strict_ttl for node in cluster.on()))
+    cluster.until(lambda: all(node.hosted(SOURCE).reads.strict_ttl for node in cluster.on()))
 
 
 def confirmations(cluster: Cores) -> Confirmations:
@@ -232,7 +232,7 @@ def test_a_new_namespace_is_created_and_deleted_on_its_nodes() -> None:
     cluster.until(lambda: cluster.have(3, *HERE) and cluster.have(4, *HERE))
     assert not cluster.write(b"job", 3).error
     cluster.until(lambda: cluster.led(3).hosted(3).state.policy == Policy(5 * MIB, Eviction.NOEVICT))
-    cluster.until(lambda: all(node.hosted(3)._reads.strict_ttl for node in cluster.on()))
+    cluster.until(lambda: all(node.hosted(3).reads.strict_ttl for node in cluster.on()))
 
     assert isinstance(cluster.ask(DeleteNamespace("jobs")), Answer)
 

@@ -127,7 +127,7 @@ def peak_mib():
     return int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0]) >> 10
 
 def decoded(frame):
-    convert.operations_of(frame, convert.frame_of(frame))
+    return [convert.operation_of(each) for each in convert.frame_of(frame).operations]
 
 def parsed(kind):
     return lambda data: convert.parsed(kind, data)
@@ -175,7 +175,7 @@ def test_a_flood_is_answered_under_its_sequence_and_its_neighbours_are_served() 
     mixed = data + b"\x1a" + wire.varint(len(flood)) + flood
 
     alone, (*others, refused) = (
-        convert.operations_of(each, convert.frame_of(each)) for each in (data, mixed)
+        list(map(convert.operation_of, convert.frame_of(each).operations)) for each in (data, mixed)
     )
 
     assert alone == others == [decode_operation(valid.SerializeToString())] * 400

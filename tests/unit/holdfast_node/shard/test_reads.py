@@ -81,31 +81,16 @@ def test_a_linearizable_read_waits_for_the_round_that_begins_after_it() -> None:
     assert (answer.level, answer.applied_index, answer.age_ms) == (Level.LINEARIZABLE, 1, 0)
 
 
-def test_all_reads_of_a_turn_share_a_round() -> None:
-    """One barrier serves all linearizable reads since the last turn."""
+def test_a_read_is_not_served_by_the_barrier_of_an_earlier_one() -> None:
+    """Each asks for its own. The group decides which of them share a round."""
     replica = Replica1()
-    told = [read(replica, Level.LINEARIZABLE, get(b"a")) for _ in range(5)]
-    replica.turn()
-    replica.turn()
-    assert len(replica.group.barriers) == 1
+    first, second = (read(replica, Level.LINEARIZABLE, get(b"a")) for _ in range(2))
+    _, confirm_first = replica.group.barriers.pop(0)
 
-    replica.group.confirm()
-
-    assert all(answer_of(each) for each in told)
-
-
-def test_a_read_never_joins_a_round_that_has_started() -> None:
-    """A read that arrives after the barrier was requested gets the next one."""
-    replica = Replica1()
-    first = read(replica, Level.LINEARIZABLE, get(b"a"))
-    replica.turn()
-    second = read(replica, Level.LINEARIZABLE, get(b"a"))
-
-    replica.group.confirm()
+    confirm_first(0)
     assert answer_of(first)
     assert second == []
 
-    replica.turn()
     replica.group.confirm()
 
     assert answer_of(second)

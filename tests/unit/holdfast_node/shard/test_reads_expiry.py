@@ -89,13 +89,13 @@ def test_it_finds_the_key_if_a_touch_was_under_way() -> None:
 
 
 def test_it_is_refused_if_no_stamp_comes() -> None:
-    """Neither the key nor its absence is certain."""
+    """Neither the key nor its absence is certain. A follower names the leader, which can make a stamp."""
     replica = after(1.2)
     told = confirmed(replica, get(b"b"))
     [(_, _, done)] = replica.group.waits
     done(DeadlinePassed("nothing was applied"))
 
-    assert error_of(told).reason in (Reason.DEADLINE, Reason.LAGGING)
+    assert (error_of(told).reason, error_of(told).leader) == (Reason.NOT_LEADER, ENTRY.address_of(2))
 
 
 @pytest.mark.parametrize(("strict_ttl", "waits"), [(False, False), (True, True)])

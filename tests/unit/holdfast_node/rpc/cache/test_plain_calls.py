@@ -14,12 +14,13 @@ from holdfast.shardmap import ShardMap
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
+from holdfast_node.cache.op import PUT_MANY
 from holdfast_node.devices.reads import DeviceReads
+from holdfast_node.requests import columns
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.executor import Executor
 from holdfast_node.requests.gateway import Gateway
-from holdfast_node.rpc.cache import plain_calls
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
 
@@ -101,7 +102,7 @@ def random_calls(seed: int, stamp_ms: int) -> tuple[list[bytes], list[bytes]]:
 
 
 def test_columns_and_the_general_way_give_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """For plain calls, for those that only look plain, and for damaged ones."""
+    """For plain puts, for those that only look plain, and for damaged ones. The gets show their effect."""
     made, rows, create, run = [], [], Handlers.__init__, Executor.run
 
     def counting(self: Executor, batch: Any, data: Any, ops: Any) -> None:
@@ -122,20 +123,19 @@ def test_columns_and_the_general_way_give_the_same(tmp_path: Path, monkeypatch: 
             return [*map(comparable, found)]
 
     by_columns = asyncio.run(outcomes("columns"))
-    in_rows = [rows.count(kind) for kind in set(rows)]
+    in_rows = rows.count(PUT_MANY)
     rows.clear()
-    monkeypatch.setattr(plain_calls, "ROWS_MIN", 10**6)
+    monkeypatch.setattr(columns, "ROWS_MIN", 10**6)
 
     assert asyncio.run(outcomes("general")) == by_columns
-    assert len(in_rows) == 2
-    assert min(in_rows) > 100
+    assert in_rows > 100
     assert not rows
 
 
 def test_the_rows_of_many_shards_are_decoded_together_and_answered_apart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each call gets its own value, from its own shard. 200 rows fill two operations."""
+    """Each call gets its own value, from its own shard. 200 puts fill two operations, and gets need none."""
     made, decoded, create, decode = [], [], Handlers.__init__, Gateway._decode
     monkeypatch.setattr(Handlers, "__init__", lambda self, *more: made.append(self) or create(self, *more))
     monkeypatch.setattr(Gateway, "_decode", lambda self, request: decoded.append(0) or decode(self, request))
@@ -159,7 +159,7 @@ def test_the_rows_of_many_shards_are_decoded_together_and_answered_apart(
     ]
     groups = [response.header.token.entries[0].group for response in written + read]
     assert (len(set(groups)), groups) == (5, groups[:5] * 80)
-    assert len(decoded) == 4
+    assert len(decoded) == 2
 
 
 def puts_through(peers: Peers, tmp_path: Path) -> list[Any]:
@@ -183,8 +183,8 @@ def test_rows_in_doubt_go_on_with_their_identity(tmp_path: Path) -> None:
     peers = Peers({2: [LOST, DONE]})
 
     assert [response.revision for response in puts_through(peers, tmp_path)] == [5] * 3
-    (columns, *alone), sessions = [pb.Operation.FromString(data) for _, data in peers.sent], dict(peers.sent)
-    rows = columns.put_many
+    (first, *alone), sessions = [pb.Operation.FromString(data) for _, data in peers.sent], dict(peers.sent)
+    rows = first.put_many
     assert [(op.key, op.sequence, op.not_after_ms) for op in alone] == [
         *zip(rows.keys, rows.sequences, rows.not_after_ms, strict=True)
     ]
@@ -221,14 +221,14 @@ def failures(peers: Peers, tmp_path: Path, method: str, timeouts_s: list[float])
 @pytest.mark.parametrize(
     ("silent", "timeout_s", "pause_ms"), [(0, 2.0, 0), (1, 2.0, 5), (3, 2.0, 25), (3, 0.4, 5)]
 )
-def test_rows_are_collected_as_long_as_the_silent_shards_justify(
+def test_puts_are_collected_as_long_as_the_silent_shards_justify(
     tmp_path: Path, silent: int, timeout_s: float, pause_ms: int
 ) -> None:
     """In simulated time. Shards that have answered do not count, and a hurried call waits as for one."""
     peers = Peers({2 + n: [None if n < silent else FULL] for n in range(4)})
     edges = (b"", b"b", b"c", b"d", b"")
     shards = [shard(10 + n, 2 + n)._replace(range=KeyRange(*edges[n : n + 2])) for n in range(4)]
-    gets = [pb.GetRequest(key={"key": key}).SerializeToString() for key in (b"a", b"b", b"c", b"d")]
+    puts = [pb.PutRequest(key={"key": key}).SerializeToString() for key in (b"a", b"b", b"c", b"d")]
 
     async def main() -> int:
         node = peers.serve(shard(9, 2))
@@ -236,11 +236,11 @@ def test_rows_are_collected_as_long_as_the_silent_shards_justify(
         node.context.routing.replace_map(ShardMap(2, shards))
         methods = CacheService(node.context, node.gateway, node.channels).methods()
         handlers = Handlers(node.context, config_of(tmp_path), methods)
-        first = asyncio.ensure_future(together(handlers, "Get", gets, 2.0))
+        first = asyncio.ensure_future(together(handlers, "Put", puts, 2.0))
         await asyncio.sleep(0.1)
-        assert all(pb.Operation.FromString(data).HasField("get_many") for _, data in peers.sent[:4])
+        assert all(pb.Operation.FromString(data).HasField("put_many") for _, data in peers.sent[:4])
         began = node.context.now()
-        await together(handlers, "Get", gets[3:], timeout_s)
+        await together(handlers, "Put", puts[3:], timeout_s)
         took_s = node.context.now() - began - peers.after_s
         await first
         return round(1000 * took_s)
@@ -248,8 +248,8 @@ def test_rows_are_collected_as_long_as_the_silent_shards_justify(
     assert counted_time.run(main()) == pause_ms
 
 
-def test_a_small_value_is_no_row_while_large_ones_wait(tmp_path: Path, monkeypatch) -> None:
-    """The rows are of different callers, and would wait together behind all large results."""
+def test_a_small_value_passes_large_ones_that_wait(tmp_path: Path, monkeypatch) -> None:
+    """Also if it has arrived together with large ones."""
     sizes, finish = [], Finished.finish
     monkeypatch.setattr(Finished, "finish", lambda call, data: sizes.append(len(data)) or finish(call, data))
 
