@@ -27,6 +27,7 @@ from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import GET, GET_MANY, Op
+from holdfast_node.cache.results import OpResult
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.rpc import convert
@@ -224,9 +225,8 @@ class FrameGets:
         if frame.pays_for_bytes:
             frame.tenant.rates.charge_answer(gets.size_bytes - ROW_BYTES * len(gets.places), now)
         if frame.spans or self._context.slow.admits(frame.namespace, frame.began, now):
-            reply = Reply(
-                frame, gets.shard, _ops_of(gets), [], (frame.started_at, frame.ready_at, None, None)
-            )
+            ops, times = _ops_of(gets), (frame.started_at, frame.ready_at, None, None)
+            reply = Reply(frame, gets.shard, ops, [OpResult()] * len(ops), times)
             reply.at = len(reply.ops)
             self._note(reply, now)
 
