@@ -200,16 +200,16 @@ class FrameGets:
         room = room if has_room else limits.RESPONSE_FREE_BYTES
         fields: list[bytes] = []
         answered: dict[Frame, int] = {}
-        while ready:
+        while ready and room > 0:
             gets = ready[0]
             frame = gets.asker
             is_permitted = frame.access_table is gate.table and not gate.awaits_leader
             miss = gets.take(room, frame.began, now) if is_permitted and now <= frame.deadline else Miss.OTHER
             if miss is None:
                 ready.popleft()
-                fields.append(get_answers.answers_field(context, gets, frame.tag))
+                fields.append(field := get_answers.answers_field(context, gets, frame.tag))
                 answered[frame] = answered.get(frame, 0) + len(gets.rows)
-                room -= gets.size_bytes
+                room -= len(field)
                 context.traffic.reads += len(gets.places)
                 if frame.spans or frame.pays_for_bytes or now - frame.began >= slow_s:
                     self._account(gets, frame, now)
