@@ -46,6 +46,7 @@ from holdfast_node.tracing import slow
 TAKEN_BYTES_MAX: Final = 2 * limits.MIB
 """Of the gets that are taken together, while the node has memory for large responses."""
 TURN_BYTES_MAX: Final = 8 * limits.MIB
+"""After so many, a turn serves only small values. Large ones take the general path, which paces them."""
 
 Origin = Gets | pb.Answers
 """What a shard, here or on another node, has said about its state: `level`, `age_ms` and `stamp_ms`."""
@@ -221,28 +222,25 @@ class CallGets(ABC):
     def _serve(self) -> None:
         context, ready = self._context, self._ready
         gate, now, turn_bytes = context.gate, context.now(), 0
-        try:
-            while ready and turn_bytes < TURN_BYTES_MAX:
-                gets = ready.popleft()
-                batch: _Batch = gets.asker
-                room = TAKEN_BYTES_MAX if context.unsent.has_room else limits.UNARY_FREE_BYTES
-                is_permitted = batch.access_table is gate.table and not gate.awaits_leader
-                miss = gets.take(room, batch.began, now) if is_permitted else Miss.OTHER
-                if miss is Miss.TOO_LARGE and len(gets.rows) > 1:
-                    batch.left += 1
-                    ready.extendleft((gets, gets.split(len(gets.rows) // 2)))
-                    continue
-                self._end(batch)
-                if miss is None:
-                    turn_bytes += gets.size_bytes
-                    self._deliver(batch, gets, now)
-                else:
-                    for get in gets.rows:
-                        get.call.was_tried |= miss is Miss.UNPROVEN
-                        self._pass_on(get)
-        finally:
-            if ready:
-                context.stages.soon(ANSWER, self._serve)
+        while ready:
+            gets = ready.popleft()
+            batch: _Batch = gets.asker
+            has_room = turn_bytes < TURN_BYTES_MAX and context.unsent.has_room
+            room = TAKEN_BYTES_MAX if has_room else limits.UNARY_FREE_BYTES
+            is_permitted = batch.access_table is gate.table and not gate.awaits_leader
+            miss = gets.take(room, batch.began, now) if is_permitted else Miss.OTHER
+            if miss is Miss.TOO_LARGE and len(gets.rows) > 1:
+                batch.left += 1
+                ready.extendleft((gets, gets.split(len(gets.rows) // 2)))
+                continue
+            self._end(batch)
+            if miss is None:
+                turn_bytes += gets.size_bytes
+                self._deliver(batch, gets, now)
+            else:
+                for get in gets.rows:
+                    get.call.was_tried |= miss is Miss.UNPROVEN
+                    self._pass_on(get)
 
     def _end(self, batch: _Batch) -> None:
         batch.left -= 1
