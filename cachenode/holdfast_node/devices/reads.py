@@ -51,7 +51,7 @@ class DeviceReads(CallGets):
     def _answer(self, _: Asking, rows: list[Get], found: Iterable[Found], __: bytes, origin: Origin) -> None:
         for get, (revision, value, _ttl_ms) in zip(rows, found, strict=True):
             _namespace, reading = get.request
-            if not reading.cancelled():
+            if not reading.done():
                 reading.set_result((value, revision, origin))
 
     def _pass_on(self, get: Get) -> None:
@@ -68,7 +68,7 @@ class DeviceReads(CallGets):
 
 
 def _end(reading: Reading, found: Answered | HoldfastError) -> None:
-    if reading.cancelled():
+    if reading.done():
         return
     if isinstance(found, HoldfastError):
         reading.set_exception(found)

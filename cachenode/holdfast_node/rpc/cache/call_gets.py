@@ -15,6 +15,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import logging
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections import deque
@@ -24,7 +25,7 @@ from functools import partial
 from itertools import accumulate
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError
+from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
@@ -42,6 +43,8 @@ from holdfast_node.rpc.cache import get_answers
 from holdfast_node.shard.gets import ROW_BYTES, Found, Gets, How, Miss
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing import slow
+
+log = logging.getLogger(__name__)
 
 TAKEN_BYTES_MAX: Final = 2 * limits.MIB
 """Of the gets that are taken together, while the node has memory for large responses."""
@@ -131,7 +134,7 @@ class CallGets(ABC):
 
     @abstractmethod
     def _fail(self, get: Get, problem: HoldfastError) -> None:
-        """Ends a get with an error."""
+        """Ends a get with an error, unless it has ended."""
 
     # ---- calls in ----
 
@@ -148,7 +151,10 @@ class CallGets(ABC):
     def _admit_all(self) -> None:
         collected, self._collected = self._collected, {}
         for (asking, _), rows in collected.items():
-            self._admit(asking, rows)
+            try:
+                self._admit(asking, rows)
+            except Exception as defect:  # noqa: BLE001 - it is logged
+                self._fail_by_defect(rows, defect)
 
     def _admit(self, asking: Asking, rows: list[Get]) -> None:
         context, namespace, first = self._context, asking.namespace, rows[0].call
@@ -228,19 +234,30 @@ class CallGets(ABC):
             has_room = turn_bytes < TURN_BYTES_MAX and context.unsent.has_room
             room = TAKEN_BYTES_MAX if has_room else limits.UNARY_FREE_BYTES
             is_permitted = batch.access_table is gate.table and not gate.awaits_leader
-            miss = gets.take(room, batch.began, now) if is_permitted else Miss.OTHER
-            if miss is Miss.TOO_LARGE and len(gets.rows) > 1:
-                batch.left += 1
-                ready.extendleft((gets, gets.split(len(gets.rows) // 2)))
-                continue
+            try:
+                miss = gets.take(room, batch.began, now) if is_permitted else Miss.OTHER
+                if miss is None:
+                    turn_bytes += gets.size_bytes
+                    self._deliver(batch, gets, now)
+                elif miss is Miss.TOO_LARGE and len(gets.rows) > 1:
+                    ready.extendleft((gets, gets.split(len(gets.rows) // 2)))
+                    batch.left += 1
+                    continue
+                else:
+                    for get in gets.rows:
+                        get.call.was_tried |= miss is Miss.UNPROVEN
+                        self._pass_on(get)
+            except Exception as defect:  # noqa: BLE001 - it is logged
+                self._fail_by_defect(gets.rows, defect)
             self._end(batch)
-            if miss is None:
-                turn_bytes += gets.size_bytes
-                self._deliver(batch, gets, now)
-            else:
-                for get in gets.rows:
-                    get.call.was_tried |= miss is Miss.UNPROVEN
-                    self._pass_on(get)
+
+    def _fail_by_defect(self, rows: list[Get], defect: Exception) -> None:
+        """No timer would end these gets."""
+        log.error("gets.failed", exc_info=defect)
+        message = "a get failed inside the node; its log has the stack: please report it"
+        problem = error(Reason.INTERNAL, message)
+        for get in rows:
+            self._fail(get, problem)
 
     def _end(self, batch: _Batch) -> None:
         batch.left -= 1
