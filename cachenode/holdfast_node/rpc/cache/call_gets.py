@@ -163,7 +163,8 @@ class CallGets(ABC):
             self._pass_all_on(rows)
             return
         tenant = context.tenants.of(namespace)
-        if admission.refusal(context, tenant, 0, len(rows), int(1000 * (first.deadline - first.began))):
+        count, timeout_ms = len(rows), int(1000 * (first.deadline - first.began))
+        if admission.refusal(context, tenant, count * ROW_BYTES, count, timeout_ms):
             self._pass_all_on(rows)
             return
         batch = _Batch(asking, tenant, context.gate.table, first.waits_since, first.deadline)

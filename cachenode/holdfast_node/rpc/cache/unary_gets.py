@@ -27,6 +27,7 @@ from holdfast_node.shard.gets import Found, How
 
 METHOD: Final = "Cache/Get"
 _REST_BYTES_MAX: Final = 16  # of the fields after the key, if there is no token among them
+_REQUEST_BYTES_MAX: Final = 8 * limits.KIB  # only the general path counts the memory of a request
 # Tags: GetRequest.key and Key.namespace; Key.key; Key.key_text.
 _FIRST, _KEY, _KEY_TEXT = 0x0A, 0x12, 0x1A
 
@@ -91,6 +92,8 @@ class UnaryGets(CallGets):
 
     def _parsed(self, data: bytes) -> tuple[Asking | None, bytes]:
         """For a request with a token, a long key or an unusual encoding."""
+        if len(data) > _REQUEST_BYTES_MAX:
+            return None, b""
         try:
             request = convert.parsed(pb.GetRequest, data)
             asked = unary.asked(request)
