@@ -25,6 +25,7 @@ from functools import partial
 from itertools import accumulate
 from typing import Any, Final
 
+from holdfast._shared import retry
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.v1 import cache_pb2 as pb
 
@@ -387,10 +388,14 @@ class _QueuedGets(Work):
         """One call at a time, so that each gets its own time to return. The delay slows down a flood."""
         owner, batch = self._owner, self._batch
         (gets,) = self._pop(1)
-        now = owner._context.now()
+        now, (get,) = owner._context.now(), gets.rows
+        is_patient = get.call.deadline - now > 2 * (batch.deadline - now)
+        if is_patient and not retry.is_of_limit(problem):  # only a neighbour has run out of time
+            asyncio.get_running_loop().call_soon(owner._pass_on, get)
+            return CALL_COST
         owner._context.slow.add_wait(
             batch.asking.namespace, KIND_NAMES[GET], problem.reason.name, batch.began, now
         )
-        delay_s = min(batch.tenant.queue.rest_until(REFUSAL_S) - now, (gets.rows[0].call.deadline - now) / 2)
+        delay_s = min(batch.tenant.queue.rest_until(REFUSAL_S) - now, (get.call.deadline - now) / 2)
         asyncio.get_running_loop().call_later(delay_s, owner._refuse, batch.asking, gets.rows, problem)
         return CALL_COST
