@@ -305,7 +305,10 @@ class Caller:
     def readable(self, namespace: str) -> tuple[bytes, ...]:
         """The prefixes that it may read now; none if `check` must decide. Records nothing."""
         gate = self._gate
-        grants = gate.identify(self.claim).grants
+        try:
+            grants = gate.identify(self.claim).grants
+        except HoldfastError:  # it has the secret of no known node
+            return ()
         is_outdated = self._clearance is not None and self._clearance.version != gate.table.version
         if grants is None or is_outdated or gate.closed(namespace, self.claim.name):
             return ()
