@@ -33,6 +33,7 @@ from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache import get_answers
 from holdfast_node.rpc.cache.queued_frame import Frame
+from holdfast_node.shard.errors import not_leader
 from holdfast_node.shard.gets import ROW_BYTES, Gets, How, Miss
 from holdfast_node.shard.shard import Shard
 
@@ -218,7 +219,7 @@ class FrameGets:
             elif miss is Miss.TOO_LARGE and len(gets.rows) > 1:
                 ready.appendleft(gets.split(len(gets.rows) // 2))
             else:
-                self._pass_on(ready.popleft(), frame)
+                self._pass_on(ready.popleft(), frame, miss, now)
         return b"".join(fields), answered
 
     def _account(self, gets: Gets, frame: Frame, now: float) -> None:
@@ -230,10 +231,17 @@ class FrameGets:
             reply.at = len(reply.ops)
             self._note(reply, now)
 
-    def _pass_on(self, gets: Gets, frame: Frame) -> None:
+    def _pass_on(self, gets: Gets, frame: Frame, miss: Miss, now: float) -> None:
+        """A follower that has used up its patience names the leader. The general path would wait again."""
+        shard, ops = gets.shard, _ops_of(gets)
         frame.working += len(gets.places)
         self._context.hold(frame.tenant, len(gets.places), 0)
-        self._executor.read(frame, gets.shard, _ops_of(gets), checked_by=frame.access_table)
+        is_late = miss is Miss.UNPROVEN and gets.level is Level.LINEARIZABLE and now >= gets.deadline
+        if is_late and shard.leader not in (None, self._context.node):
+            refusal = not_leader(shard.entry, shard.leader)
+            frame.reply(Reply(frame, shard, ops, refusal, (frame.started_at, frame.ready_at, None, None)))
+        else:
+            self._executor.read(frame, shard, ops, checked_by=frame.access_table)
 
     def close(self) -> None:
         """Drops everything after the client has disconnected."""
