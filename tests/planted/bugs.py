@@ -12,6 +12,7 @@ from tests.planted.cache_bugs import CACHE_BUGS
 from tests.planted.disk_bugs import DISK_BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.found_bugs import FOUND_BUGS
+from tests.planted.get_bugs import GET_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
 from tests.planted.job_bugs import MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
 from tests.planted.lease_bugs import LEASE_BUGS, REQUEST_BUGS
@@ -32,5 +33,13 @@ BUGS = {
 }
 EVERY_BUG = BUGS | {
     bug.name: bug
-    for bug in (*BATCH_BUGS, *MIRROR_BUGS, *WRITE_BEHIND_BUGS, *ROLLOUT_BUGS, *MQTT_BUGS, *RACE_BUGS)
+    for bug in (
+        *BATCH_BUGS,
+        *GET_BUGS,
+        *MIRROR_BUGS,
+        *WRITE_BEHIND_BUGS,
+        *ROLLOUT_BUGS,
+        *MQTT_BUGS,
+        *RACE_BUGS,
+    )
 }
