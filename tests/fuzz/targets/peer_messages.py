@@ -7,11 +7,18 @@ from functools import partial
 
 from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.handshake_codec import WireError, goodbye_in
+from holdfast_raft.transport.messages import ReadRound, ReadRoundReply
+from holdfast_raft.transport.released_rounds import encode_released
 from holdfast_raft.v1 import peer_pb2 as pb
 
 from tests.fuzz.protobufs import filled
 
-ROWS = {"appends": {"heads": [1, 2, 3, 2, 3, 1], "commands": [b"a"]}, "appends_reply": {"rows": [1, 2, 4, 0]}}
+ROWS = {
+    "appends": {"heads": [1, 2, 3, 2, 3, 1], "commands": [b"a"]},
+    "appends_reply": {"rows": [1, 2, 4, 0]},
+    "read_round": {"nonce": 1, "led": [1, 2], "followed": [3, 2]},
+    "read_round_reply": {"nonce": 1, "confirmed": [1], "others": [2, 3], "indexes": [3, 2, 4]},
+}
 SEEDS = [
     pb.Envelope(messages=[filled(pb.Message(group=1, term=2), kind.name)]).SerializeToString()
     for kind in pb.Message.DESCRIPTOR.oneofs_by_name["kind"].fields
@@ -24,7 +31,12 @@ def check(data: bytes) -> bool:
         messages = [] if goodbye_in(data) else decode(data)
     except WireError:
         return False
-    assert decode(b"".join(map(encode, messages))) == messages
+    for message in messages:
+        if isinstance(message, ReadRound | ReadRoundReply) and message.nonce >> 64:
+            # Only the messages of earlier releases have room for such a nonce. They leave out an empty round.
+            assert decode(encode_released(message)) == ([message] if any(message[1:]) else [])
+        else:
+            assert decode(encode(message)) == [message]
     return True
 
 
