@@ -104,7 +104,8 @@ class Barriers:
 
     def _reply_late(self, follower: int, nonce: int, outcome: int | RaftError) -> None:
         index = 0 if isinstance(outcome, RaftError) else outcome
-        self._replication.send_commit(follower)
+        if index:  # otherwise the replica may have stopped
+            self._replication.send_commit(follower)
         self._node.reply_after_entries(
             follower, ReadRoundReply(nonce, [], [], [self._group.id, self._group.term, index])
         )
