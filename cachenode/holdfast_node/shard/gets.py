@@ -203,7 +203,7 @@ class Gets:
         due_ms = 0
         if level is _LINEARIZABLE:
             due_ms = self.stamp_ms - (0 if reads.strict_ttl else EXPIRY_GRACE_MS)
-        return max(self.stamp_ms, self.shard.state.stamp_ms), reads.hide_at(level), due_ms
+        return self.shard.time_ms(), reads.hide_at(level), due_ms
 
     # ---- 3. statistics ----
 
