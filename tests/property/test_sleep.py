@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
+from typing import NamedTuple
 
 import pytest
 from holdfast_raft.consensus.group import Group
+from holdfast_raft.errors import DeadlinePassed, NotLeader
 from holdfast_raft.node import driver
 
 from tests.sim.cluster import Cluster
@@ -136,3 +139,47 @@ def test_a_sleeping_leader_steps_down_when_the_last_follower_of_its_majority_fal
     cluster.world.run_for(leader.driver.timing.timeout_max + 0.1)
 
     assert not leader.group().is_leader
+
+
+class Reads(NamedTuple):
+    """As the gets of the short path, which join a round without waking their group."""
+
+    deadline: float
+    done: Callable[[object], None]
+
+
+@pytest.mark.parametrize("is_at_leader", [True, False])
+def test_a_sleeping_group_proves_reads_without_waking(is_at_leader: bool) -> None:
+    """With the index that it would give awake."""
+    cluster, seen = Cluster(), []
+    leader = cluster.elect(GROUP)
+    cluster.world.run_for(2)
+    node = leader if is_at_leader else cluster.others(leader)[0]
+    naps = [each.driver.naps(1)[GROUP] for each in cluster.nodes.values()]
+
+    node.group().join_round(Reads(node.monotonic() + 1, seen.append))
+    cluster.world.run_for(0.2)
+
+    assert seen == [leader.group().commit_index]
+    for each, nap in zip(cluster.nodes.values(), naps, strict=True):
+        assert each.driver.naps(1)[GROUP] is nap
+
+
+@pytest.mark.parametrize("is_at_leader", [True, False])
+@pytest.mark.parametrize(("seconds", "error"), [(0.05, DeadlinePassed), (5, NotLeader)])
+def test_the_reads_of_a_sleeping_group_end_when_its_peers_fall_silent(
+    is_at_leader: bool, seconds: float, error: type
+) -> None:
+    """At their deadline, or when the leadership ends."""
+    cluster, seen = Cluster(), []
+    leader = cluster.elect(GROUP)
+    cluster.world.run_for(2)
+    node = leader if is_at_leader else cluster.others(leader)[0]
+    for silent in cluster.others(leader) if is_at_leader else [leader]:
+        cluster.world.pause(silent.number)
+    assert node.group().asleep is not None
+
+    node.group().join_round(Reads(node.monotonic() + seconds, seen.append))
+    cluster.world.run_for(seconds + 0.001)
+
+    assert [type(outcome) for outcome in seen] == [error]

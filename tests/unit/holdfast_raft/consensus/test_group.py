@@ -92,7 +92,8 @@ def test_a_read_never_joins_a_round_of_a_deposed_leader() -> None:
     barrier(cluster, leader)
 
     assert leader.driver is not None
-    assert not leader.driver.barriers.has_waiting
+    rounds = leader.driver.rounds.requests(leader.monotonic())
+    assert not any(asked.led for asked in rounds.values())
 
 
 def test_a_follower_without_a_leader_refuses_reads_immediately() -> None:

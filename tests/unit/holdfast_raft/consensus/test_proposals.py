@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from holdfast_raft.consensus.proposals import AppliedWaits, EntryTimes, Proposal, Proposals
-from holdfast_raft.consensus.reads.index_requests import IndexRequests, Waiting
 from holdfast_raft.errors import DeadlinePassed, LeadershipLost, Superseded
 
 
@@ -70,18 +69,3 @@ def test_waits_end_at_their_deadline() -> None:
 
     assert isinstance(out[0], DeadlinePassed)
     assert out[1] is None
-
-
-def test_index_requests_are_answered_once() -> None:
-    """An answer after the deadline or after a change of the leader is ignored."""
-    requests, out = IndexRequests(), []
-    requests.ask(1, Waiting(1.0, out.append))
-    requests.ask(2, Waiting(9.0, out.append))
-    requests.hold(Waiting(1.0, out.append))
-
-    requests.expire(2.0)
-    requests.answered(1, 77)
-    requests.answered(2, 78)
-    requests.fail_all(LeadershipLost("gone"))
-
-    assert [o if isinstance(o, int) else type(o) for o in out] == [DeadlinePassed, DeadlinePassed, 78]

@@ -27,7 +27,11 @@ FLAG = st.booleans()
 DATA = st.binary(max_size=40)
 PAIRS = st.lists(st.tuples(U64, U64), max_size=3).map(tuple)
 NUMBERS = st.lists(U64, max_size=3).map(tuple)
-NONCE = st.builds(m.Nonce, U64, U64)
+
+
+def rows(width: int) -> st.SearchStrategy[list[int]]:
+    return st.integers(0, 3).flatmap(lambda n: st.lists(U64, min_size=n * width, max_size=n * width))
+
 
 BODIES = {
     m.Append: st.builds(m.Append, U64, U64, U64, st.lists(st.tuples(U64, DATA), max_size=3).map(tuple)),
@@ -41,8 +45,7 @@ BODIES = {
     m.TimeoutNow: st.builds(m.TimeoutNow),
     m.SnapshotChunk: st.builds(m.SnapshotChunk, U64, U64, U64, U32, DATA, FLAG),
     m.SnapshotReply: st.builds(m.SnapshotReply, U64, U32, FLAG, FLAG),
-    m.IndexRequest: st.builds(m.IndexRequest, U64),
-    m.IndexReply: st.builds(m.IndexReply, U64, FLAG, U64),
+    m.Hurry: st.builds(m.Hurry),
     m.GroupPayload: st.builds(m.GroupPayload, DATA),
     m.ReplicaRetired: st.builds(m.ReplicaRetired),
     m.ReplicaCreated: st.builds(m.ReplicaCreated),
@@ -76,8 +79,8 @@ NODE_MESSAGES = {
     m.AppendsReply: st.builds(m.AppendsReply, st.lists(U64, min_size=8, max_size=8)),
     m.HeartbeatReplies: st.builds(m.HeartbeatReplies, U64, U64, U64, NUMBERS, PAIRS, U32),
     m.Commits: st.builds(m.Commits, U64, st.lists(st.tuples(U64, U64, U64), max_size=3).map(tuple)),
-    m.Confirm: st.builds(m.Confirm, NONCE, PAIRS),
-    m.ConfirmReply: st.builds(m.ConfirmReply, NONCE, NUMBERS, PAIRS),
+    m.ReadRound: st.builds(m.ReadRound, U64, rows(2), rows(2)),
+    m.ReadRoundReply: st.builds(m.ReadRoundReply, U64, rows(1), rows(2), rows(3)),
     m.NodePayload: st.builds(m.NodePayload, DATA),
 }
 HELLO = Hello("blue", 2, 2**63 + 7, "127.0.0.1:8101", "0.1.0", 4711, "a", 99)
@@ -85,7 +88,7 @@ HELLO = Hello("blue", 2, 2**63 + 7, "127.0.0.1:8101", "0.1.0", 4711, "a", 99)
 
 def zero(kind: type) -> object:
     """A value of this type whose fields are all empty."""
-    empty = {int: 0, bool: False, bytes: b"", str: "", m.Nonce: m.Nonce(0, 0), list[int]: [], list[bytes]: []}
+    empty = {int: 0, bool: False, bytes: b"", str: "", list[int]: [], list[bytes]: []}
     return kind(*(empty.get(note, ()) for note in get_type_hints(kind).values()))
 
 
@@ -146,10 +149,14 @@ def test_heartbeats_with_columns_of_different_lengths_are_an_error():
         m.Appends([2, 1, 5, 1, 5, 2], [b"a"]),
         m.Appends([2, 1, 5, 1, 5, 1], [b"a", b"b"]),
         m.AppendsReply([2, 1, 5]),
+        m.ReadRound(7, [2], []),
+        m.ReadRound(7, [], [2, 1, 3]),
+        m.ReadRoundReply(7, [], [2], []),
+        m.ReadRoundReply(7, [], [], [2, 1]),
     ],
 )
 def test_rows_that_are_incomplete_or_do_not_fit_their_entries_are_an_error(message):
-    """Otherwise groups would get the entries of other groups."""
+    """Otherwise groups would get the entries or the indexes of other groups."""
     with pytest.raises(WireError, match="row"):
         decode(encode(message))
 

@@ -9,7 +9,16 @@ import uvloop
 from holdfast_raft.transport import tcp
 from holdfast_raft.transport.codec import decode, encode
 from holdfast_raft.transport.handshake_codec import encode_hello
-from holdfast_raft.transport.messages import APPENDS_LEVEL, Append, Appends, Heartbeats, RaftMessage
+from holdfast_raft.transport.messages import (
+    APPENDS_LEVEL,
+    ROUNDS_LEVEL,
+    Append,
+    Appends,
+    Heartbeats,
+    RaftMessage,
+    ReadRound,
+    ReadRoundReply,
+)
 
 from tests.unit.holdfast_raft.peers import Caller, Node, acceptor, number, pair, running, say
 
@@ -51,6 +60,33 @@ def test_a_peer_of_an_earlier_release_gets_each_row_as_a_message(level):
             assert one.transport.send(2, rows)
             assert one.transport.send(2, say(1))
             one.transport.flush()
+            await two.seen.until(lambda: two.seen.events[-1] == ("received", 1, say(1)))
+            assert [event[2] for event in two.seen.events[1:]] == expected
+
+    uvloop.run(run())
+
+
+@pytest.mark.parametrize("level", [0, ROUNDS_LEVEL - 1, ROUNDS_LEVEL])
+def test_a_peer_of_an_earlier_release_gets_read_rounds_in_its_own_messages(level):
+    """Those are read as parts of a round. A reply without rows is no message there, and does no harm."""
+    whole = [
+        ReadRound(7, [2, 5], [3, 6]),
+        ReadRoundReply(8, [], [], []),
+        ReadRoundReply(9, [2], [], [3, 6, 40]),
+    ]
+    in_parts = [
+        ReadRound(7, [2, 5], []),
+        ReadRound(7, [], [3, 6]),
+        ReadRoundReply(9, [2], [], []),
+        ReadRoundReply(9, [], [], [3, 6, 40]),
+    ]
+    expected = [*(in_parts if level < ROUNDS_LEVEL else whole), say(1)]
+
+    async def run():
+        async with pair(program_level=level) as (one, two):
+            for message in (*whole, say(1)):
+                assert one.transport.send(2, message)
+                one.transport.flush()
             await two.seen.until(lambda: two.seen.events[-1] == ("received", 1, say(1)))
             assert [event[2] for event in two.seen.events[1:]] == expected
 

@@ -144,17 +144,18 @@ def test_a_promise_outlasts_the_connection_and_the_process(then: Callable[[SimNo
 
 
 def test_the_next_leader_is_elected_soon_after_the_promises_end() -> None:
-    """The old one has no lease by then, and no pre-vote is refused, which would cost a timeout."""
+    """The old one has no lease by then, and no pre-vote is refused in its term: that costs a timeout."""
     cluster, leader = leased()
-    sent: list[object] = []
-    cluster.network.observe = lambda _, __, message: sent.append(getattr(message, "body", None))
+    term = leader.group().term
+    sent: list[RaftMessage] = []
+    cluster.network.observe = lambda _, __, it: sent.append(it) if isinstance(it, RaftMessage) else None
     for node in cluster.others(leader):
         cluster.network.cut(leader.number, node.number, closed_by=leader.number)
 
-    assert cluster.world.run_until(lambda: any(isinstance(body, Vote) for body in sent), PROMISE_S + 0.05)
+    assert cluster.world.run_until(lambda: any(isinstance(it.body, Vote) for it in sent), PROMISE_S + 0.05)
 
     assert not leader.group().has_lease()
-    assert all(body.granted for body in sent if isinstance(body, PreVoteReply))
+    assert {it.body.granted for it in sent if isinstance(it.body, PreVoteReply) and it.term == term} == {True}
 
 
 def test_a_leader_that_has_asked_a_follower_to_take_over_has_no_lease_in_that_term() -> None:
