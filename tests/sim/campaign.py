@@ -25,6 +25,7 @@ from tests.sim.leases import LEASES_SEEN
 from tests.sim.ledger import QUEUES_SEEN
 from tests.sim.plan import PROFILES, SPREAD, Profile, make_plan
 from tests.sim.reshape_schedule import schedule_of
+from tests.sim.rounds import ROUNDS_SEEN
 from tests.sim.violation import Violation
 
 ROOT = Path(__file__).parents[2]
@@ -197,6 +198,8 @@ def _events_of(profile: Profile) -> tuple[str, ...]:
     """What a campaign of this profile must have counted."""
     if profile is PROFILES["idempotency"]:
         return KEYS_SEEN
+    if profile is PROFILES["rounds"]:
+        return ROUNDS_SEEN
     if profile.scenes:
         return LEASES_SEEN
     if profile.consumers:

@@ -19,9 +19,10 @@ from holdfast_raft.consensus.reads.leases import DRIFT
 from holdfast_raft.transport.messages import (
     Commits,
     Heartbeats,
-    IndexRequest,
     PeerMessage,
     RaftMessage,
+    ReadRound,
+    ReadRoundReply,
     TimeoutNow,
 )
 
@@ -46,7 +47,7 @@ RATES = (SLOW, SLOW * (1 + DRIFT))
 """The slowest and the fastest clock: as far apart as leases allow."""
 LEASES_SEEN = (
     "reads by a lease", "checks of leaders behind", "checks of deposed leaders", "late TimeoutNow",
-    "late IndexRequest", "plans: split done", "plans: merge done", "plans: move done",
+    "late ReadRound", "plans: split done", "plans: merge done", "plans: move done",
 )  # fmt: skip
 """A campaign must have counted all of these."""
 
@@ -214,8 +215,7 @@ class Stage:
         pair = source.number, target.number
 
         def change(sender: int, receiver: int, message: PeerMessage) -> PeerMessage | None:
-            is_it = isinstance(message, RaftMessage) and message.group == self.group.id
-            if held or (sender, receiver) != pair or not (is_it and isinstance(message.body, kind)):  # type: ignore[union-attr]
+            if held or (sender, receiver) != pair or _kind_for(self.group.id, message) is not kind:
                 return message
             held.append(message)
             self.stall(source, target)
@@ -232,7 +232,21 @@ class Stage:
         self.tamper(change)
 
 
-def _on_stage(play: Callable[[Stage], None]) -> Fault:
+def _kind_for(group: int, message: PeerMessage) -> type | None:
+    """What a message says to a group. Of rounds, only a follower's request and its confirmation count."""
+    match message:
+        case RaftMessage() if message.group == group:
+            return type(message.body)
+        case ReadRound() if group in message.followed[::2]:
+            return ReadRound
+        case ReadRoundReply() if group in message.confirmed:
+            return ReadRoundReply
+    return None
+
+
+def on_stage(play: Callable[[Stage], None]) -> Fault:
+    """The fault that plays a scene with one of the leaders."""
+
     def fire(schedule: Schedule, act: Act) -> Heal | None:
         led = [
             (group, node)
@@ -325,7 +339,7 @@ def _late_request(stage: Stage) -> None:
         stage.later(0.35, 0.45, lambda: stage.read_at(stage.leader))
         stage.later(0.45, 0.5, deliver)
 
-    stage.hold(IndexRequest, asker, stage.leader, held)
+    stage.hold(ReadRound, asker, stage.leader, held)
     stage.read_at(asker)
 
 
@@ -342,10 +356,11 @@ def _slow_heir(stage: Stage) -> None:
                 stage.undo.append(lambda n=node, was=node.seconds["wal"]: n.seconds.update(wal=was))  # type: ignore[misc]
                 node.seconds["wal"] = (0.1, 0.2)
             stage.later(0.005, 0.05, lambda: stage.read_at(stage.followers[1]))
+            stage.later(0.005, 0.05, lambda: stage.read_at(heir))
         return group.engine.is_leader
 
     stage.tamper(lambda _, __, sent: None if isinstance(sent, Commits) else sent)
-    _propose(stage, 1)
+    propose(stage.leader, stage.group, 1)
     stage.transfer(heir, 0.3)
     stage.rules.once.append(slow_down)
 
@@ -361,7 +376,7 @@ def _freeze_midway(stage: Stage) -> None:
             return True
         return is_late
 
-    _propose(stage, 3)
+    propose(stage.leader, stage.group, 3)
     stage.rules.once.append(freeze)
 
 
@@ -373,9 +388,8 @@ def _pause(stage: Stage) -> None:
     stage.later(0.03, 0.1, lambda: world.resume(number))
 
 
-def _propose(stage: Stage, count: int) -> None:
+def propose(leader: SimNode, group: Group, count: int) -> None:
     """Entries without operations, whose commit the followers learn at once, as that of a Seal."""
-    leader, group = stage.leader, stage.group
     entry = encode_batch(leader.shard(group.id).time_ms() or WALL_MS, [])
     for _ in range(count):
         group.propose(entry, None, leader.monotonic() + 1, lambda _: None, notify_followers_now=True)
@@ -445,4 +459,4 @@ OTHERS = {
     "suspend": _suspend_any,
     "no-promises": _no_promises,
 }
-ACTS: dict[str, Fault] = {name: _on_stage(play) for name, play in (SCENES | OTHERS).items()}
+ACTS: dict[str, Fault] = {name: on_stage(play) for name, play in (SCENES | OTHERS).items()}

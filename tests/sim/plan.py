@@ -76,8 +76,8 @@ class Profile(NamedTuple):
         placement_moves: kinds of reshapes.ACTS, with weights. Every second seed has some of them, too.
         settings: kinds of evictions.ACTS, with weights. Empty: the namespace keeps CLOCK and has no limits.
         consumers: kinds of consumers.ACTS, with weights. Empty: the namespace has no consumers.
-        scenes: kinds of leases.SCENES, with weights. A schedule has one, and only one in RESHAPES_EVERY has
-            reshapes.
+        scenes: kinds of leases.SCENES and rounds.SCENES, with weights. A schedule has one, and only one in
+            RESHAPES_EVERY has reshapes.
     """
 
     faults: dict[str, int]
@@ -250,6 +250,14 @@ PROFILES["leases"] = Profile(
     reshape_acts=(2, 3),
     scenes={"desert": 2, "proxy": 4, "last-followers": 3, "freeze-leader": 1, "suspend-leader": 1,
             "turn-back": 1, "late-timeout-now": 2, "late-request": 2, "slow-heir": 1, "freeze-midway": 1},
+)  # fmt: skip
+PROFILES["rounds"] = PROFILES["leases"]._replace(
+    faults={"quick-restart": 1, "pause": 1, "slow-link": 4, "slow-disk": 1, "transfer": 1, "reset": 1},
+    acts=(1, 2),
+    groups=(1, 2),
+    reshapes={},
+    scenes={"desert": 1, "late-request": 1, "slow-heir": 1, "freeze-midway": 1, "late-reply": 1, "unaware": 1,
+            "stale-tail": 1},
 )  # fmt: skip
 RESHAPES_EVERY = 19
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from holdfast_raft.transport.messages import Confirm, Nonce, PeerMessage, RaftMessage, Vote, VoteReply
+from holdfast_raft.transport.messages import PeerMessage, RaftMessage, ReadRound, Vote, VoteReply
 from holdfast_raft.wal.wal import Created, RecoveredGroup
 
 from tests.sim.violation import KEPT_VOTE, ONE_NONCE, ONE_VOTE, Violation
 
 
 class Promises:
-    """Watches all messages. A node votes once in a term and remembers it; no id of a confirmation round is
+    """Watches all messages. A node votes once in a term and remembers it; no nonce of a read round is
     reused.
     """
 
@@ -19,7 +19,7 @@ class Promises:
         self._votes: dict[tuple[int, int, int], int] = {}  # (group, term, voter) -> candidate
         self._last_vote: dict[tuple[int, int], tuple[int, int]] = {}  # (voter, group) -> term, candidate
         self._new_replicas: dict[int, Created] = {}
-        self._asked: set[tuple[int, int, Nonce]] = set()
+        self._asked: set[tuple[int, int, int]] = set()
 
     def observe(self, source: int, target: int, message: PeerMessage) -> None:
         """A message is sent. Raises Violation."""
@@ -28,7 +28,7 @@ class Promises:
                 self._note_vote(message.group, message.term, source, target)
             case RaftMessage(body=Vote()):
                 self._note_vote(message.group, message.term, source, source)
-            case Confirm():
+            case ReadRound():
                 name = (source, target, message.nonce)
                 if name in self._asked:
                     raise Violation(

@@ -30,7 +30,7 @@ from holdfast_node.placement.state import PlacementState
 from holdfast_node.shard import leader_tasks
 from holdfast_raft.consensus import applier
 
-from tests.sim import consumers, evictions, idempotency, leases, readers
+from tests.sim import consumers, evictions, idempotency, leases, readers, rounds
 from tests.sim import violation as rule
 from tests.sim.clients import Client
 from tests.sim.cluster import SimNode
@@ -432,9 +432,32 @@ class LeaseReshapeSchedule(LeaseSchedule, ReshapeSchedule):
         return {"policy": Policy(), "level": REAL_TIME_LEVEL}
 
 
+class RoundSchedule(LeaseSchedule):
+    """See rounds.py."""
+
+    def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
+        super().__init__(plan, trace)
+        self.cluster.unleased = None
+        leases.tell_wishes(self.cluster)
+
+    def _make_client(self, number: int, profile: Profile) -> Client:
+        self._reader = rounds.BarrierClient(self.cluster, number, f"{self.plan.seed}", profile.workload)
+        return self._reader
+
+    def _fault(self, kind: str) -> Fault:
+        return rounds.ACTS.get(kind) or super()._fault(kind)
+
+    def _report(self) -> Report:
+        report = super()._report()
+        report.counts["barriers checked"] = self._reader.barriers
+        return report
+
+
 def schedule_of(plan: Plan, trace: Callable[[str], None] | None = None) -> Schedule:
     """Creates the schedule for a plan's profile."""
     profile = PROFILES[plan.profile]
+    if plan.profile == "rounds":
+        return RoundSchedule(plan, trace)
     if profile.scenes:
         return (LeaseReshapeSchedule if has_reshapes(profile, plan.seed) else LeaseSchedule)(plan, trace)
     if profile.consumers:

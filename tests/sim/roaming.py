@@ -19,6 +19,7 @@ from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.cache.op import PAGED_KINDS, Op
 from holdfast_node.cache.results import OpResult
+from holdfast_node.shard.gets import How
 from holdfast_node.shard.reads import ReadAnswer
 from holdfast_node.shard.shard import Shard
 
@@ -339,7 +340,8 @@ class Roamer(Client):
 
         seconds = self._rng.choice((0.1, 0.4, 1.0))
         done = Request(self._cluster, node, where, seconds, check_answer)
-        shard.read(level, bound_ms, or_linearizable, ops, token, node.monotonic() + seconds, done, after)
+        how = How(level, bound_ms, or_linearizable, token)
+        self.paths.read(shard, how, ops, node.monotonic() + seconds, done, after)
 
     def _check(
         self, where: str, op: Op, point: Point, least: Point, token: Token, bounds: Sequence[int]

@@ -99,7 +99,7 @@ class SimShard(Shard):
     def bind(self, group: Any, driver: Any) -> None:
         super().bind(group, driver)
         self.bound = True
-        self._cluster.reads.append(self._reads)
+        self._cluster.reads.append(self.reads)
 
 
 class WatchedWal(Wal):
