@@ -15,13 +15,14 @@ from tests.planted.found_bugs import FOUND_BUGS
 from tests.planted.get_bugs import GET_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
 from tests.planted.job_bugs import MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
-from tests.planted.lease_bugs import LEASE_BUGS, REQUEST_BUGS
+from tests.planted.lease_bugs import LEASE_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS, READER_BUGS
 from tests.planted.race_bugs import RACE_BUGS
 from tests.planted.raft_bugs import RAFT_BUGS
 from tests.planted.read_bugs import READ_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
 from tests.planted.rollout_bugs import ROLLOUT_BUGS
+from tests.planted.round_bugs import ROUND_BUGS
 from tests.planted.time_bugs import TIME_BUGS
 
 BUGS = {
@@ -29,7 +30,7 @@ BUGS = {
     for bug in (*RAFT_BUGS, *DISK_BUGS, *READ_BUGS, *CACHE_BUGS, *FOUND_BUGS, *RESHAPE_BUGS, *EVICTION_BUGS)
 } | {
     bug.name: bug
-    for bug in (*QUEUE_BUGS, *READER_BUGS, *TIME_BUGS, *IDEMPOTENCY_BUGS, *LEASE_BUGS, *REQUEST_BUGS)
+    for bug in (*QUEUE_BUGS, *READER_BUGS, *TIME_BUGS, *IDEMPOTENCY_BUGS, *LEASE_BUGS, *ROUND_BUGS)
 }
 EVERY_BUG = BUGS | {
     bug.name: bug

@@ -26,9 +26,10 @@ from holdfast_chaos.campaign import lines
 from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
-from tests.planted.lease_bugs import LEASE_BUGS, REQUEST_BUGS
+from tests.planted.lease_bugs import LEASE_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
+from tests.planted.round_bugs import ROUND_BUGS
 
 ROOT = Path(__file__).parents[2]
 INVALID = 1
@@ -111,17 +112,16 @@ MEET: list[tuple[Mix, str]] = [
     (VOTES, "vote-not-persisted"),
     (SNAPSHOTS, "base-before-snapshot-durable snapshot-off-by-one"),
     (BEHIND, "d6"),
-    (READS, "read-without-barrier"),
-    (READS, " ".join(bug.name for bug in REQUEST_BUGS)),
-    (ROUNDS, "nonce-reused"),
-    (FOLLOWERS, "read-joins-running-round"),
+    (READS, " ".join(bug.name for bug in ROUND_BUGS)),
+    (ROUNDS, "nonce-reused confirmation-of-any-round"),
+    (FOLLOWERS, "read-joins-running-round index-of-any-round get-before-apply read-before-apply"),
     (AGES, "bounded-age-from-arrival"),
     (SESSIONS, "session-token-ignored"),
     (RETRIES, "dedupe-off dedupe-by-frame mark-ignored session-forgotten-early"),
     (CLOCKS, "expiry-by-local-clock clocks-against-own"),
     (Mix("ttl", "lead-again", (*QUICK, *FEW)), "early-after-pause"),
     (Mix("ttl", "delay,transfer-leader", (*TWO, *QUICK, *FEW)), "early-after-late-replies"),
-    (Mix("ttl", "slow-disks", (*QUICK, *FEW)), "late-while-expiry-waits"),
+    (Mix("ttl", "slow-disks", (*QUICK, *FEW)), "late-while-expiry-waits late-on-short-path"),
     (Mix("ttl", "reshape,slow-disks", (*TWO, *QUICK, *FEW)), "late-after-merge"),
     (RESHAPES, " ".join(bug.name for bug in RESHAPE_BUGS)),
     (RESHAPES_LATE, "reads-ignore-seal"),

@@ -1,19 +1,17 @@
-"""Planted bugs of leases, and of the follower's request that confirms its leader."""
+"""Planted bugs of leases."""
 
 from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
+from tests.planted.round_bugs import AT_ONCE, BARRIERS, LATE_REQUEST, READS
 
 RULES, CLOCKS = "docs/design/leases.md#the-rules", "docs/design/leases.md#what-it-assumes-of-clocks"
-READS = "docs/design/replication.md#reads"
-LEASES, BARRIERS = "holdfast_raft.consensus.reads.leases", "holdfast_raft.consensus.reads.barriers"
+LEASES = "holdfast_raft.consensus.reads.leases"
 GROUP, CANDIDACY = "holdfast_raft.consensus.group", "holdfast_raft.consensus.candidacy"
 HEARTBEATS, TRANSFER = "holdfast_raft.node.heartbeats", "holdfast_raft.consensus.leader_transfer"
 
 IS_RUNNING = "is_running = elapsed < until_elapsed and from_wall_ms <= wall_ms < until_wall_ms"
 HOLDS = "leases.holds(self.id, self._others, self._led_since)"
-AT_ONCE = "            reply(group.engine.commit_index)\n"
-LATE_REQUEST = "A follower's request is delayed until another node leads."
 
 LEASE_BUGS = (
     Bug(
@@ -163,42 +161,10 @@ LEASE_BUGS = (
             Edit(
                 BARRIERS,
                 AT_ONCE,
-                f"{AT_ONCE}"
                 "            for sent_at_ns in list(self._node.leases._asked)[-1:]:\n"
-                "                self._node.leases.take_reply(sender, sent_at_ns, [self.id], 300)\n",
+                "                self._node.leases.take_reply(follower, sent_at_ns, [group.id], 300)\n"
+                f"{AT_ONCE}",
             ),
         ),
-    ),
-)
-
-REQUEST_BUGS = (
-    Bug(
-        "request-feeds-rounds",
-        "A follower's request counts as its answer to the round that is under way.",
-        READS,
-        f"{LATE_REQUEST} A read waits at the old leader.",
-        (
-            Edit(
-                BARRIERS,
-                AT_ONCE,
-                f"{AT_ONCE}"
-                "            if (running := self._rounds._running.pop(self.id, None)) is not None:\n"
-                "                self._rounds._complete(running)\n",
-            ),
-        ),
-    ),
-    Bug(
-        "request-feeds-age",
-        "A follower's request sets `confirmed_at`, from which the age of the leader's state counts.",
-        READS,
-        LATE_REQUEST,
-        (Edit(BARRIERS, AT_ONCE, f"{AT_ONCE}            self.confirmed(self._node.clock.monotonic())\n"),),
-    ),
-    Bug(
-        "request-enough-of-five",
-        "A follower's request confirms the leader also in a group of five.",
-        READS,
-        "The leader and one follower are cut off from the others, and the follower is read.",
-        (Edit(BARRIERS, " and self._is_pair_enough:", ":  # in any group"),),
     ),
 )

@@ -307,9 +307,8 @@ RAFT_BUGS = (
         (
             Edit(
                 "holdfast_raft.node.driver",
-                "    PeerMessage,\n    RaftMessage,\n)\n",
-                "    PeerMessage,\n    PreVote,\n    PreVoteReply,\n    RaftMessage,\n    Vote,\n"
-                "    VoteReply,\n)\n",
+                "    PeerMessage,\n",
+                "    PeerMessage,\n    PreVote,\n    PreVoteReply,\n    Vote,\n    VoteReply,\n",
             ),
             Edit(
                 "holdfast_raft.node.driver",

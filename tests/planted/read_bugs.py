@@ -1,58 +1,10 @@
-"""Planted bugs of reads: barrier rounds, tokens, ages."""
+"""Planted bugs of reads: tokens and ages. round_bugs.py has those of linearizable reads."""
 
 from __future__ import annotations
 
 from tests.planted.planting import Bug, Edit
 
 READ_BUGS = (
-    Bug(
-        "read-without-barrier",
-        "A leader answers linearizable reads from its own commit index, without asking a quorum.",
-        "docs/design/replication.md#reads, D18",
-        "A leader that is cut off or paused serves reads while another leader commits writes.",
-        (
-            Edit(
-                "holdfast_raft.consensus.reads.barriers",
-                "            self._rounds.join("
-                "self, deadline, lambda point: self._confirmed(point, deadline, done))\n",
-                "            self._confirmed(group.commit_index, deadline, done)\n",
-            ),
-        ),
-    ),
-    Bug(
-        "nonce-reused",
-        "All read-index rounds of a process have the same nonce, so the answer to an earlier round counts"
-        " for a later one.",
-        "docs/design/replication.md#reads",
-        "A peer's answer is delayed, the peer follows another leader, and then the answer reaches a waiting"
-        " round.",
-        (
-            Edit(
-                "holdfast_raft.consensus.reads.read_index",
-                "        self._counter += 1\n        self.started += 1\n",
-                "        self._counter = 1\n        self.started += 1\n",
-            ),
-        ),
-    ),
-    Bug(
-        "read-joins-running-round",
-        "A read that arrives during a read-index round joins it, and uses the commit index from the start"
-        " of that round.",
-        "docs/design/replication.md#reads",
-        "A follower asks its leader for an index just after a write that the running round does not cover.",
-        (
-            Edit(
-                "holdfast_raft.consensus.reads.read_index",
-                "        found = self._next.get(member.id)\n        if found is None:\n",
-                "        running = self._running.get(member.id)\n"
-                "        if running is not None:\n"
-                "            running.reads.append(_Waiting(deadline, done))\n"
-                "            return\n"
-                "        found = self._next.get(member.id)\n"
-                "        if found is None:\n",
-            ),
-        ),
-    ),
     Bug(
         "bounded-age-from-arrival",
         "A follower measures the age of its state from the arrival of a heartbeat, instead of from its own"

@@ -24,9 +24,10 @@ import click
 from tests.planted.bugs import BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
-from tests.planted.lease_bugs import LEASE_BUGS, REQUEST_BUGS
+from tests.planted.lease_bugs import LEASE_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS, READER_BUGS
 from tests.planted.reshape_bugs import RESHAPE_BUGS
+from tests.planted.round_bugs import ROUND_BUGS
 from tests.planted.time_bugs import TIME_BUGS
 
 ROOT = Path(__file__).parents[2]
@@ -41,7 +42,8 @@ SEARCHED_IN = {
     **{bug.name: "readers" for bug in READER_BUGS},
     **{bug.name: "time" for bug in TIME_BUGS},
     **{bug.name: "idempotency" for bug in IDEMPOTENCY_BUGS},
-    **{bug.name: "leases" for bug in (*LEASE_BUGS, *REQUEST_BUGS)},
+    **{bug.name: "leases" for bug in LEASE_BUGS},
+    **{bug.name: "rounds" for bug in ROUND_BUGS},
 }
 """Bugs that need more than 5 000 seeds of all profiles, or a profile that seeds never choose."""
 APART = 100_000

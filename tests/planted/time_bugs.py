@@ -56,7 +56,14 @@ TIME_BUGS = (
         "A linearizable read does not wait for a stamp when the time of its key is over.",
         _SOURCE,
         "A majority confirms the leader, but the entry that expires the key waits for slow disks.",
-        (Edit("holdfast_node.shard.reads", "        if earliest_ms is not None:\n", "        if False:\n"),),
+        (Edit("holdfast_node.shard.reads", "if earliest_ms <= due_ms and", "if False and"),),
+    ),
+    Bug(
+        "late-on-short-path",
+        "The short path returns a key whose time is over, and does not leave it to the general one.",
+        _SOURCE,
+        "A majority confirms the leader, but the entry that expires the key waits for slow disks.",
+        (Edit("holdfast_node.shard.gets", "elif deadline_ms <= due_ms:", "elif False:"),),
     ),
     Bug(
         "late-behind-other-keys",
