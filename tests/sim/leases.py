@@ -233,13 +233,13 @@ class Stage:
 
 
 def _kind_for(group: int, message: PeerMessage) -> type | None:
-    """What a message says to a group. Of rounds, only a follower's request and its confirmation count."""
+    """What a message says to a group. Of the rows of a round, only those of a follower count."""
     match message:
         case RaftMessage() if message.group == group:
             return type(message.body)
         case ReadRound() if group in message.followed[::2]:
             return ReadRound
-        case ReadRoundReply() if group in message.confirmed:
+        case ReadRoundReply() if group in (*message.confirmed, *message.indexes[::3]):
             return ReadRoundReply
     return None
 
@@ -376,7 +376,7 @@ def _freeze_midway(stage: Stage) -> None:
             return True
         return is_late
 
-    propose(stage.leader, stage.group, 3)
+    propose(stage.leader, stage.group, 12)
     stage.rules.once.append(freeze)
 
 

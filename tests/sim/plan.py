@@ -256,8 +256,8 @@ PROFILES["rounds"] = PROFILES["leases"]._replace(
     acts=(1, 2),
     groups=(1, 2),
     reshapes={},
-    scenes={"desert": 1, "late-request": 1, "slow-heir": 1, "freeze-midway": 1, "late-reply": 1, "unaware": 1,
-            "stale-tail": 1},
+    scenes={"desert": 1, "late-request": 1, "slow-heir": 1, "freeze-midway": 1, "unaware": 1,
+            "late-confirmation": 1, "late-index": 1, "stale-tail": 1},
 )  # fmt: skip
 RESHAPES_EVERY = 19
 
