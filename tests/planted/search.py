@@ -33,7 +33,7 @@ from tests.planted.time_bugs import TIME_BUGS
 ROOT = Path(__file__).parents[2]
 RECORDED = Path(__file__).with_name("recorded.json")
 SEARCHED_IN = {
-    "snapshot-name-unsynced": "snapshots",
+    "snapshot-name-unsynced": "restarts",
     "sleeping-leader-unanswered": "sparse",
     "sealed-for-nobody": "reshape",
     **{bug.name: "reshape" for bug in RESHAPE_BUGS},
@@ -41,6 +41,7 @@ SEARCHED_IN = {
     **{bug.name: "queues" for bug in QUEUE_BUGS},
     **{bug.name: "readers" for bug in READER_BUGS},
     **{bug.name: "time" for bug in TIME_BUGS},
+    "early-after-guess": "restarts",
     **{bug.name: "idempotency" for bug in IDEMPOTENCY_BUGS},
     **{bug.name: "leases" for bug in LEASE_BUGS},
     **{bug.name: "rounds" for bug in ROUND_BUGS},

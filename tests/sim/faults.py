@@ -466,6 +466,58 @@ def _clock(schedule: Schedule, act: Act) -> Heal | None:
     return _nothing
 
 
+def _start_by_wrong_clock(schedule: Schedule, act: Act) -> Heal | None:
+    """Ends all processes. A bare majority starts first, and one of its clocks is slow."""
+    cluster = schedule.cluster
+    nodes = list(cluster.nodes.values())
+    majority = len(nodes) // 2 + 1
+    cluster.world.wall_offset_ms[nodes[0].number] = -3_600_000
+    for node in nodes:
+        node.kill()
+
+    def start(some: list[SimNode]) -> None:
+        for node in some:
+            schedule.start(node)
+
+    def start_rest_when_led() -> None:
+        if cluster.leader(min(cluster.groups)) is None:
+            schedule.later(0.02, start_rest_when_led)
+        else:
+            start(nodes[majority:])
+
+    def heal() -> None:
+        start(nodes[:majority])
+        start_rest_when_led()
+
+    return heal
+
+
+def _unsynced_name(schedule: Schedule, act: Act) -> Heal | None:
+    """Ends a process just after it has named a snapshot. It restarts, and soon its machine fails."""
+    node = schedule.target(act)
+    disk = node.disk
+
+    def renamed(what: str, path: str) -> None:
+        if what != "rename" or not path.startswith("snapshots"):
+            return
+        disk.after = None
+        node.kill()
+        node.seconds["files"] = (0.1, 0.2)  # removing the older snapshot would sync the folder
+        schedule.later(0.01, lambda: schedule.start(node))
+        schedule.later(0.08, node.lose_power)
+        schedule.later(0.1, lambda: schedule.start(node))
+        raise MachineGone
+
+    def arm() -> None:
+        if disk.after is None:
+            disk.after = renamed
+        else:
+            schedule.later(0.1, arm)
+
+    arm()
+    return _nothing
+
+
 def _poison(schedule: Schedule, act: Act) -> Heal | None:
     """Appends an entry with invalid operations. All replicas must give the same answer and continue."""
     cluster = schedule.cluster
@@ -538,6 +590,8 @@ FAULTS: dict[str, Fault] = {
     "ping-pong": _ping_pong,
     "snapshot": _snapshot,
     "clock": _clock,
+    "start-by-wrong-clock": _start_by_wrong_clock,
+    "unsynced-name": _unsynced_name,
     "poison": _poison,
     "callback": _callback,
     "crash-client": _crash_client,

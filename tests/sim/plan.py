@@ -238,6 +238,13 @@ PROFILES["hangs"] = Profile(
     seconds=12.0,
     log_limits=LogLimits(snapshot_after_bytes=4000, trailing_bytes=0),
 )
+PROFILES["restarts"] = Profile(
+    {"start-by-wrong-clock": 1, "unsynced-name": 2},
+    Workload(reads=0.2, ttls=0.4, ttls_ms=(600, 1500)),
+    acts=(3, 3),
+    seconds=3.0,
+    log_limits=OFTEN,
+)
 PROFILES["leases"] = Profile(
     {"switch-leases": 6, "wall-jump": 3, "quick-restart": 2, "suspend": 1, "pause": 1, "no-promises": 2,
      "slow-link": 4, "slow-disk": 1, "transfer": 1, "reset": 1},
@@ -265,7 +272,15 @@ RESHAPES_EVERY = 19
 REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)
 
 
-NEEDS_PEERS = frozenset(NETWORK) | {"transfer", "ping-pong", "wipe", "clock", "pause-and-lead", "silence"}
+NEEDS_PEERS = frozenset(NETWORK) | {
+    "transfer",
+    "ping-pong",
+    "wipe",
+    "clock",
+    "pause-and-lead",
+    "silence",
+    "start-by-wrong-clock",
+}
 SURE = frozenset(("power", "cut", "isolate", "stall", "silence", "slow-disk", "slow-link"))
 """Faults that work in any state of the cluster. A schedule has at least three of them."""
 
