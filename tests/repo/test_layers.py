@@ -245,7 +245,11 @@ STOPS_AT = {
         "holdfast_node.rpc.*",
         "holdfast_node.placement.node_messages",
     ),
-    "holdfast_raft.v1": ("holdfast_raft.transport.handshake_codec", "holdfast_raft.transport.codec"),
+    "holdfast_raft.v1": (
+        "holdfast_raft.transport.handshake_codec",
+        "holdfast_raft.transport.codec",
+        "holdfast_raft.transport.released_rounds",
+    ),
 }
 
 
