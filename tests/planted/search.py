@@ -34,6 +34,8 @@ ROOT = Path(__file__).parents[2]
 RECORDED = Path(__file__).with_name("recorded.json")
 SEARCHED_IN = {
     "snapshot-name-unsynced": "restarts",
+    "durable-by-index": "tails",
+    "notice-of-last-index": "time",
     "sleeping-leader-unanswered": "sparse",
     "sealed-for-nobody": "reshape",
     **{bug.name: "reshape" for bug in RESHAPE_BUGS},

@@ -518,6 +518,43 @@ def _unsynced_name(schedule: Schedule, act: Act) -> Heal | None:
     return _nothing
 
 
+def _replace_tail(schedule: Schedule, act: Act) -> Heal | None:
+    """A leader is cut off with entries of its own. It returns while a write waits for slow followers."""
+    cluster = schedule.cluster
+    group = min(cluster.groups)
+    old = cluster.leader(group)
+    if old is None:
+        return None
+    for other in cluster.others(old):
+        cluster.network.cut(old.number, other.number, closed_by=old.number)
+    entry = encode_batch(old.shard(group).time_ms() or WALL_MS, [])
+    for _ in range(30):
+        old.group(group).propose(entry, None, old.monotonic() + 1, lambda _: None)
+    is_over = False
+
+    def return_when_a_write_waits() -> None:
+        if is_over:
+            return
+        heir = cluster.leader(group)
+        if heir is not None and heir is not old:
+            for node in cluster.others(heir):
+                node.seconds["wal"] = (0.05, 0.1)
+            if heir.group(group).journal.durable_index > heir.group(group).commit_index:
+                cluster.rejoin(old)
+                return
+        schedule.later(0.005, return_when_a_write_waits)
+
+    def heal() -> None:
+        nonlocal is_over
+        is_over = True
+        cluster.rejoin(old)
+        for node in cluster.nodes.values():
+            node.seconds["wal"] = usual_seconds()["wal"]
+
+    return_when_a_write_waits()
+    return heal
+
+
 def _poison(schedule: Schedule, act: Act) -> Heal | None:
     """Appends an entry with invalid operations. All replicas must give the same answer and continue."""
     cluster = schedule.cluster
@@ -592,6 +629,7 @@ FAULTS: dict[str, Fault] = {
     "clock": _clock,
     "start-by-wrong-clock": _start_by_wrong_clock,
     "unsynced-name": _unsynced_name,
+    "replace-tail": _replace_tail,
     "poison": _poison,
     "callback": _callback,
     "crash-client": _crash_client,

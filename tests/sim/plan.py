@@ -245,6 +245,7 @@ PROFILES["restarts"] = Profile(
     seconds=3.0,
     log_limits=OFTEN,
 )
+PROFILES["tails"] = Profile({"replace-tail": 3, "slow-link": 1}, groups=(1,), acts=(5, 7))
 PROFILES["leases"] = Profile(
     {"switch-leases": 6, "wall-jump": 3, "quick-restart": 2, "suspend": 1, "pause": 1, "no-promises": 2,
      "slow-link": 4, "slow-disk": 1, "transfer": 1, "reset": 1},
@@ -273,14 +274,9 @@ REPLICAS = (3, 3, 5, 3, 1, 3, 5, 3)
 
 
 NEEDS_PEERS = frozenset(NETWORK) | {
-    "transfer",
-    "ping-pong",
-    "wipe",
-    "clock",
-    "pause-and-lead",
-    "silence",
-    "start-by-wrong-clock",
-}
+    "transfer", "ping-pong", "wipe", "clock", "pause-and-lead", "silence", "start-by-wrong-clock",
+    "replace-tail",
+}  # fmt: skip
 SURE = frozenset(("power", "cut", "isolate", "stall", "silence", "slow-disk", "slow-link"))
 """Faults that work in any state of the cluster. A schedule has at least three of them."""
 
@@ -314,7 +310,7 @@ def make_plan(seed: int, profile: str | None = None, replicas: int | None = None
     replicas = replicas or REPLICAS[seed // (len(SPREAD) if profile is None else 1) % len(REPLICAS)]
     profile = profile or SPREAD[seed % len(SPREAD)]
     what = PROFILES[profile]
-    if what.scenes:
+    if what.scenes or NEEDS_PEERS.issuperset(what.faults):
         replicas = max(replicas, 3)
     rng = random.Random(f"{seed}/plan/{profile}/{replicas}")
     kinds = {kind: w for kind, w in what.faults.items() if replicas > 1 or kind not in NEEDS_PEERS}
