@@ -95,16 +95,13 @@ class Driver:
         fatal: called once when the disk failed. The process must end without sending another message.
         committed: notes of earlier processes, and where this one writes its own. None: nothing is noted.
         """
-        self.me = me
-        self.clock = clock
+        self.me, self.clock = me, clock
         self.store, self.rng = store, rng
         self.timing = timing or Timing()
         self.log_limits = log_limits or LogLimits()
         self.committed = committed or CommittedIndexes()
-        first_nonce = rng.getrandbits(62)
-        self.rounds = ReadRounds(
-            me, first_nonce, transport.is_connected, self.need_turn, self.timing.timeout_min
-        )
+        nonce = rng.getrandbits(62)
+        self.rounds = ReadRounds(me, nonce, transport.is_connected, self.need_turn, self.timing.timeout_min)
         self.leases = Leases(clock)
         self._replicas = Replicas(self, wal, self.rounds)
         self.groups, with_closed = self._replicas.groups, self._replicas.all
