@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import Final
 
 COLLECT: Final = 0
-"""Plain calls become operations."""
+"""Gets are sorted by shard, and plain puts become operations."""
 START: Final = 1
 """Batches go to the executor, or to a link."""
 REPLICATE: Final = 2

@@ -66,9 +66,6 @@ class Driver:
     def mark(self, group: Any) -> None:
         self.marked = True
 
-    def call_in_turn(self, act: Callable[[], None]) -> None:
-        self.call_at(0.0, act)
-
     def call_at(self, when: float, act: Callable[[], None]) -> None:
         self._order += 1
         heapq.heappush(self.timers, (when, self._order, act))

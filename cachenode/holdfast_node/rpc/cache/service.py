@@ -2,7 +2,7 @@
 
 Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
 another one, and this module builds the response. many.py runs the rows of GetMany and PutMany, and ranges.py
-the calls that go from shard to shard.
+the calls that go from shard to shard. Gets first try the short path (unary_gets.py, docs/design/gets.md).
 """
 
 from __future__ import annotations

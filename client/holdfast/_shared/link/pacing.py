@@ -1,6 +1,6 @@
-"""How long operations are collected while shards work on earlier ones. For the SDK, and for unary calls.
+"""How long operations are collected while shards work on earlier ones. For the SDK, and for unary puts.
 
-Operations that are sent together cost the nodes a log entry or a read round for each of their shards. If they
+Operations that are sent together cost the nodes a log entry or an answer for each of their shards. If they
 left whenever an answer arrives, each entry would hold about one of them.
 
 Invariant: the pause counts only the shards that still owe an answer. So a stuck shard delays the others only
