@@ -274,9 +274,13 @@ def test_transfer_leader_returns_when_the_new_leader_leads(
     """Writes continue."""
     group = 2
     target = cluster.leader(group).number % 3 + 1
-    done = holdfast("shard", "transfer-leader", str(group), "--to", str(target), "-o", "json")
-    assert (done.status, done.json()) == (OK, {"shard": group, "leader": target}), done
-    assert cluster.leader(group).number == target
+    holdfast.json("plan", "pause", "--all")  # or the planner balances the leaders again at once
+    try:
+        done = holdfast("shard", "transfer-leader", str(group), "--to", str(target), "-o", "json")
+        assert (done.status, done.json()) == (OK, {"shard": group, "leader": target}), done
+        assert cluster.leader(group).number == target
+    finally:
+        holdfast.json("plan", "resume", "--all")
     assert holdfast("put", "after/transfer", "1").status == OK
 
 

@@ -38,7 +38,7 @@ RESHAPE_BUGS = (
                 "        if moved is not None and read.level is not Level.ANY:\n",
                 "        if moved is not None and read.level is Level.SESSION:\n",
             ),
-            Edit("holdfast_node.shard.gets", " or shard.moved is not None", ""),
+            Edit("holdfast_node.shard.gets", " or shard.moved is not None", " or shard.moved is False"),
         ),
     ),
     Bug(

@@ -32,7 +32,7 @@ ROUND_BUGS = (
         READS,
         "A peer's answer is delayed, the peer follows another leader, and then the answer reaches a waiting"
         " round.",
-        (Edit(ROUNDS, "self._nonce += 1", "pass"),),
+        (Edit(ROUNDS, "self._nonce += 1", "self._nonce += 0"),),
     ),
     Bug(
         "read-joins-running-round",
@@ -49,8 +49,8 @@ ROUND_BUGS = (
         (
             Edit(
                 ROUNDS,
-                " and nonce >= member.since:\n                self._confirmed(",
-                ":\n                self._confirmed(",
+                "nonce >= member.since:\n                self._confirmed(",
+                "nonce >= 0:\n                self._confirmed(",
             ),
         ),
     ),
@@ -59,14 +59,14 @@ ROUND_BUGS = (
         "A follower takes an index without comparing its nonce.",
         READS,
         "The leader's reply is delayed until its read has ended, a write is applied, and another read waits.",
-        (Edit(ROUNDS, " and nonce >= member.since:\n                if ", ":\n                if "),),
+        (Edit(ROUNDS, "nonce >= member.since:\n                if ", "nonce >= 0:\n                if "),),
     ),
     Bug(
         "round-of-any-term",
         "A peer confirms a leader whatever their terms are.",
         READS,
         UNAWARE,
-        (Edit(REPLICAS, " or group.engine.term != term", ""),),
+        (Edit(REPLICAS, " or group.engine.term != term", " or term < 0"),),
     ),
     Bug(
         "one-group-confirms-all",
@@ -80,7 +80,7 @@ ROUND_BUGS = (
         "One peer confirms a leader also in a group of five.",
         READS,
         MINORITY,
-        (Edit(ROUNDS, "(len(self.others) + 1) // 2", "1"),),
+        (Edit(ROUNDS, "(len(self.others) + 1) // 2", "min(1, len(self.others))"),),
     ),
     Bug(
         "peer-counts-twice",
@@ -95,8 +95,8 @@ ROUND_BUGS = (
         READS,
         SLOW_HEIR,
         (
-            Edit(ROUNDS, "group.is_leader and group.engine.is_leader", "group.engine.is_leader"),
-            Edit(ROUNDS, "group.is_leader and engine.is_leader", "engine.is_leader"),
+            Edit(ROUNDS, "group.is_leader and group.engine.is_leader", "True and group.engine.is_leader"),
+            Edit(ROUNDS, "group.is_leader and engine.is_leader", "True and engine.is_leader"),
         ),
     ),
     Bug(
@@ -104,7 +104,7 @@ ROUND_BUGS = (
         "A new leader tells a follower its commit index before it has applied an entry of its own term.",
         READS,
         SLOW_HEIR,
-        (Edit(BARRIERS, "group.is_leader and term ==", "term =="),),
+        (Edit(BARRIERS, "group.is_leader and term ==", "engine.is_leader and term =="),),
     ),
     Bug(
         "round-of-applied-index",
@@ -154,7 +154,7 @@ ROUND_BUGS = (
         READS,
         "A follower of the next leader asks one that has not learned of its successor.",
         (
-            Edit(BARRIERS, " and term == engine.term", ""),
+            Edit(BARRIERS, " and term == engine.term", " and term >= 0"),
             Edit(
                 ROUNDS,
                 "number = group.leader",

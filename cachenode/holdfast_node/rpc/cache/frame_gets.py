@@ -32,7 +32,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache import get_answers
-from holdfast_node.rpc.cache.queued_frame import Frame
+from holdfast_node.rpc.cache.queued_frame import Frame, note_reply
 from holdfast_node.shard.errors import not_leader
 from holdfast_node.shard.gets import ROW_BYTES, Gets, How, Miss
 from holdfast_node.shard.shard import Shard
@@ -78,16 +78,12 @@ def _how_of_op(op: Op) -> How:
 class FrameGets:
     """The gets of one stream. ready: those whose values can be taken."""
 
-    def __init__(
-        self, context: NodeContext, executor: Executor, wake: Callable[[], None],
-        note: Callable[[Reply, float], None],
-    ) -> None:  # fmt: skip
-        """wake: called when gets are ready. note: receives the replies that are slow or traced."""
+    def __init__(self, context: NodeContext, executor: Executor, wake: Callable[[], None]) -> None:
+        """wake: called when gets are ready."""
         self.ready: deque[Gets] = deque()
         self._context = context
         self._executor = executor
         self._wake = wake
-        self._note = note
         self._is_closed = False
 
     # ---- frames in ----
@@ -229,7 +225,7 @@ class FrameGets:
             ops, times = _ops_of(gets), (frame.started_at, frame.ready_at, None, None)
             reply = Reply(frame, gets.shard, ops, [OpResult()] * len(ops), times)
             reply.at = len(reply.ops)
-            self._note(reply, now)
+            note_reply(self._context, reply, now)
 
     def _pass_on(self, gets: Gets, frame: Frame, miss: Miss, now: float) -> None:
         """A follower that has used up its patience names the leader. The general path would wait again."""

@@ -90,6 +90,20 @@ class Frame(Batch):
         self.access_table: object = None
 
 
+def note_reply(context: NodeContext, reply: Reply, now: float) -> None:
+    """Once all of a reply to a frame is encoded: ends its spans, and lists it if it was slow."""
+    if reply.at < len(reply.ops):
+        return
+    frame, trace_id = reply.batch, 0
+    if frame.spans and context.tracer is not None:
+        for at, op in enumerate(reply.ops):
+            for span in frame.spans.pop(op.sequence, ()):
+                context.tracer.end(span, reply.timed(now, at))
+                trace_id = span.trace_id
+    if context.slow.admits(frame.namespace, frame.began, now):
+        context.slow.add(reply.timed(now)._replace(trace_id=trace_id))
+
+
 class Owner(Protocol):
     """The stream of a frame."""
 
