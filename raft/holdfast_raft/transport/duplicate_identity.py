@@ -72,7 +72,10 @@ async def _is_alive(link: Link) -> bool:
         if not link.is_open or link.envelopes_received > before:
             break
         await asyncio.sleep(LIVENESS_STEP_SECONDS)
-    return link.is_open and link.envelopes_received > before
+    has_input = link.envelopes_received > before
+    if has_input:  # after a partition, the last bytes of a dead process arrive just before its close
+        await asyncio.sleep(LIVENESS_STEP_SECONDS)
+    return link.is_open and has_input
 
 
 async def ask_peer(rules: HandshakeRules, address: str, peer: int = 0) -> Goodbye | None:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from types import SimpleNamespace
 
 import pytest
 import uvloop
+from holdfast_raft.transport import duplicate_identity
 from holdfast_raft.transport.handshake_codec import encode_hello
 from holdfast_raft.transport.link import Link
 
+from tests import counted_time
 from tests.unit.holdfast_raft.peers import Caller, Node, acceptor, pair, running, say, until
 
 
@@ -208,3 +211,24 @@ def test_a_node_at_the_address_of_a_lost_one_does_not_ask_itself(monkeypatch):
 
     uvloop.run(run())
     assert set(asked) == {"cache-3:17400"}
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_the_last_bytes_of_a_dead_process_do_not_refuse_its_successor(closes):
+    """A partition has held them back. They arrive just before a check, and the close just after it."""
+    check_s = duplicate_identity.IN_FLIGHT_SECONDS + 2 * duplicate_identity.LIVENESS_STEP_SECONDS
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        link = SimpleNamespace(
+            hello=SimpleNamespace(boot=1, pid=1, node=1, address="a:1"),
+            ended=loop.create_future(),
+            is_open=True,
+            envelopes_received=0,
+            end_for_successor=lambda _: None,
+        )
+        loop.call_later(check_s - 0.001, setattr, link, "envelopes_received", 1)
+        loop.call_later(check_s + 0.001, setattr, link, "is_open", not closes)
+        return await duplicate_identity.refusal(link, SimpleNamespace(boot=2, pid=2, node=1, address="a:1"))
+
+    assert (counted_time.run(main()) is None) == closes
