@@ -137,7 +137,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._ahead_s += wait_s + PASS_S[0]
             self._pass()
         else:
-            raise AssertionError(f"these tasks do not end when they are cancelled: {list(self.tasks)}")
+            raise AssertionError(
+                f"these do not end when their process does: {[*self.tasks, *self._runnable]}"
+            )
         if self._cancel_next_pass is not None:
             self._cancel_next_pass()
         self._timers.clear()

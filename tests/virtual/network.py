@@ -163,7 +163,7 @@ class _Socket:
         return self.network.descriptor(self)
 
     def set_reader(self, reader) -> None:
-        self._reader = reader
+        self._reader = None if self.is_closed else reader  # a killed process still unwinds its tasks
         self._wake_reader()
 
     def _wake_reader(self) -> None:
