@@ -201,7 +201,7 @@ class CallGets(ABC):
                 gets.rows.append(get)
             if call.deadline < batch.deadline:  # noqa: PLR1730 - min() costs more
                 batch.deadline = call.deadline
-            if call.waits_since < batch.began:  # noqa: PLR1730 - as above
+            if call.waits_since < batch.began:  # noqa: PLR1730 - min() costs more
                 batch.began = call.waits_since
         if remote:
             self._forward(asking, list(remote.values()))

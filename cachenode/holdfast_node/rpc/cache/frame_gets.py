@@ -66,9 +66,11 @@ class Sorted:
 def _how_of(get_field: bytes) -> How | None:
     """None: these bytes are not a valid field `get`."""
     (op,) = decode_each([pb.Operation(sequence=1, key=b"k").SerializeToString() + get_field])
-    is_get = isinstance(op, Op) and (op.sequence, op.kind, op.key) == (1, GET, b"k")
+    if not isinstance(op, Op):
+        return None
+    is_get = op.kind == GET and op.sequence == 1 and op.key == b"k"
     is_alone = 1 < len(get_field) < _GET_BYTES_END and get_field[1] == len(get_field) - 2
-    return _how_of_op(op) if is_get and is_alone else None  # type: ignore[arg-type]
+    return _how_of_op(op) if is_get and is_alone else None
 
 
 def _how_of_op(op: Op) -> How:
