@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
-from holdfast._shared.status.overview import is_placed
+from holdfast._shared.status.overview import PLANS_MAX, is_placed
 from holdfast.errors import Reason
 
 from holdfast_cli.admin.node_settings import NEXT_STEP
@@ -35,9 +35,14 @@ $ holdfast node uncordon 3
 
 
 class DrainState(NamedTuple):
-    """How many replicas a node still has, and whether it is still draining."""
+    """How many replicas a node still has, and whether it is still draining.
+
+    Attributes:
+        plans: the open plans that use it. They keep its old replicas after the map has changed.
+    """
 
     replicas: int
+    plans: tuple[int, ...]
     is_draining: bool
     node: Node | None
     warnings: tuple[str, ...]
@@ -59,18 +64,32 @@ async def read_state(admin: Connection, node: int) -> DrainState:
     mapped = sum(any(replica.node == node for replica in shard.replicas) for shard in groups.map.shards)
     counted = found.replicas if found is not None and is_placed(found) else 0
     own = any(replica.node == node for replica in groups.placement.replicas)
-    return DrainState(max(mapped, counted) + own, found is not None and found.draining, found, warnings)
+    plans = await _plans_using(admin, node)  # last, so that it has the plans that have changed the map
+    is_draining = found is not None and found.draining
+    return DrainState(max(mapped, counted) + own, plans, is_draining, found, warnings)
+
+
+async def _plans_using(admin: Connection, node: int) -> tuple[int, ...]:
+    listed = await admin.list_plans(pb.ListPlansRequest(limit=PLANS_MAX))
+    return tuple(
+        plan.id
+        for plan in listed.plans
+        if any(replica.node == node for shard in (*plan.sources, *plan.targets) for replica in shard.replicas)
+    )
 
 
 def wait_until_drained(options: Options, node: int) -> DrainState:
-    """Returns when the node has no replicas. Raises CommandError when another command ended the drain."""
+    """Returns when the node can be removed. Raises CommandError when another command ended the drain."""
     most = 0
 
     def step_of(state: DrainState) -> Step:
         nonlocal most
         most = max(most, state.replicas)
         text = f"{state.replicas} of {most} replicas left" if most else "no replicas left"
-        return Step(most - state.replicas, most, text, not state.replicas or not state.is_draining)
+        if state.plans and not state.replicas:
+            text = f"waiting for plan {state.plans[0]} to end"
+        is_drained = not (state.replicas or state.plans)
+        return Step(most - state.replicas, most, text, is_drained or not state.is_draining)
 
     state = ask(
         options,

@@ -8,7 +8,7 @@ from holdfast.v1 import cache_pb2, types_pb2
 from holdfast.v1 import placement_pb2 as pb
 
 from tests.unit.holdfast_cli.console import Console, serving, shard
-from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin
+from tests.unit.holdfast_cli.scripted_admin import ScriptedAdmin, plan
 
 
 @pytest.fixture(autouse=True)
@@ -32,6 +32,7 @@ class Draining(ScriptedAdmin):
 
     def __init__(self, *looks):
         super().__init__(SetNode=pb.SetNodeResponse(node=pb.Node(id=3), explanation="3 is draining"))
+        self.scripts["ListPlans"] = pb.ListPlansResponse()
         self.looks = list(looks)
         self.incarnation = 5
 
@@ -65,6 +66,27 @@ def test_a_drain_ends_when_neither_the_map_nor_the_count_has_a_replica():
         "draining node 3: 0 of 2 replicas left",
     ]
     assert "holdfast node remove 3" in result.stderr
+
+
+def test_a_drain_waits_for_the_plan_that_has_moved_the_last_replica():
+    """The map changes before the plan ends. Until then the old replica is kept, and `node remove` refuses."""
+    retiring = plan(pb.Plan.PHASE_RETIRE, sources=[shard()], targets=[without_node_3()])
+    unrelated = plan(id=8, sources=[without_node_3()], targets=[without_node_3()])
+    service = Draining((True, 1, True), (False, 0, True))
+    service.scripts["ListPlans"] = [
+        pb.ListPlansResponse(plans=[retiring, unrelated]),
+        pb.ListPlansResponse(plans=[retiring, unrelated]),
+        pb.ListPlansResponse(plans=[unrelated]),
+    ]
+    result = drain(service)
+
+    progress_lines = [line for line in result.stderr.splitlines() if line.startswith("draining node 3")]
+    assert progress_lines == [
+        "draining node 3: 1 of 1 replicas left",
+        "draining node 3: waiting for plan 7 to end",
+        "draining node 3: 0 of 1 replicas left",
+    ]
+    assert result.exit_code == 0
 
 
 def test_a_wait_ends_when_another_command_cancels_the_drain():
