@@ -13,8 +13,6 @@ from tests.release.comparing import differences
 ADDED: Final[dict[str, int]] = {
     "messages holdfast_raft.v1.Message read_round": 6,
     "messages holdfast_raft.v1.Message read_round_reply": 6,
-    "messages holdfast_raft.v1.ReadRound": 6,
-    "messages holdfast_raft.v1.ReadRoundReply": 6,
 }
 """What was added since the latest release -> the level from which nodes store or send it.
 

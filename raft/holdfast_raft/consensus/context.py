@@ -219,10 +219,6 @@ class GroupContext(Protocol):
         """The group has appended entries: `synced` will be called when they are durable."""
         ...
 
-    def need_turn(self) -> None:
-        """Requests a turn of the node, unless one is running."""
-        ...
-
     def wake_soon(self) -> None:
         """Requests a turn of the node."""
         ...

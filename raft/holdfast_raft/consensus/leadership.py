@@ -69,7 +69,8 @@ class Leadership:
 
     def round_confirmed(self, sent_at: float) -> None:
         """A barrier round sent at `sent_at` was confirmed by a majority."""
-        self._round_confirmed_at = max(self._round_confirmed_at, sent_at)
+        if sent_at > self._round_confirmed_at:  # noqa: PLR1730 - max() costs more
+            self._round_confirmed_at = sent_at
 
     def heard_quorum(self, now: float, within: float) -> bool:
         """Check-quorum: whether a majority has replied within that many seconds."""

@@ -101,7 +101,9 @@ class Driver:
         self.log_limits = log_limits or LogLimits()
         self.committed = committed or CommittedIndexes()
         nonce = rng.getrandbits(62)
-        self.rounds = ReadRounds(me, nonce, transport.is_connected, self.need_turn, self.timing.timeout_min)
+        self.rounds = ReadRounds(
+            me, nonce, transport.is_connected, self._wake_rounds, self.timing.timeout_min
+        )
         self.leases = Leases(clock)
         self._replicas = Replicas(self, wal, self.rounds)
         self.groups, with_closed = self._replicas.groups, self._replicas.all
@@ -135,7 +137,7 @@ class Driver:
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._replies: list[tuple[int, ReadRoundReply]] = []
-        self._turn_soon = self._in_turn = self._closed = False
+        self._turn_soon = self._rounds_soon = self._in_turn = self._closed = False
         self._wal_sync = WalSync(
             wal, self.committed, self.disk.on_wal_thread, clock, self._synced, self._fail
         )
@@ -284,6 +286,10 @@ class Driver:
         return self.post(peer, RaftMessage(group, term, body), lsn, bulk=bulk)
 
     def flush(self) -> None:
+        self._queue_collected()
+        self._transport.flush()
+
+    def _queue_collected(self) -> None:
         if self.rows.waiting:
             self.rows.send()
         if self.commits.told:
@@ -292,7 +298,6 @@ class Driver:
             for peer, reply in self._replies:
                 self._transport.send(peer, reply)
             self._replies.clear()
-        self._transport.flush()
 
     def queued_bytes(self, peer: int) -> int:
         return self._transport.queued_bytes(peer)
@@ -309,10 +314,6 @@ class Driver:
 
     def await_sync(self, group: GroupView) -> None:
         self._unsynced[group.id] = group
-
-    def need_turn(self) -> None:
-        if not self._in_turn:
-            self.wake_soon()
 
     def reply_after_entries(self, peer: int, reply: ReadRoundReply) -> None:
         self._replies.append((peer, reply))
@@ -377,8 +378,9 @@ class Driver:
         # Reads wait for a round and its reply. They need no turn, unless an earlier message waits for one.
         if not (self._inbox or self._in_turn or self._closed):
             if type(message) is ReadRound:
-                self._replies.append((peer, self._replicas.answer_round(peer, message)))
-                self.flush()
+                reply = self._replicas.answer_round(peer, message)
+                self._queue_collected()
+                self._transport.send_round(peer, reply)
                 return
             if type(message) is ReadRoundReply and not message.others:
                 self.rounds.replied(peer, message)
@@ -410,6 +412,28 @@ class Driver:
         self.rounds.connections_changed()
         for group in list(self.groups.values()):
             group.peer_disconnected(peer, closed_by_peer=closed_by_peer)
+
+    # ---- read rounds between turns -------------------------------------------------------------------
+
+    def _wake_rounds(self) -> None:
+        if not (self._rounds_soon or self._turn_soon or self._in_turn or self._closed):
+            self._rounds_soon = True
+            self._runner.soon(self._start_rounds)
+
+    def _start_rounds(self) -> None:
+        """Reads need only this part of a turn. If a whole turn is due, it does the same."""
+        self._rounds_soon = False
+        if self._turn_soon or self._closed:
+            return
+        now = self.clock.monotonic()
+        if now >= self._timer_at:
+            self.turn()
+            return
+        if now >= self.rounds.due_at:
+            for peer, asked in self.rounds.requests(now).items():
+                self._transport.send_round(peer, asked)
+        if self.rounds.due_at < self._timer_at and not self._turn_soon:
+            self._arm()
 
     # ---- the turn ------------------------------------------------------------------------------------
 

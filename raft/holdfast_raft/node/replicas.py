@@ -217,12 +217,12 @@ class Replicas:
         """The reply to a peer's read round. A group whose term is not durable yet replies later."""
         nonce, led, followed = asked
         reply = ReadRoundReply(nonce, [], [], [])
-        rows = iter(led)
+        rows, durable_lsn = iter(led), self._wal.durable_lsn
         for number, term in zip(rows, rows, strict=True):
             group = self.groups.get(number)
             if group is None or group.stopped or peer not in group.members or group.engine.term != term:
                 reply.others.extend((number, 0 if group is None else group.term))
-            elif (lsn := group.journal.hard_state_lsn) <= self._wal.durable_lsn:
+            elif (lsn := group.journal.hard_state_lsn) <= durable_lsn:
                 reply.confirmed.append(number)
             else:
                 self._node.post(peer, ReadRoundReply(nonce, [number], [], []), lsn)

@@ -298,6 +298,10 @@ class SimTransport:
         for peer, message, bulk in queued:
             carry(me, peer, message, bulk=bulk)
 
+    def send_round(self, peer: int, message: PeerMessage) -> None:
+        self.send(peer, message)
+        self.flush()
+
     def queued_bytes(self, peer: int) -> int:
         return self._queued_bytes[peer] + self._network.waiting_bytes(self.node, peer)
 

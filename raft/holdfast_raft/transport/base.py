@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from holdfast_raft.transport.messages import PeerMessage
+from holdfast_raft.transport.messages import PeerMessage, ReadRound, ReadRoundReply
 
 
 class Receiver(Protocol):
@@ -30,7 +30,7 @@ class Receiver(Protocol):
         ...
 
     def received(self, peer: int, message: PeerMessage) -> None:
-        """Takes a message. It may call `send` and `flush`."""
+        """Takes a message. It may send messages."""
         ...
 
 
@@ -49,6 +49,10 @@ class Transport(Protocol):
 
     def flush(self) -> None:
         """Sends everything queued since the last flush, as one envelope for each peer and lane."""
+        ...
+
+    def send_round(self, peer: int, message: ReadRound | ReadRoundReply) -> None:
+        """As `send` and `flush`. It costs less if nothing is queued, and reads are waiting."""
         ...
 
     def queued_bytes(self, peer: int) -> int:

@@ -17,7 +17,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from holdfast_raft.transport import messages as m
-from holdfast_raft.transport import released_rounds
+from holdfast_raft.transport import released_rounds, round_codec
 from holdfast_raft.transport.handshake_codec import WireError
 from holdfast_raft.transport.messages import PeerMessage
 from holdfast_raft.v1 import peer_pb2 as pb
@@ -51,6 +51,8 @@ which are faster."""
 
 def encode(message: PeerMessage) -> bytes:
     """An envelope with this message."""
+    if type(message) is m.ReadRound or type(message) is m.ReadRoundReply:
+        return round_codec.encode_round(message)
     envelope = pb.Envelope()
     wire = envelope.messages.add()
     if isinstance(message, m.RaftMessage):
@@ -124,26 +126,6 @@ def _write_heartbeat_replies(wire: pb.Message, message: m.HeartbeatReplies) -> N
         replies.others.add(group=group, term=term)
 
 
-def _write_read_round(wire: pb.Message, message: m.ReadRound) -> None:
-    asked = wire.read_round
-    asked.nonce, led, followed = message
-    if led:
-        asked.led.extend(led)
-    if followed:
-        asked.followed.extend(followed)
-
-
-def _write_read_round_reply(wire: pb.Message, message: m.ReadRoundReply) -> None:
-    reply = wire.read_round_reply
-    reply.nonce, confirmed, others, indexes = message
-    if confirmed:
-        reply.confirmed.extend(confirmed)
-    if others:
-        reply.others.extend(others)
-    if indexes:
-        reply.indexes.extend(indexes)
-
-
 def _write_copy_entries(wire: pb.Message, body: m.CopyEntries) -> None:
     copy = wire.copy_entries
     copy.copy, copy.prev_index, copy.prev_term = body.copy, body.prev_index, body.prev_term
@@ -176,8 +158,6 @@ _WRITERS: dict[type, Callable[[pb.Message, Any], None]] = {
     m.Heartbeats: _write_heartbeats,
     m.HeartbeatReplies: _write_heartbeat_replies,
     m.Commits: _write_commits,
-    m.ReadRound: _write_read_round,
-    m.ReadRoundReply: _write_read_round_reply,
 }
 
 
@@ -190,6 +170,8 @@ def decode(data: bytes) -> list[PeerMessage]:
     Raises:
         WireError: not an envelope, or it contains a hello or an unknown kind of message.
     """
+    if read := round_codec.SMALL_READERS.get((data[: round_codec.HEAD_BYTES], len(data))):
+        return [read(data[round_codec.HEAD_BYTES :])]
     try:
         envelope = pb.Envelope.FromString(data)
     except DecodeError as error:
@@ -252,20 +234,6 @@ def _read_heartbeat_replies(wire: pb.HeartbeatReplies) -> m.HeartbeatReplies:
     return m.HeartbeatReplies(*times, tuple(wire.groups[:]), others, wire.promise_ms)
 
 
-def _read_read_round(wire: pb.ReadRound) -> m.ReadRound:
-    led, followed = wire.led[:], wire.followed[:]
-    if len(led) % 2 or len(followed) % 2:
-        raise WireError("a read round with an incomplete row")
-    return _new(m.ReadRound, (wire.nonce, led, followed))
-
-
-def _read_read_round_reply(wire: pb.ReadRoundReply) -> m.ReadRoundReply:
-    others, indexes = wire.others[:], wire.indexes[:]
-    if len(others) % 2 or len(indexes) % 3:
-        raise WireError("a reply to a read round with an incomplete row")
-    return _new(m.ReadRoundReply, (wire.nonce, wire.confirmed[:], others, indexes))
-
-
 def _plain_reader(kind: type[Any]) -> Callable[[Any], Any]:
     return lambda wire: kind(*(getattr(wire, name) for name in kind._fields))
 
@@ -275,8 +243,7 @@ _NODE_READERS: dict[str, Callable[[Any], PeerMessage]] = {
     "appends_reply": _read_appends_reply,
     "heartbeats": _read_heartbeats,
     "heartbeat_replies": _read_heartbeat_replies,
-    "read_round": _read_read_round,
-    "read_round_reply": _read_read_round_reply,
+    **round_codec.READERS,
     "node_payload": _plain_reader(m.NodePayload),
 }
 

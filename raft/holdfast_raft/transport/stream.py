@@ -138,12 +138,8 @@ class PeerStream(asyncio.Protocol):
 
     def write(self, envelope: bytes) -> None:
         """Sends an envelope. Does nothing if the connection is closing."""
-        self._write(_LENGTH.pack(len(envelope)) + envelope)
-
-    def _write(self, data: bytes) -> None:
-        if self._transport.is_closing():
-            return  # the owner learns of the end through `lost`
-        (self._session or self._transport).write(data)
+        if not self._transport.is_closing():  # otherwise the owner learns of the end through `lost`
+            (self._session or self._transport).write(_LENGTH.pack(len(envelope)) + envelope)
 
     @property
     def is_closed_by_peer(self) -> bool:
@@ -183,7 +179,8 @@ class PeerStream(asyncio.Protocol):
         if context is not None:
             self._session = TlsSession(context, self._transport.write, self._host)
             self._session.receive(b"", self._buffer)  # starts the handshake
-        self._write(PREAMBLES[self.lane])
+        if not self._transport.is_closing():
+            (self._session or self._transport).write(PREAMBLES[self.lane])
 
     def _choose_protocol(self, data: bytes) -> None:
         self._awaits_first_byte = False
@@ -237,6 +234,13 @@ class PeerStream(asyncio.Protocol):
     def _read_frames(self) -> None:
         buffer, at = self._buffer, 0
         try:
+            if (
+                self._take is not None
+                and int.from_bytes(buffer[:_HEADER_BYTES]) == len(buffer) - _HEADER_BYTES
+            ):
+                at = len(buffer)  # the usual case: exactly one envelope
+                self._take(bytes(memoryview(buffer)[_HEADER_BYTES:]))
+                return
             if self._preamble_missing:
                 if not self._read_preamble():
                     return

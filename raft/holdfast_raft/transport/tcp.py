@@ -36,6 +36,7 @@ from holdfast_raft.transport.messages import (
     ReadRoundReply,
 )
 from holdfast_raft.transport.released_rounds import encode_released
+from holdfast_raft.transport.round_codec import encode_round
 from holdfast_raft.transport.stream import PeerStream, Resolver, unresolved
 from holdfast_raft.transport.tls import Certificate, PeerTls
 
@@ -193,6 +194,14 @@ class TcpTransport:
             lane.flush()
         self._staged.clear()
         self._last_encoded = (None, b"")
+
+    def send_round(self, peer: int, message: ReadRound | ReadRoundReply) -> None:
+        link = self._links.get(peer)
+        if self._staged or link is None or not link.is_open or link.hello.program_level < ROUNDS_LEVEL:
+            self.send(peer, message)
+            self.flush()
+        else:  # the limit of the queue is checked with the next heartbeat
+            link.control.stream.write(encode_round(message))
 
     def queued_bytes(self, peer: int) -> int:
         link = self._links.get(peer)

@@ -255,6 +255,22 @@ class Message(_message.Message):
     """The sender's term when the message was created, which can be before it was sent. 0 in a message of the
     node.
     """
+    read_round: _builtins.bytes
+    """A read round and its reply go only to a peer whose program knows feature level 6. Others get Confirm and
+    IndexRequest. A single get waits for both, so they are plain numbers of 8 bytes each, little endian:
+    - the nonce, which is higher than that of any earlier round of the sending process
+    - how many numbers the next part has
+    - rows of group and term, for the groups that the sender leads
+    - rows of group and term, for the groups that the receiver leads
+    """
+    read_round_reply: _builtins.bytes
+    """The answer to some or all rows of a round:
+    - its nonce
+    - how many numbers each of the next two parts has
+    - the led groups in which the sender has the term of the row
+    - rows of group and term, for the other led groups. Term 0: the sender has no such replica
+    - rows of group, term and commit index, for the followed groups. Index 0: the sender does not lead
+    """
     @_builtins.property
     def append(self) -> Global___Append: ...
     @_builtins.property
@@ -315,12 +331,6 @@ class Message(_message.Message):
 
     @_builtins.property
     def appends_reply(self) -> Global___AppendsReply: ...
-    @_builtins.property
-    def read_round(self) -> Global___ReadRound:
-        """Only to a peer whose program knows feature level 6. Others get Confirm and IndexRequest."""
-
-    @_builtins.property
-    def read_round_reply(self) -> Global___ReadRoundReply: ...
     def __init__(
         self,
         *,
@@ -353,8 +363,8 @@ class Message(_message.Message):
         match_notice: Global___MatchNotice | None = ...,
         appends: Global___Appends | None = ...,
         appends_reply: Global___AppendsReply | None = ...,
-        read_round: Global___ReadRound | None = ...,
-        read_round_reply: Global___ReadRoundReply | None = ...,
+        read_round: _builtins.bytes = ...,
+        read_round_reply: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "append_reply", b"append_reply", "appends", b"appends", "appends_reply", b"appends_reply", "confirm", b"confirm", "confirm_reply", b"confirm_reply", "copy_chunk", b"copy_chunk", "copy_entries", b"copy_entries", "copy_pull", b"copy_pull", "copy_refused", b"copy_refused", "group_payload", b"group_payload", "heartbeat_replies", b"heartbeat_replies", "heartbeats", b"heartbeats", "index_reply", b"index_reply", "index_request", b"index_request", "kind", b"kind", "match_notice", b"match_notice", "node_payload", b"node_payload", "pre_vote", b"pre_vote", "pre_vote_reply", b"pre_vote_reply", "read_round", b"read_round", "read_round_reply", b"read_round_reply", "replica_created", b"replica_created", "replica_retired", b"replica_retired", "snapshot_chunk", b"snapshot_chunk", "snapshot_reply", b"snapshot_reply", "term_notice", b"term_notice", "timeout_now", b"timeout_now", "vote", b"vote", "vote_reply", b"vote_reply"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
@@ -1116,79 +1126,6 @@ class HigherTerm(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HigherTerm: _TypeAlias = HigherTerm  # noqa: Y015
-
-@_typing.final
-class ReadRound(_message.Message):
-    """Asks for the proofs that linearizable reads need. Each row is a group and the sender's term in it."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NONCE_FIELD_NUMBER: _builtins.int
-    LED_FIELD_NUMBER: _builtins.int
-    FOLLOWED_FIELD_NUMBER: _builtins.int
-    nonce: _builtins.int
-    """Higher than that of any earlier round of the sending process, which starts at a random number."""
-    @_builtins.property
-    def led(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The groups that the sender leads."""
-
-    @_builtins.property
-    def followed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The groups that the receiver leads."""
-
-    def __init__(
-        self,
-        *,
-        nonce: _builtins.int = ...,
-        led: _abc.Iterable[_builtins.int] | None = ...,
-        followed: _abc.Iterable[_builtins.int] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["followed", b"followed", "led", b"led", "nonce", b"nonce"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReadRound: _TypeAlias = ReadRound  # noqa: Y015
-
-@_typing.final
-class ReadRoundReply(_message.Message):
-    """The answer to some or all rows of a round."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NONCE_FIELD_NUMBER: _builtins.int
-    CONFIRMED_FIELD_NUMBER: _builtins.int
-    OTHERS_FIELD_NUMBER: _builtins.int
-    INDEXES_FIELD_NUMBER: _builtins.int
-    nonce: _builtins.int
-    @_builtins.property
-    def confirmed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The led groups in which the sender has the term of the row."""
-
-    @_builtins.property
-    def others(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """For the other led groups, rows of group and term. Term 0: the sender has no such replica."""
-
-    @_builtins.property
-    def indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """For followed groups, rows of group, term and commit index. Index 0: the sender does not lead."""
-
-    def __init__(
-        self,
-        *,
-        nonce: _builtins.int = ...,
-        confirmed: _abc.Iterable[_builtins.int] | None = ...,
-        others: _abc.Iterable[_builtins.int] | None = ...,
-        indexes: _abc.Iterable[_builtins.int] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed", b"confirmed", "indexes", b"indexes", "nonce", b"nonce", "others", b"others"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReadRoundReply: _TypeAlias = ReadRoundReply  # noqa: Y015
 
 @_typing.final
 class Confirm(_message.Message):

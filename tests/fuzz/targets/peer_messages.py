@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from contextlib import nullcontext
 from functools import partial
 
@@ -16,8 +17,8 @@ from tests.fuzz.protobufs import filled
 ROWS = {
     "appends": {"heads": [1, 2, 3, 2, 3, 1], "commands": [b"a"]},
     "appends_reply": {"rows": [1, 2, 4, 0]},
-    "read_round": {"nonce": 1, "led": [1, 2], "followed": [3, 2]},
-    "read_round_reply": {"nonce": 1, "confirmed": [1], "others": [2, 3], "indexes": [3, 2, 4]},
+    "read_round": struct.pack("<6Q", 1, 2, 1, 2, 3, 2),
+    "read_round_reply": struct.pack("<9Q", 1, 1, 2, 1, 2, 3, 3, 2, 4),
 }
 SEEDS = [
     pb.Envelope(messages=[filled(pb.Message(group=1, term=2), kind.name)]).SerializeToString()

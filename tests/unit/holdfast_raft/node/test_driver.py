@@ -77,6 +77,8 @@ class DroppingTransport:
 
     def flush(self) -> None: ...
 
+    def send_round(self, peer: int, message: PeerMessage) -> None: ...
+
     def queued_bytes(self, peer: int) -> int:
         return 0
 
