@@ -13,6 +13,7 @@ The messages are documented in proto/holdfast/v1.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast._shared.protocol.rpcs import rpc_of
@@ -62,12 +63,11 @@ def varint(number: int) -> bytes:
         return VARINTS[number]
     if number < 1 << 21:
         return bytes((number & 127 | 128, number >> 7 & 127 | 128, number >> 14))
-    out = bytearray()
-    while number > 127:
-        out.append(number & 127 | 128)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
+    return bytes((number & 127 | 128, number >> 7 & 127 | 128)) + _upper_bytes(number >> 14)
+
+
+_upper_bytes = lru_cache(256)(varint)
+"""Large numbers are times and counters, whose upper bits change slowly."""
 
 
 PING = StreamRequest(ping=True).SerializeToString()
