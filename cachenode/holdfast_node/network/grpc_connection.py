@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 from operator import methodcaller
-from typing import Final
+from typing import Final, NamedTuple
 
 from holdfast.errors import Reason, error
 
@@ -26,12 +26,26 @@ log = logging.getLogger(__name__)
 
 ENCODING_BYTES_MAX: Final = 32
 """Of the name of a compression. The rest is not kept."""
+REPEATED_BYTES_MAX: Final = limits.KIB
+"""Of the headers that a connection keeps, to recognize them in the next call."""
 PONG_S: Final = 0.005
 """The answer to a ping waits this long for a response to leave with. grpc-go pings after nearly every one."""
 _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
 _TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/JoinCluster")
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
 _WITH, _IDEMPOTENCY, _NAMESPACE = WITH_KEY.encode(), IDEMPOTENCY_KEY.encode(), NAMESPACE_KEY.encode()
+_OF_ONE_CALL: Final = frozenset((
+    _NODE, _FORWARDED, _IDEMPOTENCY, _NAMESPACE, b"traceparent", b"grpc-encoding",
+    b"grpc-previous-rpc-attempts",
+))  # fmt: skip
+
+
+class _Checked(NamedTuple):
+    """The headers of a unary call, without its timeout, and what they were found to mean."""
+
+    fields: dict[bytes, bytes]
+    method: Method
+    caller: Caller
 
 
 class GrpcConnection:
@@ -50,6 +64,7 @@ class GrpcConnection:
         "_is_flush_due",
         "_is_leaving",
         "_is_pong_due",
+        "_repeated",
         "_socket",
         "blocked",
         "h2",
@@ -69,6 +84,7 @@ class GrpcConnection:
         # The latest caller. Only who it is is kept: its rights are looked up for each call.
         self._authorization: bytes | None = None
         self._caller = port.caller_of(socket.credentials)
+        self._repeated: _Checked | None = None
         self.flush_soon()
 
     @property
@@ -104,7 +120,24 @@ class GrpcConnection:
         self.flush_soon()
 
     def _accept(self, number: int, headers: Headers, is_last: bool) -> None:
-        fields, port = dict(headers), self.port
+        """A client sends the same headers with most calls, apart from the timeout. They are checked once."""
+        fields, port, known = dict(headers), self.port, self._repeated
+        timeout = fields.pop(b"grpc-timeout", None)
+        if (
+            known is None
+            or known.fields != fields
+            or is_last
+            or port.calls.open >= limits.NODE_CALLS_MAX
+            or self._socket.credentials.holder.is_shut_out
+        ):
+            self._accept_new(number, headers, is_last)
+            return
+        timeout_s = timeout_of(timeout) if timeout else None
+        self.h2.streams[number] = GrpcCall(self, number, known.method, known.caller, port.now(), timeout_s)
+        port.calls.open += 1
+
+    def _accept_new(self, number: int, headers: Headers, is_last: bool) -> None:
+        fields, port, self._repeated = dict(headers), self.port, None
         kind = fields.get(b"content-type", b"")
         is_grpc = kind in _GRPC or kind.partition(b";")[0].strip() in _GRPC
         if not is_grpc and port.serves_web:
@@ -118,18 +151,9 @@ class GrpcConnection:
         is_known = authorization == self._authorization and _NODE not in fields
         caller = self._caller if is_known else self._caller_of(fields)
         call = GrpcCall(self, number, method, caller, port.now(), timeout_of(timeout) if timeout else None)
-        call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
-        if b"traceparent" in fields:
-            call.traceparent = fields[b"traceparent"][:64]
-            call.tracestate = _joined(headers, b"tracestate") if b"tracestate" in fields else b""
-        if _IDEMPOTENCY in fields or _NAMESPACE in fields:
-            ours = {
-                name.decode(): _joined(headers, name).decode("latin-1")
-                for name in (_IDEMPOTENCY, _NAMESPACE)
-                if name in fields
-            }
-            call.metadata = Metadata.of(ours, call.began, self._socket.may_have_old_requests)
-        call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX] if b"grpc-encoding" in fields else None
+        is_plain = _OF_ONE_CALL.isdisjoint(fields)
+        if not is_plain:
+            self._describe(call, fields, headers)
         self.h2.streams[number] = call
         port.calls.open += 1
         holder = self._socket.credentials.holder
@@ -142,8 +166,26 @@ class GrpcConnection:
             call.refuse(caller.refused_certificate({"act": method.path}))
         elif method.takes_stream:
             call.start()
+        elif method.is_quick and size <= REPEATED_BYTES_MAX and is_plain:
+            fields.pop(b"grpc-timeout", None)
+            self._repeated = _Checked(fields, method, caller)
         if is_last:
             call.on_data(b"", True)
+
+    def _describe(self, call: GrpcCall, fields: dict[bytes, bytes], headers: Headers) -> None:
+        """Takes the headers that only some calls have."""
+        call.is_forwarded, call.is_repeated = _FORWARDED in fields, b"grpc-previous-rpc-attempts" in fields
+        if b"traceparent" in fields:
+            call.traceparent = fields[b"traceparent"][:64]
+            call.tracestate = _joined(headers, b"tracestate") if b"tracestate" in fields else b""
+        if _IDEMPOTENCY in fields or _NAMESPACE in fields:
+            ours = {
+                name.decode(): _joined(headers, name).decode("latin-1")
+                for name in (_IDEMPOTENCY, _NAMESPACE)
+                if name in fields
+            }
+            call.metadata = Metadata.of(ours, call.began, self._socket.may_have_old_requests)
+        call.encoding = fields[b"grpc-encoding"][:ENCODING_BYTES_MAX] if b"grpc-encoding" in fields else None
 
     def _accept_http(self, number: int, headers: Headers, is_last: bool) -> None:
         if not self._has_room(None):  # a response with 429 would take a call too, until the client reads it

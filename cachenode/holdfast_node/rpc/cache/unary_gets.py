@@ -27,6 +27,8 @@ from holdfast_node.shard.gets import Found, How
 
 METHOD: Final = "Cache/Get"
 _REST_BYTES_MAX: Final = 16  # of the fields after the key, if there is no token among them
+_ONE_BYTE_END: Final = 128  # a smaller length takes one byte
+_SHORTEST_BYTES, _PLAIN_BYTES_MAX = 5, 1 + _ONE_BYTE_END + _REST_BYTES_MAX
 _REQUEST_BYTES_MAX: Final = 8 * limits.KIB  # only the general path counts the memory of a request
 # Tags: GetRequest.key and Key.namespace; Key.key; Key.key_text.
 _FIRST, _KEY, _KEY_TEXT = 0x0A, 0x12, 0x1A
@@ -64,25 +66,33 @@ def _plain_asking(namespace: bytes, rest: bytes) -> Asking | None:
         return None
 
 
+@lru_cache(maxsize=1024)
+def _around_key(head: bytes, rest: bytes) -> Asking | None:
+    """What a request asks for, by its bytes before and after the key. None: it must be parsed."""
+    key_tag, key_bytes = head[-2:]
+    is_plain = (
+        head[0] == _FIRST
+        and head[1] < _ONE_BYTE_END
+        and head[1] == len(head) - 2 + key_bytes
+        and key_tag in (_KEY, _KEY_TEXT)
+        and len(rest) <= _REST_BYTES_MAX
+    )
+    return _plain_asking(head[4:-2], rest) if is_plain else None
+
+
 class UnaryGets(CallGets):
     """The request of a `Get` is its bytes, and the general path for them."""
 
     def take(self, data: bytes, call: Call, general: General) -> None:
         """Serves a call."""
-        try:
+        asking, key = None, b""
+        if _SHORTEST_BYTES <= len(data) <= _PLAIN_BYTES_MAX:
             end = 2 + data[1]
-            at = 4 + data[3] if data[2] == _FIRST else 2
-            key, tag = data[at + 2 : end], data[at]
-            is_plain = (
-                data[0] == _FIRST
-                and end < 130
-                and end - at - 2 == data[at + 1] == len(key) > 0
-                and (tag == _KEY or (tag == _KEY_TEXT and key.isascii()))
-                and len(data) <= end + _REST_BYTES_MAX
-            )
-        except IndexError:
-            is_plain = False
-        asking = _plain_asking(data[4:at], data[end:]) if is_plain else None
+            at = 6 + data[3] if data[2] == _FIRST else 4
+            if at < end <= len(data):
+                key = data[at:end]
+                if data[at - 2] == _KEY or key.isascii():
+                    asking = _around_key(data[:at], data[end:])
         if asking is None:
             asking, key = self._parsed(data)
         if asking is None or call.is_forwarded:
