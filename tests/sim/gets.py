@@ -11,7 +11,7 @@ from holdfast.token import Token
 from holdfast.types import Level
 from holdfast_node.cache.op import GET, Op
 from holdfast_node.cache.results import OpResult
-from holdfast_node.shard.gets import Gets, How
+from holdfast_node.shard.gets import Gets, How, count_served
 from holdfast_node.shard.reads import EVERYTHING, ReadAnswer, Results
 from holdfast_node.shard.shard import Shard
 
@@ -37,9 +37,10 @@ class Paths:
             shard.read(how.level, how.bound_ms, how.or_linearizable, ops, how.token, deadline, done, after)
 
         def take(gets: Gets) -> None:
-            if gets.take(EVERYTHING, began, shard.clock.monotonic()) is not None:
+            if gets.take(EVERYTHING) is not None:
                 read_generally()
                 return
+            count_served([gets], began, shard.clock.monotonic())
             self.short += 1
             done(ReadAnswer(_results(gets), gets.level, gets.applied_index, gets.age_ms))
 

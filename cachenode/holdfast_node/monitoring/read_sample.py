@@ -112,15 +112,14 @@ class ReadSample:
 
     def note_reads(
         self, group: int, content: Content, now_ms: int, ops: Sequence[Op], results: Sequence[object],
-        hits: int, misses: int,
+        keys: int,
     ) -> None:  # fmt: skip
-        """Records reads that a shard has served. hits, misses: their sums."""
-        self.count(now_ms, hits, misses)
-        if threshold := self._threshold(self.chunks[-1], group, content):
-            self._record(group, content, now_ms, hits + misses, _reads(ops, results, threshold))
+        """Records reads that a shard has served. keys: how many they have looked up."""
+        if threshold := self._threshold(self._chunk_at(now_ms), group, content):
+            self._record(group, content, now_ms, keys, _reads(ops, results, threshold))
 
     def count(self, now_ms: int, hits: int, misses: int) -> None:
-        """As `note_reads`, for a shard that is not sampled."""
+        """Counts the reads of all shards, sampled or not."""
         chunk = self._chunk_at(now_ms)
         chunk.hits += hits
         chunk.misses += misses

@@ -23,13 +23,15 @@ ANSWER: Final = 3
 """Replies become responses."""
 SEND: Final = 4
 """Connections write their output."""
+COUNT: Final = 5
+"""Statistics are updated. No caller waits for that."""
 
 
 class Stages:
     """See the module docstring."""
 
     def __init__(self) -> None:
-        self._waiting: list[list[Callable[[], None]]] = [[] for _ in range(SEND + 1)]
+        self._waiting: list[list[Callable[[], None]]] = [[] for _ in range(COUNT + 1)]
         self._is_due = False
 
     @cached_property

@@ -10,7 +10,7 @@ applied index, the seal, the age, the mirror's role and each key's deadline.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Final
@@ -135,8 +135,8 @@ class Gets:
 
     # ---- 2. the values ----
 
-    def take(self, bytes_max: int, began: float, now: float) -> Miss | None:
-        """Reads all values from the state, or none. began: when their requests arrived."""
+    def take(self, bytes_max: int) -> Miss | None:
+        """Reads all values from the state, or none. Pass gets that have been served to `count_served`."""
         shard = self.shard
         group = shard.group
         self.applied_index = group.applied_index
@@ -153,7 +153,6 @@ class Gets:
             return miss
         if shard.state.policy.mirror.role and not self._as_mirror():
             return Miss.OTHER
-        self._count(now - began, now)
         return None
 
     def _is_fresh_enough(self) -> bool:
@@ -205,33 +204,45 @@ class Gets:
             due_ms = self.stamp_ms - (0 if reads.strict_ttl else EXPIRY_GRACE_MS)
         return self.shard.time_ms(), reads.hide_at(level), due_ms
 
-    # ---- 3. statistics ----
 
-    def _count(self, seconds: float, now: float) -> None:
-        shard, places = self.shard, self.places
-        reads, traffic = shard.reads, shard.traffic
-        count = len(places)
-        misses = self.found.count(_ABSENT)
-        hits = count - misses
+# ---- 3. statistics ----
+
+
+def count_served(served: Sequence[Gets], began: float, now: float) -> tuple[int, int]:
+    """Counts gets of one frame or batch, which arrived at `began`. Returns their keys and bytes of values."""
+    keys = misses = size_bytes = by_lease = 0
+    for gets in served:
+        shard, places = gets.shard, gets.places
+        reads, count, absent = shard.reads, len(places), gets.found.count(_ABSENT)
+        keys += count
+        size_bytes += gets.size_bytes
         shard.operations += count
         shard.sampled.append(places[0])
         shard.hot_reads.count_keys(places, now)
-        reads.hits += hits
-        traffic.hits += hits
-        if misses:
-            reads.misses += misses
-            traffic.misses += misses
-        traffic.reads.add(seconds, count)
-        traffic.read_bytes += self.size_bytes
-        if self.by_lease:
-            traffic.lease_reads += count
-        if self._needed and self.level is _LINEARIZABLE:
+        reads.hits += count - absent
+        if absent:
+            misses += absent
+            reads.misses += absent
+        if gets.by_lease:
+            by_lease += count
+        elif gets.level is _LINEARIZABLE:
             reads.circuit.close()
-        if reads.sampled_at != self.applied_index:
+        if reads.sampled_at != gets.applied_index:
             reads.decide_sampling()
         if reads.is_sampled:
-            op = Op(0, GET_MANY, b"", many=Columns(places))
-            result = OpResult(many=ManyResults(*zip(*self.found, strict=True)))
-            reads.sample([op], [result], self.stamp_ms, hits, misses)
-        else:
-            traffic.sample.count(self.stamp_ms, hits, misses)
+            _sample(gets)
+    last = served[-1]
+    traffic = last.shard.traffic  # of the namespace
+    traffic.hits += keys - misses
+    traffic.misses += misses
+    traffic.reads.add(now - began, keys)
+    traffic.read_bytes += size_bytes
+    traffic.lease_reads += by_lease
+    traffic.sample.count(last.stamp_ms, keys - misses, misses)
+    return keys, size_bytes - ROW_BYTES * keys
+
+
+def _sample(gets: Gets) -> None:
+    op = Op(0, GET_MANY, b"", many=Columns(gets.places))
+    result = OpResult(many=ManyResults(*zip(*gets.found, strict=True)))
+    gets.shard.reads.sample([op], [result], gets.stamp_ms, len(gets.places))

@@ -442,17 +442,18 @@ class Reads:
         self.hits += hits
         traffic.hits += hits
         if hits or misses:
-            self.sample(ops, results, now_ms, hits, misses)
+            traffic.sample.count(now_ms, hits, misses)
+            self.sample(ops, results, now_ms, hits + misses)
 
     def decide_sampling(self) -> None:
         """Sets `is_sampled`. It depends on how full the shard is, so it holds until the next entry."""
         self.sampled_at = self._group.applied_index
         self.is_sampled = self._eviction.wants_reads() or is_sampled(self._shard.state)
 
-    def sample(self, ops: list[Op], results: Results, now_ms: int, hits: int, misses: int) -> None:
-        """Tells eviction, and the sample of the namespace, which keys were read."""
+    def sample(self, ops: list[Op], results: Results, now_ms: int, keys: int) -> None:
+        """Tells eviction, and the sample of the namespace, which keys were read. keys: how many."""
         shard = self._shard
-        shard.traffic.sample.note_reads(self._entry.group, shard.state, now_ms, ops, results, hits, misses)
+        shard.traffic.sample.note_reads(self._entry.group, shard.state, now_ms, ops, results, keys)
         self._eviction.note_reads(ops, results)
 
     def hide_at(self, level: Level) -> int:

@@ -5,6 +5,7 @@
    keys by shard, and forwards those without a local replica as columns.
 3. shard/gets.py waits for each shard's proof.
 4. `_serve` takes the values, and a subclass answers the calls.
+5. `_count` updates the statistics, once the responses have left.
 
 Invariants:
 - This path makes one attempt. A get that it cannot answer takes the general path, which retries it and makes
@@ -18,7 +19,7 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from bisect import bisect_right
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -39,9 +40,9 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import REFUSAL_S, Gateway
 from holdfast_node.requests.request import Answered, Asked
-from holdfast_node.requests.stages import ANSWER, COLLECT
+from holdfast_node.requests.stages import ANSWER, COLLECT, COUNT
 from holdfast_node.rpc.cache import get_answers
-from holdfast_node.shard.gets import ROW_BYTES, Found, Gets, How, Miss
+from holdfast_node.shard.gets import ROW_BYTES, Found, Gets, How, Miss, count_served
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing import slow
 
@@ -230,6 +231,7 @@ class CallGets(ABC):
     def _serve(self) -> None:
         context, ready = self._context, self._ready
         gate, now, turn_bytes = context.gate, context.now(), 0
+        served: defaultdict[_Batch, list[Gets]] = defaultdict(list)
         while ready:
             gets = ready.popleft()
             batch: _Batch = gets.asker
@@ -237,10 +239,11 @@ class CallGets(ABC):
             room = TAKEN_BYTES_MAX if has_room else limits.UNARY_FREE_BYTES
             is_permitted = batch.access_table is gate.table and not gate.awaits_leader
             try:
-                miss = gets.take(room, batch.began, now) if is_permitted else Miss.OTHER
+                miss = gets.take(room) if is_permitted else Miss.OTHER
                 if miss is None:
                     turn_bytes += gets.size_bytes
                     self._deliver(batch, gets, now)
+                    served[batch].append(gets)
                 elif miss is Miss.TOO_LARGE and len(gets.rows) > 1:
                     ready.extendleft((gets, gets.split(len(gets.rows) // 2)))
                     batch.left += 1
@@ -252,6 +255,12 @@ class CallGets(ABC):
             except Exception as defect:  # noqa: BLE001 - it is logged
                 self._fail_by_defect(gets.rows, defect)
             self._end(batch)
+        context.stages.soon(COUNT, partial(self._count, served, now))
+
+    def _count(self, served: dict[_Batch, list[Gets]], now: float) -> None:
+        for batch, each in served.items():
+            keys, _ = count_served(each, batch.began, now)
+            self._context.traffic.reads += keys
 
     def _fail_by_defect(self, rows: list[Get], defect: Exception) -> None:
         """No timer would end these gets."""
@@ -270,7 +279,6 @@ class CallGets(ABC):
 
     def _deliver(self, batch: _Batch, gets: Gets, now: float) -> None:
         context = self._context
-        context.traffic.reads += len(gets.rows)
         if batch.piece is not None:
             batch.tenant.rates.charge_answer(gets.size_bytes - ROW_BYTES * len(gets.rows), now)
         if context.tracer is not None or now - batch.began >= context.slow.threshold_s:

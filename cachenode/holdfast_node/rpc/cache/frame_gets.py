@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import lru_cache
@@ -34,7 +34,7 @@ from holdfast_node.rpc import convert
 from holdfast_node.rpc.cache import get_answers
 from holdfast_node.rpc.cache.queued_frame import Frame, note_reply
 from holdfast_node.shard.errors import not_leader
-from holdfast_node.shard.gets import ROW_BYTES, Gets, How, Miss
+from holdfast_node.shard.gets import Gets, How, Miss, count_served
 from holdfast_node.shard.shard import Shard
 
 # How an Operation begins: its field `sequence`, then the tag and the length of a key below 128 bytes.
@@ -194,35 +194,43 @@ class FrameGets:
         has_room: the node has memory for a large response.
         """
         context, ready = self._context, self.ready
-        gate, now, slow_s = context.gate, context.now(), context.slow.threshold_s
+        gate, now = context.gate, context.now()
         room = limits.SHARED_RESPONSE_BYTES if context.tenants.is_shared else limits.RESPONSE_BYTES
         room = room if has_room else limits.RESPONSE_FREE_BYTES
         fields: list[bytes] = []
-        answered: dict[Frame, int] = {}
+        served: defaultdict[Frame, list[Gets]] = defaultdict(list)
+        is_trusted = not gate.awaits_leader
         while ready and room > 0:
             gets = ready[0]
             frame = gets.asker
-            is_permitted = frame.access_table is gate.table and not gate.awaits_leader
-            miss = gets.take(room, frame.began, now) if is_permitted and now <= frame.deadline else Miss.OTHER
+            may_take = frame.access_table is gate.table and is_trusted and now <= frame.deadline
+            miss = gets.take(room) if may_take else Miss.OTHER
             if miss is None:
                 ready.popleft()
                 fields.append(field := get_answers.answers_field(context, gets, frame.tag))
-                answered[frame] = answered.get(frame, 0) + len(gets.rows)
+                served[frame].append(gets)
                 room -= len(field)
-                context.traffic.reads += len(gets.places)
-                if frame.spans or frame.pays_for_bytes or now - frame.began >= slow_s:
-                    self._account(gets, frame, now)
             elif miss is Miss.TOO_LARGE and fields:
                 break
             elif miss is Miss.TOO_LARGE and len(gets.rows) > 1:
                 ready.appendleft(gets.split(len(gets.rows) // 2))
             else:
                 self._pass_on(ready.popleft(), frame, miss, now)
-        return b"".join(fields), answered
+        return b"".join(fields), {frame: self._account(frame, each, now) for frame, each in served.items()}
 
-    def _account(self, gets: Gets, frame: Frame, now: float) -> None:
+    def _account(self, frame: Frame, served: list[Gets], now: float) -> int:
+        """Returns how many operations these gets are."""
+        context = self._context
+        keys, value_bytes = count_served(served, frame.began, now)
+        context.traffic.reads += keys
         if frame.pays_for_bytes:
-            frame.tenant.rates.charge_answer(gets.size_bytes - ROW_BYTES * len(gets.places), now)
+            frame.tenant.rates.charge_answer(value_bytes, now)
+        if frame.spans or now - frame.began >= context.slow.threshold_s:
+            for gets in served:
+                self._note_times(gets, frame, now)
+        return sum([len(gets.rows) for gets in served])
+
+    def _note_times(self, gets: Gets, frame: Frame, now: float) -> None:
         if frame.spans or self._context.slow.admits(frame.namespace, frame.began, now):
             ops, times = _ops_of(gets), (frame.started_at, frame.ready_at, None, None)
             reply = Reply(frame, gets.shard, ops, [OpResult()] * len(ops), times)

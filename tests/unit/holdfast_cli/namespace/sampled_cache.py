@@ -41,7 +41,8 @@ class SampledCache(MiniatureCache):
         ops, hits = [Op(1, GET_MANY, b"", many=Columns(keys))], sum(revisions)
         results = [OpResult(many=ManyResults(revisions, values, [0] * len(keys)))]
         sample = self.samples[self.reads // STEP % len(self.samples)]
-        sample.note_reads(self.group, self, self.now_ms, ops, results, hits, len(keys) - hits)
+        sample.count(self.now_ms, hits, len(keys) - hits)
+        sample.note_reads(self.group, self, self.now_ms, ops, results, len(keys))
         missing = list(dict.fromkeys(key for key, found in zip(keys, revisions, strict=True) if not found))
         self.hits, self.reads = self.hits + len(keys) - len(missing), self.reads + len(keys)
         return missing
