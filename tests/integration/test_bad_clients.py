@@ -25,12 +25,14 @@ from holdfast._shared.network.direct import OPENING, framed
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
+from holdfast_node.access.identity import Holder
 from holdfast_node.limits import KIB, MIB
 from holdfast_node.network import memory, pacer
 from holdfast_node.network.connection import Connection
 from holdfast_node.network.direct_connection import AcceptedDirect
 from holdfast_node.network.grpc_call import GrpcCall
 from holdfast_node.network.grpc_connection import GrpcConnection
+from holdfast_node.node.forwarder import FORWARDED_KEY
 from holdfast_node.requests.call import Code
 from holdfast_node.requests.gateway import Gateway
 
@@ -354,6 +356,72 @@ async def test_a_full_node_refuses_calls_but_keeps_a_reserve_for_modest_connecti
     assert accepted == [20, 5, 3]
     client.transport.abort()
     await reached(lambda: node.port.calls.open == 25)
+
+
+@beside_another_caller
+async def test_a_full_node_refuses_calls_with_repeated_headers_too(node, monkeypatch):
+    monkeypatch.setattr(limits, "NODE_CALLS_MAX", 20)
+    monkeypatch.setattr(limits, "NODE_CALLS_RESERVE", 0)
+    client = await node.connect()
+    numbers = [client.start(call_block(GET)) for _ in range(30)]
+    await client.settle()
+    assert [client.responses[n].reset for n in numbers].count(h2.REFUSED_STREAM) == 10
+    client.transport.abort()
+    await reached(lambda: not node.port.calls.open)
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {},
+        {"authorization": "Bearer one"},
+        {"traceparent": "00-1"},
+        {"grpc-encoding": "gzip"},
+        {"idempotency-key": "one"},
+        {"holdfast-namespace": "other"},
+        {"grpc-previous-rpc-attempts": "1"},
+        {FORWARDED_KEY: "1"},
+    ],
+)
+@beside_another_caller
+async def test_repeated_headers_mean_the_same_as_the_first_time(node, more):
+    """A connection remembers what it has checked. Each call still has its own timeout."""
+    client = await node.connect()
+    sent = [{}, more, more, {}]
+    numbers = [
+        client.start(call_block(GET, {**fields, "grpc-timeout": f"{seconds}S"}))
+        for seconds, fields in enumerate(sent, 1)
+    ]
+    await client.settle()
+    calls = [node.connection_of(client).grpc.h2.streams[number] for number in numbers]
+
+    plain, first, repeated, plain_again = (
+        (call.caller.claim, call.traceparent, call.encoding, call.metadata and call.metadata[:2],
+         call.is_repeated, call.is_forwarded)
+        for call in calls
+    )  # fmt: skip
+    assert (repeated, plain_again) == (first, plain)
+    assert (first != plain) == bool(more)
+    assert [call.timeout_s for call in calls] == [1, 2, 3, 4]
+
+
+@beside_another_caller
+async def test_repeated_headers_without_a_request_are_refused(node):
+    client = await node.connect()
+    await assert_served(client)
+    number = next(client.numbers)
+    client.send(frame(h2.HEADERS, h2.END_HEADERS | h2.END_STREAM, number, call_block(GET)))
+    assert (await client.response(number)).status == Code.UNIMPLEMENTED
+
+
+@beside_another_caller
+async def test_repeated_headers_do_not_admit_a_caller_that_was_shut_out_meanwhile(node):
+    client = await node.connect()
+    await assert_served(client)
+    connection = node.connection_of(client)
+    connection.credentials = connection.credentials._replace(holder=Holder(is_shut_out=True))
+    response = await client.response(client.start(call_block(GET), GET_SMALL))
+    assert response.status == Code.UNAUTHENTICATED
 
 
 @beside_another_caller

@@ -286,6 +286,8 @@ class Comparison:
         counts = Counter()
         for traffic in (each.traffic.namespaces.of(name) for each in self._contexts for name in namespaces):
             counts.update(hits=traffic.hits, misses=traffic.misses)
+            for chunk in traffic.sample.chunks:
+                counts.update(sampled_hits=chunk.hits, sampled_misses=chunk.misses)
         return counts
 
     async def _outcomes(self, calls, namespaces):

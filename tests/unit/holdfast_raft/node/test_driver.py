@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 from holdfast_raft.consensus.election import Timing
 from holdfast_raft.consensus.log import BASE_COMMAND
+from holdfast_raft.consensus.reads.read_index import LATE_AFTER
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.simulation import SimDisk
 from holdfast_raft.snapshots.files import SnapshotStore
@@ -37,12 +39,14 @@ class Loop:
 
     def __init__(self) -> None:
         self.asked: list[Callable[[], None]] = []
+        self.delays: list[float] = []
         self.syncs: list[tuple[Callable[[], object], Callable[[BaseException | None], None]]] = []
 
     def soon(self, act: Callable[[], None]) -> None:
         self.asked.append(act)
 
     def later(self, delay: float, act: Callable[[], None]) -> Callable[[], None]:
+        self.delays.append(delay)
         return lambda: None
 
     def on_wal_thread(self, job: Callable[[], object], done: Callable[[BaseException | None], None]) -> None:
@@ -66,6 +70,7 @@ class DroppingTransport:
 
     def __init__(self) -> None:
         self.up = {2}
+        self.rounds: list[tuple[int, PeerMessage]] = []
 
     def attach(self, receiver: Receiver) -> None: ...
 
@@ -77,7 +82,8 @@ class DroppingTransport:
 
     def flush(self) -> None: ...
 
-    def send_round(self, peer: int, message: PeerMessage) -> None: ...
+    def send_round(self, peer: int, message: PeerMessage) -> None:
+        self.rounds.append((peer, message))
 
     def queued_bytes(self, peer: int) -> int:
         return 0
@@ -181,6 +187,19 @@ def test_a_group_learns_of_a_sync_that_ends_before_its_turn() -> None:
     node.loop.end_sync()
 
     assert (journal.durable_index, node.turns) == (2, 0)
+
+
+def test_a_read_round_starts_without_a_turn_and_sets_the_timer_for_its_reply(monkeypatch) -> None:
+    """Otherwise a silent peer would be replaced only with the next heartbeat."""
+    node = Node()
+    node.group.engine.leader = 2
+    monkeypatch.setattr(node.driver, "turn", lambda: pytest.fail("a whole turn has run"))
+
+    node.group.join_round(SimpleNamespace(deadline=node.clock.now + 5))
+    node.loop.step()
+
+    assert [(peer, asked.followed) for peer, asked in node.transport.rounds] == [(2, [2, node.group.term])]
+    assert node.loop.delays[-1] == pytest.approx(LATE_AFTER)
 
 
 def test_the_clock_of_a_disconnected_peer_is_not_reported() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import struct
 from typing import get_args, get_type_hints
 
 import pytest
@@ -159,6 +160,24 @@ def test_rows_that_are_incomplete_or_do_not_fit_their_entries_are_an_error(messa
     """Otherwise groups would get the entries or the indexes of other groups."""
     with pytest.raises(WireError, match="row"):
         decode(encode(message))
+
+
+def test_a_round_is_the_numbers_that_the_protocol_describes():
+    """Also one that is too large to be read without protobuf."""
+    for led in ([2, 5], [2, 5] * 100):
+        encoded = encode(m.ReadRound(7, led, [3, 6]))
+        (message,) = pb.Envelope.FromString(encoded).messages
+        numbers = (7, len(led), *led, 3, 6)
+        assert message.read_round == b"".join(number.to_bytes(8, "little") for number in numbers)
+        assert decode(encoded) == [m.ReadRound(7, led, [3, 6])]
+
+
+@pytest.mark.parametrize("field", ["read_round", "read_round_reply"])
+@pytest.mark.parametrize("data", [b"", bytes(8), bytes(33), struct.pack("<4Q", 7, 4, 0, 2)])
+def test_a_round_that_lacks_numbers_is_an_error(field, data):
+    """The last one announces more of them than it has."""
+    with pytest.raises(WireError, match="read round"):
+        decode(pb.Envelope(messages=[{field: data}]).SerializeToString())
 
 
 def test_a_hello_in_the_middle_is_an_error():

@@ -84,10 +84,26 @@ def test_a_peer_of_an_earlier_release_gets_read_rounds_in_its_own_messages(level
 
     async def run():
         async with pair(program_level=level) as (one, two):
-            for message in (*whole, say(1)):
-                assert one.transport.send(2, message)
-                one.transport.flush()
+            for message in whole:
+                one.transport.send_round(2, message)
+            assert one.transport.send(2, say(1))
+            one.transport.flush()
             await two.seen.until(lambda: two.seen.events[-1] == ("received", 1, say(1)))
+            assert [event[2] for event in two.seen.events[1:]] == expected
+
+    uvloop.run(run())
+
+
+def test_a_round_leaves_without_a_flush_and_overtakes_no_queued_message():
+    """A reply names an index, and the entries up to it were queued before."""
+    expected = [say(1), ReadRoundReply(9, [], [], [3, 6, 40]), ReadRound(7, [2, 5], [])]
+
+    async def run():
+        async with pair(program_level=ROUNDS_LEVEL) as (one, two):
+            assert one.transport.send(2, expected[0])
+            one.transport.send_round(2, expected[1])
+            one.transport.send_round(2, expected[2])
+            await two.seen.until(lambda: two.seen.events[-1] == ("received", 1, expected[-1]))
             assert [event[2] for event in two.seen.events[1:]] == expected
 
     uvloop.run(run())
