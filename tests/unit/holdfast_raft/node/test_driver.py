@@ -192,6 +192,9 @@ def test_a_group_learns_of_a_sync_that_ends_before_its_turn() -> None:
 def test_a_read_round_starts_without_a_turn_and_sets_the_timer_for_its_reply(monkeypatch) -> None:
     """Otherwise a silent peer would be replaced only with the next heartbeat."""
     node = Node()
+    node.clock.now += 0.02  # the WAL has written its mark, so only the next tick is planned
+    node.driver.turn()
+    node.loop.delays.clear()
     node.group.engine.leader = 2
     monkeypatch.setattr(node.driver, "turn", lambda: pytest.fail("a whole turn has run"))
 
@@ -199,7 +202,7 @@ def test_a_read_round_starts_without_a_turn_and_sets_the_timer_for_its_reply(mon
     node.loop.step()
 
     assert [(peer, asked.followed) for peer, asked in node.transport.rounds] == [(2, [2, node.group.term])]
-    assert node.loop.delays[-1] == pytest.approx(LATE_AFTER)
+    assert node.loop.delays == [pytest.approx(LATE_AFTER)]
 
 
 def test_the_clock_of_a_disconnected_peer_is_not_reported() -> None:
