@@ -405,6 +405,23 @@ async def test_repeated_headers_mean_the_same_as_the_first_time(node, more):
     assert [call.timeout_s for call in calls] == [1, 2, 3, 4]
 
 
+@pytest.mark.parametrize("more", [{f"h{n}": "" for n in range(200)}, {"h" * 4000: ""}, {"h": "v" * 4000}])
+@beside_another_caller
+async def test_a_connection_keeps_no_large_headers_in_case_they_are_repeated(node, more):
+    """No budget counts them, and a node has many idle connections."""
+    client = await node.connect()
+    assert (await client.response(client.start(call_block(GET, more), GET_SMALL))).status == 0
+    assert node.connection_of(client).grpc._repeated is None
+
+
+@beside_another_caller
+async def test_a_timeout_beside_repeated_headers_counts_against_the_limit_on_headers(node):
+    client = await node.connect()
+    await assert_served(client)
+    fields = call_block(GET, {"grpc-timeout": "1" * limits.HEADER_BYTES_MAX})
+    assert (await client.response(client.start(fields, GET_SMALL))).status == Code.RESOURCE_EXHAUSTED
+
+
 @beside_another_caller
 async def test_repeated_headers_without_a_request_are_refused(node):
     client = await node.connect()

@@ -26,8 +26,10 @@ log = logging.getLogger(__name__)
 
 ENCODING_BYTES_MAX: Final = 32
 """Of the name of a compression. The rest is not kept."""
-REPEATED_BYTES_MAX: Final = limits.KIB
-"""Of the headers that a connection keeps, to recognize them in the next call."""
+REPEATED_BYTES_MAX: Final = 2 * limits.KIB
+"""Of the headers that a connection keeps, to recognize them in the next call. Names count too."""
+FIELD_BYTES: Final = 100
+"""What a header takes in memory, besides its name and value."""
 PONG_S: Final = 0.005
 """The answer to a ping waits this long for a response to leave with. grpc-go pings after nearly every one."""
 _GRPC: Final = (b"application/grpc", b"application/grpc+proto")  # not gRPC-Web, and no other encoding
@@ -123,16 +125,17 @@ class GrpcConnection:
         """A client sends the same headers with most calls, apart from the timeout. They are checked once."""
         fields, port, known = dict(headers), self.port, self._repeated
         timeout = fields.pop(b"grpc-timeout", None)
+        timeout_s = timeout_of(timeout) if timeout else None
         if (
             known is None
             or known.fields != fields
+            or (timeout and timeout_s is None)
             or is_last
             or port.calls.open >= limits.NODE_CALLS_MAX
             or self._socket.credentials.holder.is_shut_out
         ):
             self._accept_new(number, headers, is_last)
             return
-        timeout_s = timeout_of(timeout) if timeout else None
         self.h2.streams[number] = GrpcCall(self, number, known.method, known.caller, port.now(), timeout_s)
         port.calls.open += 1
 
@@ -166,7 +169,7 @@ class GrpcConnection:
             call.refuse(caller.refused_certificate({"act": method.path}))
         elif method.takes_stream:
             call.start()
-        elif method.is_quick and size <= REPEATED_BYTES_MAX and is_plain:
+        elif method.is_quick and is_plain and _memory_bytes(fields) <= REPEATED_BYTES_MAX:
             fields.pop(b"grpc-timeout", None)
             self._repeated = _Checked(fields, method, caller)
         if is_last:
@@ -323,6 +326,10 @@ class GrpcConnection:
         self.port.untaken.hold(self, 0)
         calls, self.h2.streams = list(self.h2.streams.values()), {}
         in_steps(calls, methodcaller("on_close"))
+
+
+def _memory_bytes(fields: dict[bytes, bytes]) -> int:
+    return sum(map(len, fields)) + sum(map(len, fields.values())) + FIELD_BYTES * len(fields)
 
 
 def _joined(headers: Headers, name: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""`holdfast node drain`: moves all replicas off a node and optionally waits until it has none."""
+"""`holdfast node drain`: moves all replicas off a node and optionally waits until it can be removed."""
 
 from __future__ import annotations
 
@@ -99,12 +99,12 @@ def wait_until_drained(options: Options, node: int) -> DrainState:
     )
     warn(options, *state.warnings)
     if state.replicas:
-        raise CommandError(
-            f"another command cancelled the drain of node {node}; it still has"
-            f" {count_text(state.replicas, 'replica')}",
-            EXIT_REFUSED,
-        )
-    return state
+        left = f"it still has {count_text(state.replicas, 'replica')}"
+    elif state.plans:
+        left = f"plan {state.plans[0]} still uses it"
+    else:
+        return state
+    raise CommandError(f"another command cancelled the drain of node {node}; {left}", EXIT_REFUSED)
 
 
 @click.argument("node", type=ID)

@@ -243,7 +243,10 @@ class CallGets(ABC):
                 if miss is None:
                     turn_bytes += gets.size_bytes
                     self._deliver(batch, gets, now)
-                    served[batch].append(gets)
+                    if gets.size_bytes > limits.UNARY_FREE_BYTES:  # its values must not be kept until later
+                        self._count({batch: [gets]}, now)
+                    else:
+                        served[batch].append(gets)
                 elif miss is Miss.TOO_LARGE and len(gets.rows) > 1:
                     ready.extendleft((gets, gets.split(len(gets.rows) // 2)))
                     batch.left += 1

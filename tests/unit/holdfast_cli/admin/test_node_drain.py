@@ -1,4 +1,4 @@
-"""holdfast_cli.admin.node_drain: a drain ends when the node has no replicas, by the map and by count."""
+"""holdfast_cli.admin.node_drain: a drain ends when no map, count or plan has a replica on the node."""
 
 from __future__ import annotations
 
@@ -94,6 +94,15 @@ def test_a_wait_ends_when_another_command_cancels_the_drain():
     result = drain(Draining((True, 1, True), (True, 1, False)))
 
     assert (result.exit_code, "another command cancelled the drain" in result.stderr) == (3, True)
+
+
+def test_a_drain_that_is_cancelled_before_its_last_plan_has_ended_is_no_success():
+    """The node could not be removed."""
+    service = Draining((False, 0, False))
+    service.scripts["ListPlans"] = pb.ListPlansResponse(plans=[plan(sources=[shard()])])
+    result = drain(service)
+
+    assert (result.exit_code, "plan 7 still uses it" in result.stderr) == (3, True)
 
 
 def test_a_wait_concludes_nothing_while_the_placement_group_does_not_answer():
