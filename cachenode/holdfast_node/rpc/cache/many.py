@@ -67,7 +67,7 @@ Answer = Callable[[list[Found]], bytes | Exception]
 """Builds the response of a call, or its error."""
 
 _LEFT_OUT: Final = error(
-    Reason.TOO_MANY_KEYS, f"the response holds {limits.MANY_RESULTS_BYTES_MAX} bytes: ask for this key again"
+    Reason.TOO_MANY_KEYS, f"a response may hold {limits.MANY_RESULTS_BYTES_MAX} bytes: ask for this key again"
 )
 _NOT_STARTED: Final = error(Reason.DEADLINE, "the deadline has passed before the row was started")
 
