@@ -35,6 +35,7 @@ PURE = (
     "holdfast_raft.state_machine",
     "holdfast_raft.transport.messages",
     "holdfast_raft.transport.released_rounds",
+    "holdfast_raft.transport.round_codec",
     "holdfast_raft.status",
     "holdfast_raft.transport.base",
     "holdfast_raft.consensus.guard",
@@ -249,6 +250,7 @@ STOPS_AT = {
         "holdfast_raft.transport.handshake_codec",
         "holdfast_raft.transport.codec",
         "holdfast_raft.transport.released_rounds",
+        "holdfast_raft.transport.round_codec",
     ),
 }
 

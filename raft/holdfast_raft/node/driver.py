@@ -100,10 +100,8 @@ class Driver:
         self.timing = timing or Timing()
         self.log_limits = log_limits or LogLimits()
         self.committed = committed or CommittedIndexes()
-        nonce = rng.getrandbits(62)
-        self.rounds = ReadRounds(
-            me, nonce, transport.is_connected, self._wake_rounds, self.timing.timeout_min
-        )
+        nonce, retry_s = rng.getrandbits(62), self.timing.timeout_min
+        self.rounds = ReadRounds(me, nonce, transport.is_connected, self._wake_rounds, retry_s)
         self.leases = Leases(clock)
         self._replicas = Replicas(self, wal, self.rounds)
         self.groups, with_closed = self._replicas.groups, self._replicas.all

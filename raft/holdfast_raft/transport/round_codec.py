@@ -24,7 +24,9 @@ _new = tuple.__new__  # makes a named tuple in half the time of its constructor
 
 def _head(field: str, count: int) -> bytes:
     size_bytes = count * NUMBER_BYTES
-    return pb.Envelope(messages=[{field: bytes(size_bytes)}]).SerializeToString()[:-size_bytes]
+    envelope = pb.Envelope()
+    setattr(envelope.messages.add(), field, bytes(size_bytes))
+    return envelope.SerializeToString()[:-size_bytes]
 
 
 @lru_cache(512)
