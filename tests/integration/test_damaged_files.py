@@ -37,7 +37,7 @@ SEGMENT_BYTES = 8 << 20
 WAL, SPARE, SNAPSHOT = "wal/0000000003.wal", "wal/0000000004.wal", "snapshots/2/*.snap"
 LAST = b"the last acknowledged value"
 STARTS = ""
-NEXT_GROUP = 4
+SHARD, NEXT_GROUP = 2, 4
 
 
 class History(NamedTuple):
@@ -54,9 +54,8 @@ def config(data: Path):
 
 def copy(source: Path, target: Path) -> Path:
     """Of a running node too, whose temporary files may vanish."""
-    shutil.copytree(
-        source, target, copy_function=copy_sparsely, ignore=shutil.ignore_patterns("*.new", "*.tmp")
-    )
+    temporary = shutil.ignore_patterns("*.new", "*.tmp", "gone")
+    shutil.copytree(source, target, copy_function=copy_sparsely, ignore=temporary)
     return target
 
 
@@ -72,15 +71,25 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> History:
     home = tmp_path_factory.mktemp("history")
     data = home / "data"
 
+    def snapshot_of_log() -> int | None:
+        """The index of the only snapshot, once the WAL has the record that the log continues from it.
+
+        That record follows the file. A copy without it would prove nothing about a later snapshot.
+        """
+        files = [int(file.name.partition("-")[0]) for file in data.glob(SNAPSHOT)]
+        lines = dump(ReadOnlyDisk(data))
+        bases = [line.fields["index"] for line in lines if line.kind == "base" and line.group == SHARD]
+        return files[0] if files and files == bases[-1:] else None
+
     async def put_and_snapshot(client: holdfast.Client, value: str) -> None:
-        before = set(data.glob(SNAPSHOT))
+        before = snapshot_of_log()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(OwnSnapshots, "applied", lambda snapshots, _: snapshots.want())
             await client.put("key", value)
             async with asyncio.timeout(20):
-                while len(found := set(data.glob(SNAPSHOT))) != 1 or found == before:  # noqa: ASYNC110 - files
+                while snapshot_of_log() in (None, before):  # noqa: ASYNC110 - files
                     await asyncio.sleep(0.005)
-        await client.put("synced", "so the record of the snapshot is too")
+        await client.put("after the snapshot", "so the log is not empty")
 
     async def live() -> None:
         async with one_node(first := config(data)), holdfast.admin.connect(first.address) as admin:
