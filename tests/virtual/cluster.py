@@ -62,6 +62,7 @@ class VirtualNode:
         self.starts = 0
         self.release: dict[str, str] = {}
         self._world = world
+        self._statuses: dict[int, int] = {}  # by the number of the start
         self._stop = asyncio.Event()
         self._has_opened_ports = False
 
@@ -132,7 +133,7 @@ class VirtualNode:
 
     def _end(self, status: int, *, silently: bool = False) -> None:
         loop, self.loop = self.loop, None
-        self.status = status
+        self.status = self._statuses[self.starts] = status
         self._world.say(f"node {self.number} ends with status {status} {self.refusal}")
         self.disk.powered = False
         with _unchanged(self.spec.data):
@@ -159,9 +160,10 @@ class VirtualNode:
         return await self.ended()
 
     async def ended(self) -> int:
-        """Waits for the end of the process. Returns its exit status."""
-        await until(lambda: not self.is_running, f"the end of node {self.number}")
-        return self.status
+        """Waits for the end of the latest process, even if another starts at once. Returns its status."""
+        process = self.starts
+        await until(lambda: process in self._statuses, f"the end of node {self.number}")
+        return self._statuses[process]
 
     def pause(self) -> None:
         """SIGSTOP."""
