@@ -139,7 +139,8 @@ class CommittedIndexes:
         self.unwritten.add(group)
 
     def write(self) -> None:
-        """Writes the recorded entries. Blocks."""
+        """Writes the recorded entries. No job may be running. Blocks."""
+        self._is_busy = False  # a node that stops does not hear of the end of its last job
         if (job := self.write_job()) is not None:
             job()
 

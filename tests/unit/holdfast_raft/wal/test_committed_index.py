@@ -71,14 +71,26 @@ def test_changes_during_a_sync_are_written_after_it(disk):
     store(notes, 2, 10, 3, 1700)
     jobs = []
     notes.save(lambda job, done: jobs.append((job, done)))
-    store(notes, 2, 11, 3, 1800)
+    notes.record(2, 11, 3, 1800)
+    notes.save(lambda job, done: jobs.append((job, done)))
+    assert notes.write_job() is None
     assert CommittedIndexes.open(disk, WAL).get(2) == CommittedEntry(10, 3, 1700)
 
-    (job, done) = jobs.pop()
-    assert notes.write_job() is None
+    [(job, done)] = jobs
     job()
     done(None)
     notes.write()
+
+    assert CommittedIndexes.open(disk, WAL).get(2) == CommittedEntry(11, 3, 1800)
+
+
+def test_a_node_that_stops_during_a_sync_writes_its_last_changes(disk):
+    """It waits for the file thread, but its loop does not run again to hear that the sync has ended."""
+    notes = CommittedIndexes.open(disk, WAL)
+    store(notes, 2, 10, 3, 1700)
+    notes.save(lambda job, _done: job())
+
+    store(notes, 2, 11, 3, 1800)
 
     assert CommittedIndexes.open(disk, WAL).get(2) == CommittedEntry(11, 3, 1800)
 
