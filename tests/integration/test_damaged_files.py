@@ -32,6 +32,7 @@ from holdfast_raft.wal.inspect import dump, first_wal_id
 from holdfast_raft.wal.records import HEADER_BYTES
 
 from tests.one_node import config_of, one_node
+from tests.waiting import waiting_until
 
 SEGMENT_BYTES = 8 << 20
 WAL, SPARE, SNAPSHOT = "wal/0000000003.wal", "wal/0000000004.wal", "snapshots/2/*.snap"
@@ -82,20 +83,31 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> History:
         return files[0] if files and files == bases[-1:] else None
 
     async def put_and_snapshot(client: holdfast.Client, value: str) -> None:
+        """Exactly one, which has the value. A further one could replace files while they are copied."""
+
+        def want_once(snapshots: OwnSnapshots, _size_bytes: int) -> None:
+            if snapshots._group.id == SHARD:
+                patch.undo()
+                snapshots.want()
+
         before = snapshot_of_log()
+        await client.put("key", value)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(OwnSnapshots, "applied", lambda snapshots, _: snapshots.want())
-            await client.put("key", value)
-            async with asyncio.timeout(20):
+            patch.setattr(OwnSnapshots, "applied", want_once)
+            await client.put("starts the snapshot", "")
+            async with waiting_until("the log continues from a new snapshot"):
                 while snapshot_of_log() in (None, before):  # noqa: ASYNC110 - files
                     await asyncio.sleep(0.005)
         await client.put("after the snapshot", "so the log is not empty")
 
     async def live() -> None:
-        async with one_node(first := config(data)), holdfast.admin.connect(first.address) as admin:
+        async with (
+            one_node(first := config(data)),
+            holdfast.admin.connect(first.address, timeout_s=30) as admin,
+        ):
             await admin.create_namespace("deleted")
             await admin.delete_namespace("deleted")
-        async with one_node(second := config(data)), holdfast.connect(second.address) as client:
+        async with one_node(second := config(data)), holdfast.connect(second.address, timeout_s=30) as client:
             await put_and_snapshot(client, "old")
             copy(data, home / "old")
             await put_and_snapshot(client, "in the snapshot")
@@ -359,10 +371,12 @@ def test_a_group_that_the_wal_has_lost_entirely_does_not_begin_again_empty(histo
     async def create_it() -> None:
         ready, settings = asyncio.Event(), config(data)
         node = asyncio.create_task(run(settings, ready=ready.set, stop=asyncio.Event()))
-        async with asyncio.timeout(30), holdfast.admin.connect(settings.address) as admin:
+        async with waiting_until("the node is ready"):
             await ready.wait()
+        async with holdfast.admin.connect(settings.address, timeout_s=30) as admin:
             with suppress(holdfast.HoldfastError):
                 await admin.create_namespace("new")
+        async with waiting_until("the node ends"):
             await node
 
     with pytest.raises(StartRefusedError, match="once held entry 50"):
