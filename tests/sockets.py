@@ -47,6 +47,9 @@ async def stream_server(handler, context=None):
         try:
             yield server.sockets[0].getsockname()[1]
         finally:
+            # A client may be reconnecting. asyncio leaks what it has accepted in the pass before the close.
+            asyncio.get_running_loop().remove_reader(server.sockets[0])
+            await asyncio.sleep(0)
             for writer in writers:
                 if not writer.is_closing():
                     writer.transport.abort()
