@@ -6,12 +6,14 @@ import os
 import re
 import shlex
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import holdfast
 import pytest
 
 from tests.integration.command_line import Holdfast
+from tests.integration.placement_calls import Placement
 from tests.integration.process_cluster import NodeProcess, ProcessCluster, eventually, running, verified
 from tests.integration.secured_cluster import command
 
@@ -75,6 +77,8 @@ def test_a_node_with_healthy_peers_is_reset_and_no_write_is_lost(cluster):
     assert get(cluster) == VALUE
     assert Holdfast(cluster.endpoints)(*reset, stdin="y\n").status == 0
     successor = cluster.join()
+    with closing(Placement(cluster)) as placement:
+        placement.hear_of(successor.number)  # a move to a node without a report is refused
     command(cluster, f"shard move 2 --from 3 --to {successor.number} --wait")
     intact.kill()
     assert get(cluster) == VALUE

@@ -32,6 +32,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
         mixed.environment = today
         mixed.start()
         all_connected(mixed)
+        with closing(Placement(mixed)) as placement:
+            for node in mixed.nodes:
+                placement.hear_of(node)  # a new namespace gets replicas only on nodes that have reported
         command(mixed, "plan pause --all")
         yield mixed
 
