@@ -20,7 +20,7 @@ def test_grpc_knows_every_option():
 
 
 def test_a_connection_whose_peer_answers_no_ping_ends():
-    """The peer's kernel still acknowledges, as that of a proxy does. The times are a fiftieth of ours."""
+    """The peer's kernel still acknowledges, as that of a proxy does. Pings take a fiftieth of our times."""
 
     async def hang(reader, writer):
         writer.write(b"\0\0\0\4\0\0\0\0\0" + b"\0\0\0\4\1\0\0\0\0")  # SETTINGS, and the answer to theirs
@@ -29,7 +29,8 @@ def test_a_connection_whose_peer_answers_no_ping_ends():
 
     async def run():
         async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
-            pool = Channels(factory=GrpcioChannel, patience=Patience(connect_s=1, ping_s=0.1, silence_s=0.2))
+            patience = Patience(connect_s=15, ping_s=0.1, silence_s=0.2)
+            pool = Channels(factory=GrpcioChannel, patience=patience)
             with pytest.raises(TransportError, match=r"(?s)UNAVAILABLE.*ping"):
                 await pool.call(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", "/any/Method", b"", 15)
             await pool.close()
