@@ -180,7 +180,7 @@ class StreamPool:
             else:
                 self.remove(stream)
                 stream.abandon("the node has left the shard map")
-        for address in addresses:
+        for address in sorted(addresses):  # the same order in each run of a seed
             self._spawn(self._channels.drop(address))
         self.close_departed_later()
 
