@@ -1,9 +1,9 @@
 """Takes snapshots of a replica's own state, and shortens its log after each.
 
 A snapshot is due when enough bytes were applied since the last one, when the WAL needs room, or when a
-follower or a copy needs one. It starts when the disk has room for it, and is written in small steps, one a
-turn. Once its file is durable, the log starts behind it: the WAL may free the entries it covers. Some of them
-stay in memory for followers that lag a little.
+follower or a copy needs one. It starts when the disk has room for it, and is written in small steps, at the
+pace that all groups share (snapshots/pace.py). Once its file is durable, the log starts behind it: the WAL
+may free the entries it covers. Some of them stay in memory for followers that lag a little.
 
 Invariants:
 - An older snapshot is removed only after the BASE record that replaces it is durable.
@@ -23,7 +23,7 @@ from holdfast_raft.wal.wal import Created
 
 logger = logging.getLogger(__name__)
 
-TRIM_ENTRIES, TRIM_BYTES, TRIM_PAUSE = 2000, 4 << 20, 0.005
+TRIM_ENTRIES, TRIM_BYTES, TRIM_PAUSE = 500, 4 << 20, 0.002
 """One step of freeing the log, and the seconds between two. It may have 200 000 entries."""
 
 
@@ -45,7 +45,6 @@ class OwnSnapshots:
         self.is_wanted = self.has_failed = False
         self.is_unreadable = self.latest() is None
         self._taking: SnapshotCapture | None = None
-        self._resting_until = float("-inf")
         self._applied_bytes = 0  # since the last snapshot
         self._keep_after = float("inf")
 
@@ -82,12 +81,30 @@ class OwnSnapshots:
 
     def step(self, is_receiving: Callable[[], bool]) -> None:
         """Continues the snapshot that is being taken, or starts one that is due while none is received."""
+        if self._taking is None:
+            if not self.is_wanted and self._applied_bytes < self._node.log_limits.snapshot_after_bytes:
+                return
+        elif not self._taking.wants_turn:
+            return
+        node, pace = self._node, self._node.store.pace
+        if pace.is_resting:
+            pace.wait(self._group.id, self._group.turn, is_under_way=self._taking is not None)
+        else:
+            rest_factor = 0 if node.room.is_tight else node.log_limits.snapshot_rest
+            pace.work(lambda: self._take_step(is_receiving), node, rest_factor)
+
+    def _take_step(self, is_receiving: Callable[[], bool]) -> bool:
+        """Returns whether another step can follow at once."""
         if self._taking is not None:
-            self._continue(self._taking)
-        elif self.is_wanted or self._applied_bytes >= self._node.log_limits.snapshot_after_bytes:
+            self._taking.step()
+        else:
             self.is_wanted = False
             if not is_receiving():
                 self._start()
+        if self._taking is None or not self._taking.wants_turn:
+            return False
+        self._node.mark(self._group)
+        return True
 
     def _start(self) -> None:
         group = self._group
@@ -109,22 +126,6 @@ class OwnSnapshots:
             lambda error: self._taken(taking, error),
             lambda: self._node.mark(group),
         )
-        self._node.mark(group)
-
-    def _continue(self, taking: SnapshotCapture) -> None:
-        started = self._node.clock.monotonic()
-        if started < self._resting_until:
-            return
-        taking.step()
-        if self._taking is not taking or not taking.wants_turn:
-            return
-        ended = self._node.clock.monotonic()
-        rest = 0 if self._node.room.is_tight else (ended - started) * self._node.log_limits.snapshot_rest
-        self._resting_until = ended + rest
-        if rest:
-            self._node.call_later(rest, lambda: self._node.mark(self._group))
-        else:
-            self._node.mark(self._group)
 
     def _taken(self, taking: SnapshotCapture, error: BaseException | None) -> None:
         group = self._group

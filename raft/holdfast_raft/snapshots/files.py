@@ -29,6 +29,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from holdfast_raft.platform.disk import Disk, File
+from holdfast_raft.snapshots.pace import SnapshotPace
 
 FOLDER = "snapshots"
 
@@ -209,12 +210,13 @@ class SnapshotReader:
 
 
 class SnapshotStore:
-    """The snapshots of all groups of a node."""
+    """The snapshots of all groups of a node. pace: at which the groups take them."""
 
     def __init__(self, disk: Disk, sync_every_bytes: int = SYNC_EVERY_BYTES) -> None:
         """Deletes the files of unfinished snapshots. Blocks."""
         self.disk = disk
         self.sync_every_bytes = sync_every_bytes
+        self.pace = SnapshotPace()
         self._numbers = itertools.count()
         # Sorted by (index, term). The tuples are replaced, never changed, because two threads read them.
         self._known: dict[int, tuple[tuple[int, int], ...]] = {}

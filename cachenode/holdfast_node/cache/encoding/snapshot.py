@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import hashlib
 import struct
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from itertools import chain, starmap
+from itertools import accumulate, chain, starmap
+from operator import add
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast.keys import KeyRange
@@ -41,10 +43,11 @@ SIFTING_FORMAT = 3
 """Used while inherited events are still being filtered. An older release would trim the history too early."""
 LEVEL_FORMAT = 4
 """Used above feature level 0. The level in the head then decides what else the chunks may contain."""
-# Bounds of a chunk with many small items.
-_APPLIED_PER_CHUNK = 1000
-_EVENTS_PER_CHUNK = 1000
-_APPLIED_PER_STEP = 250
+# Bounds of a chunk with many small items, and of a step of a digest. Each takes about a millisecond.
+_APPLIED_PER_CHUNK = 200
+_EVENTS_PER_CHUNK = 200
+_APPLIED_PER_STEP = 200
+_KEYS_PER_STEP = 200
 _SIZE = struct.Struct("<I")
 _Owner = tuple[int, int]
 """Of records: the id of a consumer, and the index among the `parts` of its queue."""
@@ -287,12 +290,12 @@ def _digest_parts(records: dict[bytes, bytes]) -> Iterator[bytes]:
     """The keys and records of a bucket in order. A single value may exceed CHUNK_BYTES_MAX."""
     parts: list[bytes] = []
     size = 0
-    for key in sorted(records):
+    for count, key in enumerate(sorted(records), 1):
         record = records[key]
         parts.append(b"%b%b%b" % (_SIZE.pack(len(key)), key, _SIZE.pack(len(record))))
         parts.append(record)
         size += len(record)
-        if size >= CHUNK_BYTES_MAX:
+        if size >= CHUNK_BYTES_MAX or count % _KEYS_PER_STEP == 0:
             yield b"".join(parts)
             parts, size = [], 0
     yield b"".join(parts)
@@ -306,17 +309,19 @@ def _no_records(consumer: int, at: int) -> pb.Records:
 
 def _record_chunks(records: dict[bytes, bytes], owner: _Owner = _KEYS) -> Iterator[pb.Chunk]:
     """The keys of one bucket; several chunks if the values are large."""
-    part, size = _no_records(*owner), 0
-    for key in sorted(records):
-        record = records[key]
-        if part.keys and size + len(key) + len(record) > CHUNK_BYTES_MAX:
-            yield pb.Chunk(records=part)
-            part, size = _no_records(*owner), 0
-        part.keys.append(key)
-        part.records.append(record)
-        size += len(key) + len(record)
-    if part.keys:
-        yield pb.Chunk(records=part)
+    keys = sorted(records)
+    values = list(map(records.__getitem__, keys))
+    sizes = map(add, map(len, keys), map(len, values))
+    bytes_before = list(accumulate(sizes, initial=0))
+    start = 0
+    while start < len(keys):
+        fitting_end = bisect_right(bytes_before, bytes_before[start] + CHUNK_BYTES_MAX) - 1
+        end = max(start + 1, fitting_end)
+        chunk = pb.Chunk(records=_no_records(*owner))
+        chunk.records.keys.extend(keys[start:end])
+        chunk.records.records.extend(values[start:end])
+        yield chunk
+        start = end
 
 
 def _event_chunks(line: int, pieces: list[Piece]) -> Iterator[pb.Chunk]:

@@ -87,6 +87,16 @@ def test_chunks_are_bounded() -> None:
     assert sum(size > CHUNK_BYTES_MAX * 5 // 4 for size in sizes) == 2, "the huge value: key and event"
 
 
+def test_events_and_results_come_in_small_chunks() -> None:
+    """Each is a message of its own, so they take much longer to encode than their bytes suggest."""
+    image = large().freeze()
+    chunks = [pb.Chunk.FromString(chunk) for chunk in image.chunks()]
+    image.release()
+
+    assert max(len(chunk.events.events) for chunk in chunks) == 200
+    assert max(len(session.applied) for chunk in chunks for session in chunk.sessions.sessions) == 200
+
+
 @pytest.mark.parametrize("is_first_read_first", [True, False])
 def test_images_may_overlap(is_first_read_first: bool) -> None:
     """Each image shows its own moment, in whichever order images are read and released, and despite later

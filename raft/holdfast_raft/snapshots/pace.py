@@ -1,0 +1,87 @@
+"""Shares the time of the event loop between a node's clients and the snapshots of all its groups.
+
+A long WAL asks all groups for a snapshot at once. So they have one pace: after a short slice of work, all of
+them rest. Snapshots that are under way go first, which keeps few states frozen at a time.
+
+Invariants:
+- A group that waits gets a turn when it is first in line and a rest ends.
+- If other work prolongs a rest, the next slice is longer. So a busy loop does not starve the snapshots.
+- Where work takes no time, as in the simulator, nothing rests, and a group takes one step in each turn.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from holdfast_raft.platform.clock import Clock
+
+SLICE_S: Final = 0.0005
+"""A rest begins with the end of the step that completes this much work."""
+CATCH_UP_S_MAX: Final = 0.02
+"""The most that a slice is prolonged by."""
+
+
+class Timers(Protocol):
+    """The time of the node. The driver implements it."""
+
+    clock: Clock
+
+    def call_at(self, when: float, act: Callable[[], None]) -> None: ...
+
+
+class SnapshotPace:
+    """Decides which group may work on its snapshot, and for how long.
+
+    Attributes:
+        is_resting: groups must `wait` instead of `work`.
+    """
+
+    def __init__(self) -> None:
+        self.is_resting = False
+        self._line: OrderedDict[int, Callable[[], None]] = OrderedDict()
+        self._worked_s = 0.0  # since the last rest; negative while it catches up
+
+    def wait(self, group: int, turn: Callable[[], None], *, is_under_way: bool) -> None:
+        """Calls `turn` when the group may work. A group is in line only once."""
+        self._line[group] = turn
+        if is_under_way:
+            self._line.move_to_end(group, last=False)
+
+    def work(self, step: Callable[[], bool], timers: Timers, rest_factor: float) -> None:
+        """Takes steps until the slice is used up.
+
+        step: returns whether another one can follow at once.
+        rest_factor: a rest is this many times as long as the work before it. Groups that wait shorten it,
+            because their logs grow meanwhile. They leave half of the loop's time to other work.
+        """
+        while True:
+            began = timers.clock.monotonic()
+            has_more = step()
+            ended = timers.clock.monotonic()
+            self._worked_s += ended - began
+            if self._worked_s >= SLICE_S:
+                self._rest(ended, timers, rest_factor)
+                return
+            if not has_more or ended == began:
+                return
+
+    def _rest(self, now: float, timers: Timers, rest_factor: float) -> None:
+        shortened_factor = max(rest_factor / (1 + len(self._line)), min(1, rest_factor))
+        until = now + shortened_factor * self._worked_s
+
+        def end() -> None:
+            late_s = timers.clock.monotonic() - until
+            self._resume(min(CATCH_UP_S_MAX, late_s / max(1, rest_factor)))
+
+        self.is_resting = True
+        timers.call_at(until, end)
+
+    def _resume(self, catch_up_s: float) -> None:
+        self.is_resting = False
+        self._worked_s = -catch_up_s
+        while self._line and not self.is_resting:
+            _, turn = self._line.popitem(last=False)
+            turn()
+        self._worked_s = max(0.0, self._worked_s)
