@@ -11,6 +11,7 @@ from holdfast._shared.network.channel_pool import ChannelFactory
 from holdfast_raft.platform.job_thread import NewThread, SystemThread
 
 from holdfast_node.monitoring import disk_watch, heap_trim
+from holdfast_node.monitoring.young_garbage import YoungGarbage
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.node.forwarder import Forwarder
 from holdfast_node.node.grpcio_channels import GrpcioChannel
@@ -19,7 +20,7 @@ Chores = list[Coroutine[Any, Any, None]]
 
 
 def _chores_of_a_process(data_dir: Path) -> Chores:
-    return [heap_trim.trim_heap(), disk_watch.watch_loop(data_dir)]
+    return [heap_trim.trim_heap(), YoungGarbage().run(), disk_watch.watch_loop(data_dir)]
 
 
 @dataclass(frozen=True)
