@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from holdfast.errors import Reason
-from prometheus_client import CollectorRegistry
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
@@ -382,6 +381,9 @@ METRICS: tuple[Described, ...] = (
     ),
 )
 
+SAMPLES_A_PART = 24
+"""A part of the page ends with the metric that brings it to this many lines."""
+SHARDS_A_STEP = 8
 _BY_NAME = {described.name: described for described in METRICS}
 _LABELLED = (
     "token_expiry_timestamp_seconds",
@@ -465,20 +467,41 @@ class Facts(Protocol):
         ...
 
 
-class Metrics(Collector):
+class _Families(Collector):
+    """Gives finished metrics to the library's encoder."""
+
+    def __init__(self, *families: Metric) -> None:
+        self._families = families
+
+    def collect(self) -> Iterable[Metric]:
+        return self._families
+
+
+class Metrics:
     """Collects all metrics of the node."""
 
     def __init__(self, traffic: Traffic, facts: Facts) -> None:
         self._traffic = traffic
         self._facts = facts
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(self)
 
-    def exposition(self) -> bytes:
-        """The page /metrics."""
-        return generate_latest(self._registry)
+    def exposition(self) -> Iterator[bytes]:
+        """The page /metrics in parts, because all of it takes long. A step that only collects gives b''."""
+        batch: list[Metric] = []
+        size = 0
+        for family in self._families():
+            if family is None:
+                yield b""
+                continue
+            batch.append(family)
+            size += 1 + len(family.samples)
+            if size >= SAMPLES_A_PART:
+                yield b""
+                yield generate_latest(_Families(*batch))
+                batch, size = [], 0
+        yield generate_latest(_Families(*batch))
 
-    def collect(self) -> Iterator[Metric]:
+    def _families(self) -> Iterator[Metric | None]:
+        """None: the end of a step that has collected figures."""
         yield from self._counters()
         yield from self._histograms()
         yield from self._namespaces()
@@ -531,14 +554,20 @@ class Metrics(Collector):
         yield from families.values()
         yield _histogram("holdfast_namespace_operation_seconds", latencies)
 
-    def _shards(self) -> Iterator[Metric]:
+    def _shards(self) -> Iterator[Metric | None]:
         prefix = "holdfast_shard_"
-        families = {d.name: _family(d.name) for d in METRICS if d.name.startswith(prefix)}
-        for group, figures in self._facts.shard_figures():
+        rows: dict[str, list[tuple[int, float]]] = {name: [] for name in _BY_NAME if name.startswith(prefix)}
+        for count, (group, figures) in enumerate(self._facts.shard_figures(), 1):
             for name, value in figures.items():
                 if value is not None:
-                    families[prefix + name].add_metric([str(group)], value)
-        yield from families.values()
+                    rows[prefix + name].append((group, value))
+            if count % SHARDS_A_STEP == 0:
+                yield None
+        for name, values in rows.items():
+            family = _family(name)
+            for group, value in values:
+                family.add_metric([str(group)], value)
+            yield family
 
 
 def _family(name: str) -> CounterMetricFamily | GaugeMetricFamily:

@@ -341,7 +341,9 @@ class NodeStats:
     # ---- metrics.Facts ------------------------------------------------------------------
 
     def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
-        return [(shard.entry.group, _figures(shard.figures())) for shard in self._core.routing.local_shards()]
+        for shard in self._core.routing.local_shards():
+            if shard.entry.group in self._driver.groups:  # it may be removed while the page is made
+                yield shard.entry.group, _figures(shard.figures())
 
     def node_figures(self) -> Mapping[str, float]:
         figures = {

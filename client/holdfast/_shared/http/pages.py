@@ -11,7 +11,7 @@ import contextlib
 import logging
 import socket
 import ssl
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
 from holdfast._shared.http.headers import with_defaults
@@ -36,11 +36,11 @@ class Asked(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The response for a path."""
+    """The response for a path. A body that takes long to make comes in parts, between which the loop runs."""
 
     status: int
     content_type: str
-    body: bytes
+    body: bytes | Iterator[bytes]
 
 
 def text(status: int, body: str) -> Page:
@@ -103,7 +103,7 @@ class PageServer:
             with contextlib.suppress(OSError, EOFError):  # the client has gone, or is too slow
                 while not http1.is_last:
                     try:
-                        page = self._answer(await self._read_request(http1, reader), writer)
+                        page = await self._answer(await self._read_request(http1, reader), writer)
                     except BadRequestError as problem:
                         page, http1.is_last = text(problem.status, str(problem)), True
                     _send(http1, page)
@@ -136,20 +136,32 @@ class PageServer:
                     raise BadRequestError(400, f"the body of a request may have {INPUT_BYTES_MAX} bytes")
         return head
 
-    def _answer(self, head: Head, writer: asyncio.StreamWriter) -> Page:
+    async def _answer(self, head: Head, writer: asyncio.StreamWriter) -> Page:
         if head.method not in (b"GET", b"HEAD"):
             return text(405, "only GET and HEAD")
         path = head.target.decode("latin-1").partition("?")[0]
         headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in head.fields}
         peer, *_ = writer.get_extra_info("peername") or ("",)
+        is_tls = writer.get_extra_info("ssl_object") is not None
         try:
-            return self._page_of(Asked(path, headers, peer, writer.get_extra_info("ssl_object") is not None))
+            return await _completed(self._page_of(Asked(path, headers, peer, is_tls)))
         except Exception:
             log.exception("http.page_failed path=%s", path)
             return text(500, "this page failed; see the log")
 
 
+async def _completed(page: Page) -> Page:
+    if isinstance(page.body, bytes):
+        return page
+    parts = []
+    for part in page.body:
+        parts.append(part)
+        await asyncio.sleep(0)
+    return page._replace(body=b"".join(parts))
+
+
 def _send(http1: Http1, page: Page) -> None:
+    assert isinstance(page.body, bytes), "it was completed"
     headers = [("content-type", page.content_type), ("content-length", str(len(page.body)))]
     http1.send_head(page.status, with_defaults(page.status, headers))
     http1.send_body(page.body, is_last=True)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from holdfast.errors import Reason
 from holdfast_node.monitoring.histogram import Histogram
-from holdfast_node.monitoring.metrics import METRICS, Metrics, Traffic
+from holdfast_node.monitoring.metrics import METRICS, SHARDS_A_STEP, Metrics, Traffic
 from prometheus_client.parser import text_string_to_metric_families
 
 SHARD = {d.name.removeprefix("holdfast_shard_"): 1.0 for d in METRICS if d.name.startswith("holdfast_shard_")}
@@ -32,8 +32,12 @@ class Facts:
         return [("peer_connected", (1,), 1), ("peer_connected", (3,), 0)]
 
 
+def page_of(traffic: Traffic) -> str:
+    return b"".join(Metrics(traffic, Facts()).exposition()).decode()
+
+
 def samples(traffic: Traffic) -> dict[tuple[str, tuple[str, ...]], float]:
-    page = Metrics(traffic, Facts()).exposition().decode()
+    page = page_of(traffic)
     return {
         (s.name, tuple(s.labels.values())): s.value
         for family in text_string_to_metric_families(page)
@@ -47,11 +51,33 @@ def test_every_listed_metric_is_exposed_and_no_other() -> None:
     traffic.failed(Reason.BUSY)
     traffic.called("Get", 0.001)
 
-    exposed = {
-        f.name for f in text_string_to_metric_families(Metrics(traffic, Facts()).exposition().decode())
-    }
+    exposed = {f.name for f in text_string_to_metric_families(page_of(traffic))}
 
     assert exposed == {d.name for d in METRICS}
+
+
+def test_no_part_of_the_page_has_more_than_one_metric_of_many_shards() -> None:
+    class ManyShards(Facts):
+        def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+            return [(group, SHARD) for group in range(48)]
+
+    lines = [part.count(b'{shard="') for part in Metrics(Traffic(), ManyShards()).exposition()]
+
+    assert (max(lines), sum(lines)) == (48, 48 * len(SHARD))
+
+
+def test_the_figures_of_many_shards_are_read_in_several_steps() -> None:
+    read: list[int] = []
+
+    class ManyShards(Facts):
+        def shard_figures(self) -> Iterable[tuple[int, Mapping[str, float | None]]]:
+            for group in range(3 * SHARDS_A_STEP):
+                read.append(group)
+                yield group, SHARD
+
+    progress = {len(read) // SHARDS_A_STEP for _ in Metrics(Traffic(), ManyShards()).exposition()}
+
+    assert progress == {0, 1, 2, 3}
 
 
 def test_counters_show_what_was_counted() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from typing import Any
 
@@ -17,7 +17,24 @@ def failing() -> Page:
     raise RuntimeError("on purpose")
 
 
-PAGES: dict[str, Callable[[], Page]] = {"/a": lambda: text(200, "hello"), "/fails": failing}
+def parts() -> Iterator[bytes]:
+    between: list[bytes] = []
+    asyncio.get_running_loop().call_soon(between.append, b"the loop has run, ")
+    yield b"first, "
+    yield b"".join(between) + b"last"
+
+
+def failing_parts() -> Iterator[bytes]:
+    yield b"first"
+    raise RuntimeError("on purpose")
+
+
+PAGES: dict[str, Callable[[], Page]] = {
+    "/a": lambda: text(200, "hello"),
+    "/fails": failing,
+    "/parts": lambda: Page(200, "text/plain", parts()),
+    "/fails-later": lambda: Page(200, "text/plain", failing_parts()),
+}
 
 
 def serve(scenario: Callable[[int], Awaitable[Any]]) -> Any:
@@ -45,6 +62,19 @@ def exchange(request: bytes) -> bytes:
         return answer
 
     return serve(scenario)
+
+
+def test_the_loop_runs_between_the_parts_of_a_page() -> None:
+    answer = exchange(b"GET /parts HTTP/1.1\r\nHost: x\r\n\r\n")
+
+    assert answer.endswith(b"\r\n\r\nfirst, the loop has run, last")
+
+
+def test_a_page_that_fails_in_a_later_part_is_not_sent() -> None:
+    answer = exchange(b"GET /fails-later HTTP/1.1\r\nHost: x\r\n\r\n")
+
+    assert answer.startswith(b"HTTP/1.1 500")
+    assert b"first" not in answer
 
 
 def test_a_page_is_served_with_its_length() -> None:
