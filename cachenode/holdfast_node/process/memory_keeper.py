@@ -43,7 +43,8 @@ GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
 """More than a node can take in. Between two checks it must not fill the memory for logs."""
 CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
 QUIET_GROWTH_BYTES: Final = limits.MIB
-SHARDS_A_STEP: Final = 32
+SHARDS_A_STEP: Final = 16
+"""With more shards than this, the division of disk and memory takes several steps too."""
 SILENT_S: Final = 3.0
 """A node that has not reported for this long counts as down."""
 TRIM_SHARE: Final = 0.75
@@ -152,26 +153,37 @@ class MemoryKeeper:
         """Does one round, in steps, because calls wait meanwhile."""
         core, now = self._core, self._driver.clock.monotonic()
         shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
+        elapsed_s, is_long = now - self._checked_at, len(shards) > SHARDS_A_STEP
+        peers = {node for shard in shards for node in shard.group.members} - {core.node}
+        self._silent = set(filter(self._is_silent, peers))
+        disk = self._disk.check(shards, self._silent, elapsed_s)
+        if is_long:
+            yield
+        own = core.agent.memory
+        use = self._measure(division.least_limit(own.limit_bytes, own.keys_bytes, elapsed_s))
+        if is_long:
+            yield
+        self._divide_memory(shards, use, disk)
+        self._checked_at, self._shard_count = now, max(1, len(shards))
+        for number, shard in enumerate(shards):
+            if number % SHARDS_A_STEP == 0:
+                yield
+            self._give_bound(shard)
+
+    def _divide_memory(self, shards: Sequence[Shard], use: memory.Use | None, disk: DiskReport) -> None:
+        """Renews the reports of all nodes of these shards, and publishes this node's."""
+        me = self._core.node
         by_node: dict[int, list[Footprint]] = defaultdict(list)
         for shard in shards:
             footprints = _footprints(shard)
             for node in shard.group.members:
                 by_node[node] += footprints
-        self._silent = {node for node in by_node if node != core.node and self._is_silent(node)}
-        disk = self._disk.check(shards, self._silent, now - self._checked_at)
         reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
-        own = core.agent.memory
-        if use := self._measure(
-            division.least_limit(own.limit_bytes, own.keys_bytes, now - self._checked_at)
-        ):
-            own = reports[core.node] = self._of_this_node(use, shards, by_node[core.node])._replace(disk=disk)
-            self._publish(own, [node for node in by_node if node != core.node])
+        if use:
+            reports[me] = self._of_this_node(use, shards, by_node[me])._replace(disk=disk)
+            self._publish(reports[me], [node for node in by_node if node != me])
             self._fit_buffers(max(0, use.limit_bytes - use.used_bytes))
-        self._reports, self._checked_at, self._shard_count = reports, now, max(1, len(shards))
-        for number, shard in enumerate(shards):
-            if number % SHARDS_A_STEP == 0:
-                yield
-            self._give_bound(shard)
+        self._reports = reports
 
     def _give_bound(self, shard: Shard) -> None:
         members, disks = shard.group.members, self._disk.reports

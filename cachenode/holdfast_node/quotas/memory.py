@@ -13,7 +13,6 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from holdfast_node.limits import KEPT_SHARE, MIB, NODE_MEMORY_BYTES_MIN
-from holdfast_node.placement.policies.shares import divide
 
 PROGRAM_BYTES: Final = 96 * MIB
 """The interpreter, the libraries and the stacks of threads."""
@@ -128,8 +127,13 @@ def _room_for_caches(ceiling_bytes: int, replicas: Sequence[Footprint]) -> int:
 
 def fair_bound(total: int, sizes: Sequence[int]) -> int:
     """The bound for each size with which they add up to `total`, if the largest ones grow or shrink to it."""
-    demands = [*sorted(sizes)[:-1], total]
-    return max(1, *divide(total, dict(enumerate(demands))).values())
+    left, sharing = total, len(sizes)
+    for size in sorted(sizes)[:-1]:
+        if size * sharing > left:  # this one and all larger ones get equal shares
+            return max(1, -(-left // sharing))
+        left -= size
+        sharing -= 1
+    return max(1, left)
 
 
 def long_logs(budget_bytes: int, logs: Mapping[int, int]) -> tuple[list[int], list[int]]:

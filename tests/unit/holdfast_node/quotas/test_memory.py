@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from holdfast_node.limits import MIB
+from holdfast_node.placement.policies.shares import divide
 from holdfast_node.quotas.memory import (
     HIGH_SHARE,
     Ceiling,
@@ -17,6 +18,8 @@ from holdfast_node.quotas.memory import (
     long_logs,
     near_bounds,
 )
+from hypothesis import given
+from hypothesis import strategies as st
 
 GIB = 1024 * MIB
 HIGH = int(HIGH_SHARE * GIB)
@@ -94,3 +97,10 @@ def test_the_least_limit_holds_the_present_keys(keys_bytes):
     assert not is_full(capacity(limit), [Footprint(keys_bytes, False)], was_full=False)
     assert cache_bytes_max(capacity(limit), [Footprint(keys_bytes, True)]) >= keys_bytes
     assert least_limit(limit, keys_bytes, 600.0) == max(256 * MIB, limit // 2)
+
+
+@given(st.integers(0, 200), st.lists(st.integers(0, 60), max_size=8))
+def test_the_fair_bound_is_the_largest_share_of_a_fair_division(total: int, sizes: list[int]) -> None:
+    demands = [*sorted(sizes)[:-1], total]
+
+    assert fair_bound(total, sizes) == max(1, *divide(total, dict(enumerate(demands))).values())
