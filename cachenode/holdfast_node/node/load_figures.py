@@ -9,7 +9,6 @@ What follows from the figures: placement/policies/planner.py.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import Counter
 from collections.abc import Callable
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -95,10 +94,9 @@ def _halves(shard: Shard) -> tuple[bytes, bytes]:
     samples = sorted(shard.sampled)
     if len(samples) < SAMPLES_MIN:
         return b"", b""
-    key, times = Counter(samples).most_common(1)[0]
-    if times > HOT_SHARE * len(samples):
-        return b"", key
-    # The middle key may be a frequent one. It goes to the side that leaves the halves more even.
     middle = samples[len(samples) // 2]
-    cuts = bisect_left(samples, middle), bisect_right(samples, middle)
+    cuts = first, end = bisect_left(samples, middle), bisect_right(samples, middle)
+    if end - first > HOT_SHARE * len(samples):  # a key with more than half of the samples is the middle one
+        return b"", middle
+    # The middle key may be a frequent one. It goes to the side that leaves the halves more even.
     return samples[min(cuts, key=lambda cut: abs(2 * cut - len(samples)))], b""

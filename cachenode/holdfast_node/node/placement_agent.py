@@ -12,7 +12,7 @@ Callback style on the node's loop thread: no asyncio, so the simulator runs the 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Protocol
 
@@ -34,6 +34,7 @@ from holdfast_node.placement.node_messages import (
     Report,
 )
 from holdfast_node.placement.plan_steps import MERGE_STALE_MS_MAX
+from holdfast_node.run_in_slices import run_in_slices
 from holdfast_node.shard.shard import Shard
 
 logger = logging.getLogger(__name__)
@@ -126,7 +127,8 @@ class PlacementAgent:
         self._is_scheduled = False
         self._rest = 0.0
         self._proposing: set[tuple[int, type[Order]]] = set()
-        self._reports = NapCache(self._replica)
+        self._reports = NapCache(self._prepared_or_new)
+        self._prepared: dict[int, ReplicaReport] = {}  # for the next report, since the last change
         self._loads: dict[int, tuple[Shard, dict[str, Any]]] = {}  # in the last report of each led shard
 
     def start(self) -> None:
@@ -139,6 +141,7 @@ class PlacementAgent:
 
     def changed(self) -> None:
         """Reports soon, because something that a report contains has changed."""
+        self._prepared.clear()
         if not self._is_scheduled:
             self._is_scheduled = True
             self._driver.call_later(max(REPORT_SOON, self._rest), self._report_change)
@@ -155,6 +158,21 @@ class PlacementAgent:
     def _report_regularly(self) -> None:
         # The next report is scheduled first, so that an exception ends only this one.
         self._driver.call_later(REPORT_EVERY, self._report_regularly)
+        run_in_slices(self._prepare_and_report(), self._clock.monotonic, self._driver.call_later)
+
+    def _prepare_and_report(self) -> Iterator[None]:
+        """Does the costly parts ahead. The last step decides which replicas the report has."""
+        self._figures.busy_percent()  # reads files, and keeps the result
+        yield
+        for number, replica in list(self._local_replicas.replicas.items()):
+            if number not in self._local_replicas.replicas:
+                continue
+            if replica.group.asleep is None:
+                self._prepared[number] = self._replica(number)
+                yield
+            elif number in self._loads and isinstance(replica, Shard):  # reads do not wake it
+                self._figures.shard_load(replica)
+                yield
         self._report()
 
     def _report(self) -> None:
@@ -198,10 +216,17 @@ class PlacementAgent:
                 self._reports.forget(group)
         within = min(STALENESS_MS_MIN / 1000, self._driver.timing.timeout_max)
         reports = self._reports.values(replicas, self._driver.naps(within))
+        self._prepared.clear()
         for report in reports:
             if not report.has_own_snapshot:
                 self._reports.forget(report.group)
         return tuple(reports)
+
+    def _prepared_or_new(self, number: int) -> ReplicaReport:
+        """A replica that has fallen asleep needs a new report, because it keeps that one."""
+        if number in self._prepared and self._local_replicas.replicas[number].group.asleep is None:
+            return self._prepared[number]
+        return self._replica(number)
 
     def _replica(self, number: int) -> ReplicaReport:
         replica = self._local_replicas.replicas[number]

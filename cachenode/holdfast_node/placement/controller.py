@@ -48,10 +48,11 @@ from holdfast_node.placement.node_messages import (
 )
 from holdfast_node.placement.plan import Kind, Phase, Plan, Source
 from holdfast_node.placement.plan_steps import CopyFacts, Facts, ReplicaFacts
-from holdfast_node.placement.policies.planner import propose
+from holdfast_node.placement.policies.planner import PlanningRound, propose, propose_in_steps
 from holdfast_node.placement.policies.reported_loads import DOWN_AFTER, NO_MEMORY, Loads, NodeLoad, ShardLoad
 from holdfast_node.placement.policies.shares import slices_for
 from holdfast_node.placement.replica import PlacementReplica
+from holdfast_node.run_in_slices import run_in_slices
 
 logger = logging.getLogger(__name__)
 
@@ -135,6 +136,7 @@ class PlacementController:
         self._recording: set[int] = set()
         self._known_since: dict[int, float] = {}
         self._policies_at = 0.0
+        self._is_planning = False
         self._idle: object = None  # `_situation` at the last run of the policies, if that found no load
         self._idle_until = 0.0
         self._starting = 0
@@ -209,12 +211,12 @@ class PlacementController:
         self._record_incarnations()
         self._spread_metadata(now)
         self._ordered = {key: at for key, at in self._ordered.items() if now - at < 10 * REPEAT_ORDER}
-        if now >= self._policies_at and (now >= self._idle_until or self._situation(now) != self._idle):
+        if self._is_planning or now < self._policies_at:
+            return
+        if now >= self._idle_until or self._situation(now) != self._idle:
             self._idle = None
-            self._run_policies(now)
-            took = self._clock.monotonic() - now
-            self._policies_at = now + max(POLICIES_EVERY, POLICIES_SHARE * took)
-            self._idle_until = now + min(IDLE_POLICIES_PAUSE_MAX, IDLE_POLICIES_SHARE * took)
+            pause = partial(self._pause_policies, now)
+            run_in_slices(self._run_policies(), self._clock.monotonic, self._call_later, pause)
 
     def _carry_out(self, plan: Plan, facts: Facts, now: float) -> None:
         due = plan_steps.advance(plan, facts)
@@ -298,16 +300,41 @@ class PlacementController:
 
     # ---- policies --------------------------------------------------------------------------------------
 
-    def _run_policies(self, now: float) -> None:
-        """Carries out what the policies propose, unless commands of the last round are still pending."""
+    def _pause_policies(self, began: float, took: float) -> None:
+        self._policies_at = began + max(POLICIES_EVERY, POLICIES_SHARE * took)
+        self._idle_until = began + min(IDLE_POLICIES_PAUSE_MAX, IDLE_POLICIES_SHARE * took)
+
+    def _run_policies(self) -> Iterator[None]:
+        """Carries out what the policies propose, unless commands of the last round are still pending.
+
+        If the state changes between two steps, the round starts over and ends in that step.
+        """
         if self._starting:
             return
-        when_ms, loads = self._clock.wall_ms(), self.loads()
-        planned = propose(self.replica.state, loads, when_ms, self.memory)
+        self._is_planning = True
+        try:
+            applied, situation = self.replica.group.applied_index, self._situation(self._clock.monotonic())
+            when_ms, loads = self._clock.wall_ms(), self.loads()
+            steps = propose_in_steps(self.replica.state, loads, when_ms, self.memory)
+            while (planned := next(steps)) is None:
+                yield
+                if not self.leads:
+                    return
+                if self.replica.group.applied_index != applied:
+                    when_ms, loads = self._clock.wall_ms(), self.loads()
+                    planned = propose(self.replica.state, loads, when_ms, self.memory)
+                    break
+            self._follow_policies(planned, loads, when_ms, situation)
+        finally:
+            self._is_planning = False
+
+    def _follow_policies(self, planned: PlanningRound, loads: Loads, when_ms: int, situation: object) -> None:
+        """situation: as it was when the round began."""
+        now = self._clock.monotonic()
         self.memory = planned.memory
         has_work = planned.proposals or planned.cancels or planned.memory.trials or self.replica.state.plans
         if not (has_work or any(shard.ops_per_s for shard in loads.shards.values())):
-            self._idle = self._situation(now)
+            self._idle = situation
         commands: list[Command] = [CancelPlan(plan, why, when_ms) for plan, why in planned.cancels]
         for proposal in planned.proposals:
             if proposal.shape is not None:

@@ -8,7 +8,7 @@ Shapes that operators request: admin_plans.py. Whether a shape can become a plan
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from holdfast_node.placement.cluster import PlannerRule
@@ -17,7 +17,7 @@ from holdfast_node.placement.policies import balance, load_splits, node_choice, 
 from holdfast_node.placement.policies.projection import ProjectedCluster, Proposal
 from holdfast_node.placement.policies.reported_loads import NO_MEMORY, Loads, Memory
 
-__all__ = ["PlanningRound", "Proposal", "propose"]
+__all__ = ["PlanningRound", "Proposal", "propose", "propose_in_steps"]
 
 _POLICIES: tuple[tuple[PlannerRule, tuple[Callable[[ProjectedCluster], None], ...]], ...] = (
     (PlannerRule.REPLACE, (replacement.replace,)),
@@ -50,6 +50,15 @@ class PlanningRound(NamedTuple):
 
 def propose(content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEMORY) -> PlanningRound:
     """Runs all policies that are not paused."""
+    *_, planned = propose_in_steps(content, loads, now_ms, memory)
+    assert planned is not None, "the last item is the result"
+    return planned
+
+
+def propose_in_steps(
+    content: Content, loads: Loads, now_ms: int, memory: Memory
+) -> Iterator[PlanningRound | None]:
+    """As `propose`. The last item is the result, the others are None. `content` must not change meanwhile."""
     cluster = ProjectedCluster(content, loads, now_ms, memory)
     paused = content.planning.paused
     for policy, parts in _POLICIES:
@@ -57,7 +66,8 @@ def propose(content: Content, loads: Loads, now_ms: int, memory: Memory = NO_MEM
             cluster.explain_idle(policy, "paused")
             continue
         for part in parts:
+            yield None
             part(cluster)
     cancels = () if PlannerRule.REPLACE in paused else tuple(replacement.stuck_plans(cluster))
     memory = Memory(cluster.recent, tuple(cluster.trials))
-    return PlanningRound(tuple(cluster.proposals), tuple(cluster.idle), cancels, memory)
+    yield PlanningRound(tuple(cluster.proposals), tuple(cluster.idle), cancels, memory)

@@ -76,6 +76,22 @@ def test_a_sleeping_replica_keeps_its_report_until_its_load_changes_or_its_peers
     assert replica_of(leader).staleness_ms > 300
 
 
+def test_a_change_during_the_preparation_of_a_report_is_in_that_report() -> None:
+    cluster = Cores()
+    leader = cluster.led()
+    cluster.write(b"a")
+    found = reports_to(leader)
+    steps = leader.core.agent._prepare_and_report()
+    next(steps)
+    next(steps)
+    assert leader.core.agent._prepared[SOURCE].leads
+
+    leader.hosted(SOURCE).group.stop("a test")
+    list(steps)
+
+    assert [replica.leads for _, report in found for replica in report.replicas] == [False]
+
+
 def test_a_change_is_reported_soon_and_once() -> None:
     """Changes that come together share one report, long before the next regular one."""
     cluster = Cores()

@@ -19,6 +19,7 @@ from holdfast_node.placement.commands import (
 )
 from holdfast_node.placement.controller import (
     MERGE_SEALED_MAX,
+    POLICIES_EVERY,
     REPEAT_ORDER,
     PlacementController,
 )
@@ -114,6 +115,12 @@ class World:
         """Lets time pass and reconciles."""
         self.clock.now += seconds
         self.controller.reconcile()
+        self.finish_round()
+
+    def finish_round(self) -> None:
+        """Runs the remaining slices of the policies."""
+        while self.timers:
+            self.timers.pop(0)()
         self.group.committed()
 
 
@@ -469,6 +476,52 @@ def test_slow_policies_pause_only_while_a_cluster_without_load_stays_as_it_is(
         world.report_everywhere(operations_per_s=ops_per_s, keys=keys)
         world.wait(1.1)
     assert len(ran) > rounds
+
+
+def in_a_slow_round(monkeypatch: pytest.MonkeyPatch) -> World:
+    """The planner has paused in a round in which it finds a shard that is too large."""
+    world = World()
+    world.report_everywhere(size_bytes=1 << 40, keys=1000, middle=b"m", has_own_snapshot=True)
+    world.do(SetPlanning((), (PlannerRule.SPLIT_BY_SIZE,), AS_IS))
+    loads = world.controller.loads
+
+    def slow_loads() -> object:
+        world.clock.now += 0.01
+        return loads()
+
+    monkeypatch.setattr(world.controller, "loads", slow_loads)
+    world.clock.now += POLICIES_EVERY
+    world.controller.reconcile()
+    world.group.committed()
+    return world
+
+
+def test_a_slow_round_of_the_planner_continues_in_a_later_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = in_a_slow_round(monkeypatch)
+    world.controller.reconcile()
+    assert (len(world.timers), len(world.replica.state.plans)) == (1, 0), "no second round begins"
+
+    world.finish_round()
+
+    assert [plan.kind for plan in world.replica.state.plans.values()] == [Kind.SPLIT]
+
+
+def test_a_policy_that_is_paused_during_a_round_starts_no_plan(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = in_a_slow_round(monkeypatch)
+
+    world.do(SetPlanning(tuple(PlannerRule), (), AS_IS))
+    world.finish_round()
+
+    assert not world.replica.state.plans
+
+
+def test_a_round_of_the_planner_ends_with_the_leadership(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = in_a_slow_round(monkeypatch)
+
+    world.group.depose(2)
+    world.wait(0.5)
+
+    assert world.controller.memory.recent == ()
 
 
 def test_the_load_of_a_node_includes_all_its_replicas() -> None:
