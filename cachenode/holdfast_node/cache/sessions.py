@@ -22,7 +22,7 @@ import heapq
 import zlib
 from collections import deque
 from collections.abc import Iterable, Sequence
-from itertools import repeat
+from itertools import islice, repeat
 from operator import xor
 
 from holdfast.errors import Reason
@@ -215,6 +215,27 @@ class Sessions:
     def is_full(self) -> bool:
         """Whether new records have to wait."""
         return self.byte_count >= REPEAT_TABLE_BYTES_MAX
+
+    def sampled_ends_ms(self, every: int) -> list[int]:
+        """When records of idempotency keys expire: the last of each full group of so many in a session."""
+        return [
+            not_after
+            for session in self._of_idempotency_keys(every)
+            for _, not_after, _, _ in islice(session.applied.values(), every - 1, None, every)
+        ]
+
+    def with_expired_keys(self, stamp_ms: int, records_min: int) -> list[bytes]:
+        """The sessions of idempotency keys with at least so many records, of which a run would drop some."""
+        found = []
+        for session in self._of_idempotency_keys(records_min):
+            _, not_after, _, _ = next(iter(session.applied.values()))
+            if not_after + _SWEEP_MS < stamp_ms:
+                found.append(session.session_id)
+        return found
+
+    def _of_idempotency_keys(self, records_min: int) -> list[Session]:
+        large = [session for session in self.table.values() if len(session.applied) >= records_min]
+        return [session for session in large if session.session_id in self.idempotent]
 
     def open(self, session_id: bytes, answered_below: int, until: int, stamp_ms: int) -> Session:
         """The session of a run. Raises its mark and drops records that are answered or expired.

@@ -1,0 +1,196 @@
+"""Slows down writes with idempotency keys before they are proposed, so that a burst cannot block the others.
+
+A frame passes at once while record_budget.py has credit. Otherwise it waits in a *lane*, and the lanes share
+the credit equally in bytes (fair queueing). A leader knows a caller only by its user, and without access
+control all callers are one user. So each user has a lane for each size of frame: a single write passes the
+rows of a bulk load, and a small answer passes large ones.
+
+Invariants:
+- A frame that waits is started or refused once, within WAIT_SHARE of its time. A refused one has no effect.
+- Frames wait only at a leader that serves. Otherwise they are started, and the shard refuses them.
+- Frames may pass each other. They hold only unary calls, which have no order.
+
+Callbacks on the node's loop thread, no asyncio. See docs/design/state-machine.md#pacing.
+"""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from holdfast.errors import HoldfastError, Reason, error
+
+from holdfast_node.cache.encoding.commands import Run, encode_batch
+from holdfast_node.cache.op import Op
+from holdfast_node.cache.sessions import IDEMPOTENT
+from holdfast_node.shard import record_budget
+from holdfast_node.shard.context import ShardContext
+from holdfast_node.shard.leader_tasks import LeaderTasks
+from holdfast_node.shard.record_budget import RecordBudget, record_bytes
+
+QUIET_PARTS: Final = 16
+"""While the table is below this fraction (1/n) of its limit, writes are not even counted."""
+TICK_S: Final = 0.02
+WAIT_SHARE: Final = 0.5
+WAITING_MAX: Final = 4096
+"""Operations. Beyond it only lanes below their share take more, and beyond twice as many none does.
+
+What waits here counts against the room of two nodes, which other requests need too.
+"""
+SWEEP_S: Final = 0.5
+SWEEP_SESSIONS_MAX: Final = 256
+SWEEP_RECORDS_MIN: Final = 8
+"""A sweep prolongs its session, which for fewer records would cost about as much room as it frees."""
+RECENT_S: Final = 10.0
+_SWEEP: Final = "sweep"
+_TOO_FAST: Final = error(
+    Reason.BUSY,
+    "the shard gets more writes with idempotency keys than it has room to remember: retry later, and send"
+    " bulk loads more slowly or with request ids",
+    retry_after_ms=1000,
+)
+
+
+class _Frame(NamedTuple):
+    """A frame that waits. The one that would be refused first has the first turn in its lane."""
+
+    refused_at: float
+    number: int
+    size_bytes: int
+    operations: int
+    start: Callable[[], object]
+    refuse: Callable[[HoldfastError], None]
+
+
+@dataclass(order=True, slots=True)
+class _Lane:
+    """The frames of one user and size. turn: the `KeyedPacer._served` at which its next frame is due."""
+
+    turn: float
+    name: tuple[bytes, int]
+    frames: list[_Frame] = field(default_factory=list)  # a heap
+    operations: int = 0
+
+
+class KeyedPacer:
+    """The writes with idempotency keys that wait at the leader of one shard."""
+
+    def __init__(self, shard: ShardContext, tasks: LeaderTasks) -> None:
+        self._shard = shard
+        self._tasks = tasks
+        self._budget = RecordBudget(shard)
+        self._quiet_bytes = record_budget.TABLE_BYTES // QUIET_PARTS
+        self._lanes: dict[tuple[bytes, int], _Lane] = {}
+        self._turns: list[_Lane] = []  # the same lanes, as a heap
+        self._served = 0.0  # the bytes that a lane would have got if it had always been waiting
+        self._operations = 0
+        self._numbers = itertools.count()
+        self._is_ticking = False
+        self._sweep_at = -math.inf
+        self._slowed_at = -math.inf
+
+    def has_slowed_lately(self) -> bool:
+        """Whether a write has had to wait within RECENT_S."""
+        return self._shard.clock.monotonic() < self._slowed_at + RECENT_S
+
+    def admits(self, session: bytes, ops: Sequence[Op]) -> bool:
+        """Whether a frame of any session may be proposed now. Ask once; if not, pass it to `hold`."""
+        state = self._shard.state
+        if state.sessions.byte_count < self._quiet_bytes or not session.startswith(IDEMPOTENT):
+            return True
+        size_bytes = record_bytes(state, session, ops)
+        if not size_bytes or not self._serves():
+            return True
+        return not self._lanes and self._budget.spend(size_bytes)
+
+    def hold(
+        self,
+        session: bytes,
+        ops: Sequence[Op],
+        deadline: float,
+        start: Callable[[], object],
+        refuse: Callable[[HoldfastError], None],
+    ) -> None:
+        """Calls `start` when it is the frame's turn, or `refuse`. Either may be before this returns."""
+        now = self._slowed_at = self._shard.clock.monotonic()
+        size_bytes = record_bytes(self._shard.state, session, ops)
+        name = session, size_bytes.bit_length() // 2  # sizes within a factor of four
+        lane = self._lanes.get(name)
+        if not self._has_room(lane):
+            refuse(_TOO_FAST)
+            return
+        if lane is None:
+            lane = self._lanes[name] = _Lane(self._served + size_bytes, name)
+            heapq.heappush(self._turns, lane)
+        refused_at = now + WAIT_SHARE * (deadline - now)
+        frame = _Frame(refused_at, next(self._numbers), size_bytes, len(ops), start, refuse)
+        heapq.heappush(lane.frames, frame)
+        lane.operations += frame.operations
+        self._operations += frame.operations
+        self._start_frames()
+        self._tick_soon()
+
+    def _serves(self) -> bool:
+        shard = self._shard
+        return shard.group.leader == shard.node and shard.moved is None and not shard.group.stopped
+
+    def _has_room(self, lane: _Lane | None) -> bool:
+        if self._operations < WAITING_MAX:
+            return True
+        is_below_share = lane is None or lane.operations < WAITING_MAX / len(self._lanes)
+        return is_below_share and self._operations < 2 * WAITING_MAX
+
+    def _start_frames(self) -> None:
+        """Serves the lanes in turn, as far as the credit goes."""
+        while self._turns:
+            lane = self._turns[0]
+            if not lane.frames:
+                del self._lanes[heapq.heappop(self._turns).name]
+                continue
+            if self._serves() and not self._budget.spend(lane.frames[0].size_bytes):
+                return
+            frame = self._take_first(lane)
+            self._served += frame.size_bytes / len(self._lanes)
+            if lane.frames:
+                lane.turn = max(lane.turn, self._served) + lane.frames[0].size_bytes
+                heapq.heapreplace(self._turns, lane)
+            else:
+                del self._lanes[heapq.heappop(self._turns).name]
+            frame.start()
+
+    def _take_first(self, lane: _Lane) -> _Frame:
+        frame = heapq.heappop(lane.frames)
+        lane.operations -= frame.operations
+        self._operations -= frame.operations
+        return frame
+
+    def _tick_soon(self) -> None:
+        if self._lanes and not self._is_ticking:
+            self._is_ticking = True
+            self._shard.driver.call_at(self._shard.clock.monotonic() + TICK_S, self._tick)
+
+    def _tick(self) -> None:
+        now = self._shard.clock.monotonic()
+        self._is_ticking = False
+        self._start_frames()
+        self._tick_soon()
+        for lane in list(self._turns):
+            while lane.frames and lane.frames[0].refused_at <= now:
+                self._take_first(lane).refuse(_TOO_FAST)
+        if self._lanes and now >= self._sweep_at and self._tasks.may_stamp:
+            self._sweep_at = now + SWEEP_S
+            self._sweep(now)
+
+    def _sweep(self, now: float) -> None:
+        """Frees the expired records of users who have stopped writing, by a run without operations.
+
+        `apply` drops a session's records only in its own runs, or when the last of them has expired.
+        """
+        idle = self._shard.state.sessions.with_expired_keys(self._shard.time_ms(), SWEEP_RECORDS_MIN)
+        runs = [Run(session, 0, (), "") for session in idle[:SWEEP_SESSIONS_MAX]]
+        if runs:
+            self._tasks.propose(_SWEEP, lambda stamp_ms: encode_batch(stamp_ms, runs), now)
