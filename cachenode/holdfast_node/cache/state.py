@@ -131,6 +131,11 @@ class State:
         return self._space.level
 
     @property
+    def sessions(self) -> Sessions:
+        """The session table. Only for reading."""
+        return self._sessions
+
+    @property
     def key_count(self) -> int:
         """Keys held."""
         return self._space.buckets.key_count
@@ -494,7 +499,7 @@ class State:
         if (recorded := session.answer(op, stamp_ms)) is not None:
             return recorded
         if self._sessions.byte_count >= limits.IDEMPOTENCY_TABLE_BYTES_MAX:
-            message = "the shard has no room for more idempotency keys: split it, or send request ids"
+            message = "the shard has no room for more idempotency keys: retry later, or send request ids"
             return OpResult(int(Reason.BUSY), message=message, retry_after_ms=_BUSY_RETRY_MS)
         if not (result := self._write(op)).error:
             self._sessions.record(session, op, result, is_idempotent=True)

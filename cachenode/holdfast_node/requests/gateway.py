@@ -321,9 +321,11 @@ class Gateway:
         namespace, _, session, token, answered_below, _, _ = request.asked
         # Writes that return values are apart, because a lack of memory for one refuses the later ones.
         # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
+        # And so are the rows of a PutMany: the shard may slow them down, but not a single write with them.
         kind = None
         if token or not op.level:
-            kind = answers_values(op), op.many is None, _left_ms(call, context.now()).bit_length()
+            hurry = _left_ms(call, context.now()).bit_length()
+            kind = answers_values(op), op.many is None, hurry, request.asked.is_row
         consumer = op.consumer if op.feature else 0
         key = address, namespace, session, token, kind, consumer, who
         batch = self._open.get(key)
