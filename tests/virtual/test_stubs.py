@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 
 import pytest
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import devices_pb2, placement_pb2
 from holdfast.v1 import types_pb2 as types
+from holdfast_chaos.cluster.layout import FIRST_GROUP
+from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT
+from holdfast_node.shard import record_budget
 
 from tests.virtual.scenarios import paused, with_cluster
 from tests.virtual.stubs import error_of
@@ -103,6 +107,52 @@ async def test_no_client_can_use_the_session_of_idempotency_keys(cluster):
         stream = cluster.stubs(1).cache.Stream(pb.StreamRequest(operations=[write], **named))
         results = [result async for each in stream for answers in each.answers for result in answers.results]
         assert [result.error.field for result in results] == ["session"]
+
+
+@pytest.fixture
+def small_table(monkeypatch):
+    """For 1,365 records. After a burst, a shard takes 6 writes a second."""
+    monkeypatch.setattr(limits, "IDEMPOTENCY_TABLE_BYTES_MAX", 256 * limits.KIB)
+    monkeypatch.setattr(record_budget, "TABLE_BYTES", 256 * limits.KIB)
+
+
+@pytest.mark.usefixtures("small_table")
+@with_cluster()
+async def test_a_bulk_load_with_idempotency_keys_blocks_no_other_caller(cluster):
+    """Not even one that reaches a follower together with the rows, nor after an election or a split."""
+    numbers = itertools.count()
+
+    def load(at):
+        number = next(numbers)
+        return call(cluster, puts(f"row/{number}/{n}" for n in range(50)), at=at, once=f"load-{number}")
+
+    def single(at):
+        return call(cluster, add("visits"), at=at, once=f"single-{next(numbers)}")
+
+    async def writes_beside_a_load():
+        at = await cluster.follower()
+        loads = []
+        singles = []
+        for _ in range(5):
+            loads += [asyncio.ensure_future(load(at)) for _ in range(2)]
+            await asyncio.sleep(0)
+            singles.append(asyncio.ensure_future(single(at)))
+        await asyncio.gather(*singles)
+        await cluster.finds("writes with idempotency keys", kind="idempotency-rate")
+        for each in loads:
+            each.cancel()
+        await asyncio.gather(*loads, return_exceptions=True)
+
+    for _ in range(13):
+        assert not (await load(1)).failed
+    await writes_beside_a_load()
+    await cluster.lead(await cluster.follower())
+    await writes_beside_a_load()
+    await cluster.carry_out("SplitShard", group=FIRST_GROUP, key=b"a")
+    await cluster.verify()
+    await single(1)
+
+    assert (await cluster.stubs(1).get("visits")).item.value == b"11"
 
 
 # ---- the namespace ----

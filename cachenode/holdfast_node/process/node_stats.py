@@ -51,6 +51,7 @@ from holdfast_node.shard.group_clock import median
 from holdfast_node.shard.shard import ShardFigures
 from holdfast_node.status.differences import Differences
 from holdfast_node.status.events.diary import Diary, NodeRuns
+from holdfast_node.status.session_tables import session_table_problems
 
 log = logging.getLogger(__name__)
 
@@ -151,6 +152,7 @@ class NodeStats:
         found = {"disk-full": self._disk_shortages(), **self._warnings()}
         found["disk-fault"] = [self._driver.disk.fault] if self._driver.disk.fault else []
         found["node-crashing"] = self._diary.problems()
+        found |= session_table_problems(self._config.node, self._core.routing.local_shards())
         return {kind: "; ".join(texts) for kind, texts in found.items() if texts}
 
     def disk_free_bytes(self) -> int | None:

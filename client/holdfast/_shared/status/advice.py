@@ -95,6 +95,16 @@ _WARNINGS: Final = {
         "It refuses writes that do not fit. Raise the `--budget` of the namespace, or split the shard:"
         " `holdfast shard split {group} --middle`."
     ),
+    "session-table-full": (
+        "Wait: the record of an idempotency key expires after 105 s, and that of a request id within 10"
+        " minutes. Programs that make their own request ids must raise `answered_below`. A split frees"
+        " nothing, because both parts keep the table."
+    ),
+    "idempotency-rate": (
+        "A shard takes about 1,600 such writes a second, and half as many for 105 s after a burst. Send bulk"
+        " loads with request ids, as the SDK and the packages do. For a lasting load, split the shard or use"
+        " a namespace with more shards."
+    ),
     "replica-lags": "After a restart it catches up. Otherwise check the disk and the CPU of node {node}.",
     "clock": "Repair the time synchronization of its machine.",
     "plan-overdue": "`holdfast plan list` shows what it waits for.",
