@@ -48,14 +48,12 @@ from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
 from holdfast_node.network.server import Server
 from holdfast_node.node import addresses as address_book
-from holdfast_node.node import initial_cluster, outdated_copy, removal
+from holdfast_node.node import initial_cluster
 from holdfast_node.node.access_sync import AccessSync, stored_table
 from holdfast_node.node.data_directory import (
     NODE,
-    ClusterExistsError,
     DataDirectory,
     DirectoryRefusedError,
-    OutdatedError,
     RemovedError,
     SecondProcessError,
 )
@@ -64,7 +62,9 @@ from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
+from holdfast_node.process.caller_review import CallerReview
 from holdfast_node.process.disk_keeper import DiskKeeper
+from holdfast_node.process.identity import IdentityRules
 from holdfast_node.process.machine import Machine
 from holdfast_node.process.memory_keeper import MemoryKeeper
 from holdfast_node.process.node_stats import NodeStats
@@ -128,48 +128,39 @@ class NodeParts:
 
         fatal: called when the disk has failed. stopping: set when the node must end, see `displaced`.
         """
+        disk, wal, committed = stored
         self.config = config
-        self._machine = machine
-        self.displaced: DirectoryRefusedError | None = None
         self.restart_reason = ""  # why it shuts down by itself
-        self._stopping, self._fatal, self._stack = stopping, fatal, stack
+        self._directory = directory
+        self._diary = diary
+        self._clock = diary.clock
+        self._wal = wal
+        self._http = http
+        self._tls = tls
+        self._fatal = fatal
+        self._stack = stack
+        self._stopping = stopping
+        self._machine = machine
         self._loop = asyncio.get_running_loop()
-        self._diary, self._clock, self._stages = diary, diary.clock, Stages()
+        self._stages = Stages()
         self._traffic = Traffic()
-        self._wal, self._directory, self._http, self._tls = stored[1], directory, http, tls
+        self._is_open = False  # whether the gRPC port is open
         self._forwarder = machine.forwarder(tls)
         stack.push_async_callback(self._forwarder.close)
-        self._is_open = False  # whether the gRPC port is open
+        self._identity = IdentityRules(config, directory, stopping, self._peer_moved)
         self._transport = self._make_transport(directory)
-        self._driver = self._make_driver(stored)
+        self._driver = self._make_driver(disk, committed)
         self._figures = LoadFigures(self._clock.monotonic, SpareCpu(machine.root).percent, system.process_cpu)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
-        self._core = NodeCore(
-            self,
-            config.node,
-            directory.identity.incarnation,
-            self._driver,
-            self._clock,
-            initial_cluster.of_config(config, directory.active_level, self._clock.wall_ms() * 1000),
-            saved_metadata=saved_metadata,
-            figures=self._figures,
-            levels=directory,
-        )
+        self._core = self._make_core(saved_metadata)
         self._core.agent.machine = machine_id(machine.root)
         self._open_gate()
-        self._survivor = Survivor(
-            self._core,
-            self._gate,
-            directory,
-            config,
-            lost_changed=self.peers_changed,
-            switch=self._switch,
-            strangers=self._transport.strangers,
-        )
+        self._survivor = self._make_survivor()
         self._follow_moves(moves)
         self._context = self._make_context()
         self._node = self._make_stats()
+        self._identity.connect(self._core, self._survivor, self._node.other_cluster)
         self._metrics = Metrics(self._traffic, self._node)
         self._gateway = Gateway(self._context, self._forwarder)
         stack.push_async_callback(self._gateway.close)
@@ -181,6 +172,36 @@ class NodeParts:
         self._gate.listeners.add(self._cache.tell_stored)
         self._follow_consumers()
 
+    @property
+    def displaced(self) -> DirectoryRefusedError | None:
+        """Why this process may no longer act as its node."""
+        return self._identity.displaced
+
+    def _make_core(self, saved_metadata: node_messages.ClusterMetadata | None) -> NodeCore:
+        directory = self._directory
+        return NodeCore(
+            self,
+            self.config.node,
+            directory.identity.incarnation,
+            self._driver,
+            self._clock,
+            initial_cluster.of_config(self.config, directory.active_level, self._clock.wall_ms() * 1000),
+            saved_metadata=saved_metadata,
+            figures=self._figures,
+            levels=directory,
+        )
+
+    def _make_survivor(self) -> Survivor:
+        return Survivor(
+            self._core,
+            self._gate,
+            self._directory,
+            self.config,
+            lost_changed=self.peers_changed,
+            switch=self._switch,
+            strangers=self._transport.strangers,
+        )
+
     def _follow_consumers(self) -> None:
         spaces = self._core.namespaces.values()
         stored = [(space.name, each.prefix) for space in spaces for each in space.consumers if each.stores]
@@ -188,8 +209,10 @@ class NodeParts:
 
     def _connect_tenants(self) -> None:
         """Keeps their counters and limits up to date, and lets them report their use."""
-        tenants, agent = self._context.tenants, self._core.agent
-        agent.usage, agent.take_slices = tenants.usage, tenants.take_slices
+        tenants = self._context.tenants
+        agent = self._core.agent
+        agent.usage = tenants.usage
+        agent.take_slices = tenants.take_slices
         tenants.report_soon = agent.changed
         self._core.metadata_listeners.add(self._follow_namespaces)
         self._follow_namespaces()
@@ -235,7 +258,6 @@ class NodeParts:
             feature_level=self._directory.active_level,
             incarnation=self._directory.cluster_incarnation,
             gate=self._gate,
-            is_node_proof=lambda proof: proof in self._proofs,
             slow=SlowOperations(self.config.slow_ms),
             tracer=otlp.tracer_of(self.config.cluster_id, self.config.node, self._stack),
         )
@@ -263,38 +285,27 @@ class NodeParts:
     def _check_tls(self) -> None:
         """Ends this process if rights are on and it takes plaintext, in which anybody could be a node."""
         if self._gate.enabled and self.config.tls_mode != "require":
-            self.displaced = DirectoryRefusedError(
+            refusal = DirectoryRefusedError(
                 'the cluster has rights, which need TLS with tls.mode "require" on every node: set it, or run'
                 " `holdfast auth disable` while this node runs with it"
             )
-            self._stopping.set()
+            self._identity.displace(refusal)
 
     def _follow_callers(self) -> None:
-        self._proofs: dict[bytes, int] = {}  # their nodes
-        self._gate.version_of = lambda proof: self._access_sync.version_of(self._proofs.get(proof, 0))
-        self._gate.listeners.add(self._review_soon)
-        self._core.metadata_listeners.add(self._review_soon)
-        self._review_callers()
-
-    def _review_soon(self) -> None:
-        """Not at once: the driver may be in the middle of its turn."""
-        self._loop.call_soon(self._review_callers)
-
-    def _review_callers(self) -> None:
-        """Applies the members, their secrets and the revoked keys, also to open connections."""
-        tls, members = self._tls, {node.id: node.address for node in self._core.addresses.nodes()}
-        has_changed = tls is not None and (tls.members, tls.revoked.keys) != (
-            members,
-            self._gate.revoked.keys,
+        self._callers = CallerReview(
+            self.config.node,
+            self._forwarder.proof,
+            addresses=self._core.addresses,
+            gate=self._gate,
+            tls=self._tls,
+            transport=self._transport,
+            server=self._server,
         )
-        if tls is not None and has_changed:
-            tls.members, tls.revoked = members, self._gate.revoked
-            self._transport.check_certificates()
-        hellos = filter(None, map(self._transport.last_hello, members))
-        proofs = {self._forwarder.proof: self.config.node} | {each.call_proof: each.node for each in hellos}
-        ended, self._proofs = self._proofs.keys() - proofs.keys(), proofs
-        if has_changed or ended:
-            self._server.review(ended)
+        self._context.is_node_proof = self._callers.is_node_proof
+        self._gate.version_of = lambda proof: self._access_sync.version_of(self._callers.node_of(proof))
+        self._gate.listeners.add(self._callers.review_soon)
+        self._core.metadata_listeners.add(self._callers.review_soon)
+        self._callers.review()
 
     def _follow_moves(self, moves: Mapping[int, address_book.Move]) -> None:
         """Applies changes of addresses since the last run, and subscribes to later ones."""
@@ -310,12 +321,11 @@ class NodeParts:
             self._core.addresses,
             self._forwarder,
             is_connected=self._driver.is_connected,
-            moved=self.peer_moved,
+            moved=self._peer_moved,
             level=lambda: self._context.feature_level,
         )
 
-    def _make_driver(self, stored: tuple[Disk, Wal, CommittedIndexes]) -> Driver:
-        disk, wal, committed = stored
+    def _make_driver(self, disk: Disk, committed: CommittedIndexes) -> Driver:
         store = SnapshotStore(disk)
         runner = AsyncioRunner(self._loop, partial(self._stages.soon, REPLICATE), self._machine.new_thread)
         self._directory_check = disk_watch.DirectoryCheck(self.config.data_dir, NODE)
@@ -324,7 +334,7 @@ class NodeParts:
         driver = Driver(
             self.config.node,
             clock=self._clock,
-            wal=wal,
+            wal=self._wal,
             store=store,
             committed=committed,
             transport=self._transport,
@@ -371,68 +381,37 @@ class NodeParts:
         )
         resolve = self._forwarder.lookups.addresses
         return TcpTransport(
-            hello, directory, self, loop=self._loop, clock=self._clock, tls=self._tls, resolve=resolve
+            hello,
+            directory,
+            self._identity,
+            loop=self._loop,
+            clock=self._clock,
+            tls=self._tls,
+            resolve=resolve,
         )
 
-    # ---- tcp.PeerListener -------------------------------------------------------------
+    # ---- peers and replicas -----------------------------------------------------------
 
-    def peer_moved(self, node: int, address: str, peer_address: str = "") -> None:
+    def _peer_moved(self, node: int, address: str, peer_address: str = "") -> None:
         """Handles a new address of a peer, reported by the peer itself or by a node connected to it."""
         if self._core.addresses.move(node, address):
             log.info("node.peer_moved node=%d address=%s", node, address)
             self._core.update_addresses()
         self._core.addresses.set_peer_address(node, peer_address)
         self.peers_changed()
-        self._review_soon()
+        self._callers.review_soon()
         self._loop.call_soon(self._access_sync.met, node)
 
-    def identity_taken(self, why: str) -> None:
-        """Ends this process, because another one keeps the node's identity."""
-        self.displaced = self.displaced or SecondProcessError(
-            why, self.config.advertise, self.config.data_dir
-        )
-        self._stopping.set()
-
-    def met_unknown_node(self, node: int, address: str) -> None:
-        """Ends this process if the cluster has given ids that it does not know: its data is outdated."""
-        outdated_copy.check(self._core.placement, node, lambda: self._end_outdated(node, address))
-
-    def recovered_without(self, node: int) -> int:
-        recovery = self._survivor.latest()
-        return recovery.incarnation if node in recovery.lost else 0
-
-    def epoch_without(self, hello: Hello) -> int:
-        return removal.epoch_without(hello, self._core.metadata, self._directory)
-
-    def left_out(self, epoch: int) -> None:
-        """Ends this node for good if it was removed."""
-        if self.displaced is None and removal.is_proven(self.config.node, self._core.metadata, epoch):
-            self.displaced = self._directory.mark_removed()
-            self._stopping.set()
-
-    def met_other_cluster(self, address: str, boot: int, recovered_as: int) -> None:
-        """Ends this process if it would found a second cluster or was given up. Otherwise reports it."""
-        if self._directory.is_blank:
-            self.displaced = self.displaced or ClusterExistsError(address, self._directory)
-            self._stopping.set()
-        elif recovered_as > max(self._directory.cluster_incarnation, self._survivor.latest().incarnation):
-            self.displaced = self.displaced or self._survivor.give_up(recovered_as)
-            self._stopping.set()
-        else:
-            self._node.other_cluster.met(address, boot)
-
-    def _end_outdated(self, node: int, address: str) -> None:
-        self.displaced = self.displaced or OutdatedError(node, address, self.config.data_dir)
-        self._stopping.set()
-
     def peers_changed(self) -> None:
-        addresses, recovery = self._core.addresses.peer_addresses(), self._survivor.latest()
+        addresses = self._core.addresses.peer_addresses()
+        recovery = self._survivor.latest()
         self._transport.set_peers({node: at for node, at in addresses.items() if node not in recovery.lost})
         self._transport.former_peers = set(recovery.lost_addresses)
 
     async def open_replicas(self) -> None:
         """Opens the replicas in the WAL. On the first start, creates the initial replicas durably."""
-        directory, wal = self._directory, self._wal
+        directory = self._directory
+        wal = self._wal
         if directory.has_replicas:
             for _ in self._core.opening():
                 await asyncio.sleep(0)  # keep answering probes
@@ -468,7 +447,8 @@ class NodeParts:
 
     def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
         """Stores the metadata, and which configured addresses the cluster knows."""
-        directory, incarnation = self._directory, metadata.incarnation or FIRST_INCARNATION
+        directory = self._directory
+        incarnation = metadata.incarnation or FIRST_INCARNATION
         self._context.set_cluster(self._core.level, incarnation)
         try:
             if incarnation != directory.cluster_incarnation:
@@ -476,7 +456,8 @@ class NodeParts:
             elif metadata.level > directory.active_level:  # not on the loop: all nodes would stall together
                 store = partial(directory.store_level, metadata.level, is_active=True)
                 self._driver.files(store, lambda _: None)
-            directory.hints.write(METADATA, encoded := node_messages.encode(metadata))
+            encoded = node_messages.encode(metadata)
+            directory.hints.write(METADATA, encoded)
             if self.config.seeds and metadata.nodes != self._copied_nodes:
                 self._copied_nodes = metadata.nodes
                 self._driver.files(partial(directory.copy_metadata, encoded), lambda _: None)
@@ -555,7 +536,9 @@ class NodeParts:
             return
         self._budget.fit(streams_share, bytes_share)
         self._server.calls.share = streams_share
-        self._server.received.share = self._server.untaken.share = self._context.buffers_share = bytes_share
+        self._server.received.share = bytes_share
+        self._server.untaken.share = bytes_share
+        self._context.buffers_share = bytes_share
         self._context.outboxes.share = bytes_share
         self._context.unsent.bytes_max = int(limits.NODE_UNSENT_BYTES_MAX * bytes_share)
 
@@ -577,7 +560,8 @@ class NodeParts:
 
     async def serve(self) -> None:
         """Opens the ports for clients. This is the last step, so every client that connects is served."""
-        config, context = self.config, self._context
+        config = self.config
+        context = self._context
         leader = LeaderCalls(context, self._core, self._forwarder)
         access = AccessWriter(leader, self._access_sync, self._node.nodes)
         devices = DevicesService(context, self._core, self._gateway, self._forwarder)
@@ -610,15 +594,13 @@ class NodeParts:
         ]
         methods = guarded(methods, jobs.guards(), queues.guards())
         checks = health_service.methods(self._health, methods)
-        handlers = (
-            Handlers(context, config, methods + checks),
-            Handlers(context, config, for_devices + checks),
-        )
-        api = Api(handlers[0])
-        for part in (gatherer, events, devices, recovery, *handlers, api, self._server):
+        main_handlers = Handlers(context, config, methods + checks)
+        device_handlers = Handlers(context, config, for_devices + checks)
+        api = Api(main_handlers)
+        for part in (gatherer, events, devices, recovery, main_handlers, device_handlers, api, self._server):
             self._stack.push_async_callback(part.close)
         site = Site(config.web_mode, self._gate, self._is_own_name, api)
-        self._server.open(*handlers, partial(self._cache.stream, is_direct=True), site)
+        self._server.open(main_handlers, device_handlers, partial(self._cache.stream, is_direct=True), site)
         self._server.share_while(lambda: bool(self._driver.groups) or not self._driver.is_cut_off())
         if config.direct:
             host, _, port = config.advertise.rpartition(":")

@@ -1,0 +1,80 @@
+"""Applies changes of the members, of their secrets and of the revoked keys, also to open connections.
+
+A node proves its calls by a secret of its process. Its hello carries the proof: the hash of that secret.
+
+Invariant: a proof counts only while it is this node's own, or in the latest hello of a member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from holdfast_raft.transport.tcp import TcpTransport
+
+from holdfast_node.access.gate import Gate
+from holdfast_node.network.certificates import NodeCertificates
+from holdfast_node.network.server import Server
+from holdfast_node.node.addresses import AddressBook
+
+
+class CallerReview:
+    """Knows which callers are nodes, and has connections checked again when fewer callers are trusted."""
+
+    def __init__(
+        self,
+        node: int,
+        own_proof: bytes,
+        *,
+        addresses: AddressBook,
+        gate: Gate,
+        tls: NodeCertificates | None,
+        transport: TcpTransport,
+        server: Server,
+    ) -> None:
+        self._node = node
+        self._own_proof = own_proof
+        self._addresses = addresses
+        self._gate = gate
+        self._tls = tls
+        self._transport = transport
+        self._server = server
+        self._nodes_by_proof: dict[bytes, int] = {}
+
+    def is_node_proof(self, proof: bytes) -> bool:
+        return proof in self._nodes_by_proof
+
+    def node_of(self, proof: bytes) -> int:
+        """0: the proof belongs to no member."""
+        return self._nodes_by_proof.get(proof, 0)
+
+    def review_soon(self) -> None:
+        """Not at once: the driver may be in the middle of its turn."""
+        asyncio.get_running_loop().call_soon(self.review)
+
+    def review(self) -> None:
+        members = {node.id: node.address for node in self._addresses.nodes()}
+        has_trust_changed = self._update_certificates(members)
+        ended_proofs = self._update_proofs(members)
+        if has_trust_changed or ended_proofs:
+            self._server.review(ended_proofs)
+
+    def _update_certificates(self, members: dict[int, str]) -> bool:
+        """Returns whether the members or the revoked keys have changed. Without TLS, neither matters."""
+        tls = self._tls
+        revoked = self._gate.revoked
+        if tls is None or (tls.members == members and tls.revoked.keys == revoked.keys):
+            return False
+        tls.members = members
+        tls.revoked = revoked
+        self._transport.check_certificates()
+        return True
+
+    def _update_proofs(self, members: dict[int, str]) -> set[bytes]:
+        """Returns the proofs that no longer count."""
+        current = {self._own_proof: self._node}
+        for member in members:
+            if (hello := self._transport.last_hello(member)) is not None:
+                current[hello.call_proof] = hello.node
+        ended = self._nodes_by_proof.keys() - current.keys()
+        self._nodes_by_proof = current
+        return ended
