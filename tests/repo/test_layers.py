@@ -58,6 +58,7 @@ PURE = (
     "holdfast_node.placement.policies.replacement",
     "holdfast_node.placement.node_messages",
     "holdfast_node.requests.messages",
+    "holdfast_node.requests.replica_choice",
     "holdfast_node.rpc.convert",
     "holdfast_node.rpc.placement.convert",
     "holdfast_chaos.checkers.append_list",

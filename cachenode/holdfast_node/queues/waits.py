@@ -26,6 +26,7 @@ from holdfast_node.queues.queues import abandon
 from holdfast_node.requests import admission, messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.replica_choice import ranked
 from holdfast_node.rpc.cache.shard_calls import PAUSE_S
 from holdfast_node.rpc.callbacks import caught_up
 from holdfast_node.shard.shard import Shard
@@ -66,7 +67,7 @@ def _revision_to_copy(shard: Shard, place: bytes) -> int:
 
 
 class QueueWaits:
-    """See the module docstring."""
+    """The calls that wait at this node for a page of changes, or until a change is stored."""
 
     def __init__(self, context: NodeContext, forwarder: Forwarder) -> None:
         self._context, self._forwarder = context, forwarder
@@ -236,7 +237,7 @@ class QueueWaits:
         """The address of a connected node with a replica, the leader's if possible. Empty: there is none."""
         context = self._context
         nodes = [each.node for each in entry.replicas if each.node != context.node]
-        nodes = sorted(filter(context.is_connected, nodes), key=lambda node: node != entry.leader)
+        nodes = ranked(context, filter(context.is_connected, nodes), entry.leader)
         return context.address_of(nodes[0]) if nodes else ""
 
     async def _forward(self, address: str, request: Any, timeout_s: float, call: Call) -> None:

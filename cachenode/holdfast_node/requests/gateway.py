@@ -1,8 +1,8 @@
 """Carries out the operations of unary calls, here or on another node, and retries them until their deadline.
 
 Any node accepts any call. The operations of one turn of the event loop are collected into batches. A batch
-goes to the executor, or over a link to the executor of another node. What follows a failed attempt is decided
-by the retry table that the SDK uses too.
+goes to the executor, or over a link to the executor of another node, which replica_choice.py chooses. What
+follows a failed attempt is decided by the retry table that the SDK uses too.
 
 Every write has an identity (session, sequence): the caller's request id, or one from this node's own
 session. A shard applies each identity once, so a write can be retried after an unknown outcome.
@@ -49,6 +49,7 @@ from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.requests.parts import divided
 from holdfast_node.requests.peer_links import PeerLinks
 from holdfast_node.requests.queued import returned_bytes
+from holdfast_node.requests.replica_choice import LOCAL, ReplicaChoice
 from holdfast_node.requests.request import Answered, Asked, Part, QueuedRequest, Request, RequestBatch
 from holdfast_node.requests.stages import ANSWER, START
 from holdfast_node.shard.deadlines import Deadlines
@@ -67,13 +68,11 @@ REFUSAL_S: Final = 100e-6
 """About what a refused call costs the node, from its first byte to its status."""
 TIMER_S: Final = 0.005
 """Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
-LOCAL: Final = ""
-"""In place of an address: this node."""
 _READS: Final = frozenset(("get", "scan", "get_many", "take"))
 
 
 class Gateway:
-    """See the module docstring. Create it in the node's event loop."""
+    """Takes requests through their attempts, in batches. Create it in the node's event loop."""
 
     def __init__(self, context: NodeContext, channels: Channels) -> None:
         self._context = context
@@ -81,7 +80,9 @@ class Gateway:
         self._executor = Executor(context)
         self.session = system.random_bytes(limits.SESSION_ID_BYTES)
         self._links = PeerLinks(channels, self.session, self, context.now, context.wall_ms())
-        self.probe, self.has_contact = self._links.probe, self._links.has_contact
+        self.probe = self._links.probe
+        self.has_contact = self._links.has_contact
+        self._choice = ReplicaChoice(context, self._links.is_unresponsive)
         self._answers = Answers(context, self._take_answers_soon, for_gateway=True)
         self._deadlines: Deadlines[Request] = Deadlines(context.now, self._call_at)
         self._sequence = 0
@@ -138,13 +139,14 @@ class Gateway:
         self._executor.check(call.caller, namespace, whole.op)
         tenant, who = whole.tenant, call.caller.batch_key(namespace)
         (starts, shards), is_cut_off = context.routing.row(namespace), context.is_cut_off()
-        ends = [part[0] for part in parts]
+        ends = [end for end, _, _ in parts]
         made = divided(asked.operation, whole.op, ends) if len(parts) > 1 else ((whole.data, whole.op),)
         for (_, call, done), (data, op) in zip(parts, made, strict=True):
             assert op.many is not None
             request = Request(asked, call, done, self._expire)
             request.data, request.op, request.units, request.tenant = data, op, whole.units, tenant
             request.size_bytes, request.rows = len(data), len(op.many.keys)
+            request.is_write = whole.is_write
             self._begin(request)
             shard = shards[bisect_right(starts, op.many.keys[0]) - 1]
             if tenant.queue.is_needed:
@@ -153,7 +155,7 @@ class Gateway:
                 self._attempt_first(request)
             else:
                 request.entry = shard.entry
-                self._join(request, self._choose(request, shard), who)
+                self._join(request, self._choice.next_address(request, shard), who)
 
     def checked(self, asked: Asked, call: Call) -> Op:
         """Decodes a write that will be submitted in parts, and checks the right. Raises HoldfastError."""
@@ -217,7 +219,7 @@ class Gateway:
     def _begin(self, request: Request) -> None:
         """Counts it as unanswered, until `cancel`."""
         self._context.hold(request.tenant, request.rows, request.size_bytes)
-        if not (request.asked.session or request.op.level):
+        if request.is_write and not request.asked.session:
             self._under_way[request.op.sequence] = None
         request.deadline = (math.floor(request.call.deadline / TIMER_S) + 1.2) * TIMER_S
         self._deadlines.add(request)
@@ -287,47 +289,48 @@ class Gateway:
 
     def _decode(self, request: Request) -> None:
         """Raises HoldfastError."""
-        namespace, operation = request.asked[:2]
-        request.units = units = self._context.routing.hashed_by(namespace)
+        operation = request.asked.operation
+        request.units = units = self._context.routing.hashed_by(request.asked.namespace)
         messages.say_places(operation, units)
         request.data = operation.SerializeToString()
         (op,) = decode_operations((operation,), (request.data,), units)
         if isinstance(op, DecodeError):
             raise messages.refusal_of(op)
         request.op = op
+        request.is_write = op.is_write
 
     # ---- attempts ----
 
     def _attempt(self, request: Request) -> None:
         """Adds the request to the batch for the node that should answer it. Raises the final error."""
         context, caller = self._context, request.call.caller
-        namespace, operation, session = request.asked[:3]
-        self._executor.check(caller, namespace, request.op)
+        asked = request.asked
+        self._executor.check(caller, asked.namespace, request.op)
         shard = self._locate(request)
         if context.is_cut_off():
             self._check_alone(request, shard)
-        address = self._choose(request, shard)
+        address = self._choice.next_address(request, shard)
         if self._may_stamp(request):
             left_ms = _left_ms(request.call, context.now())
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
-            request.data, request.op = restamped(operation, request.op, not_after_ms)
-            if session:  # after the clock was read: a pause can begin at any moment
+            request.data, request.op = restamped(asked.operation, request.op, not_after_ms)
+            if asked.session:  # after the clock was read: a pause can begin at any moment
                 _check_recent(request.call, context.now())
-        self._join(request, address, caller.batch_key(namespace))
+        self._join(request, address, caller.batch_key(asked.namespace))
 
     def _join(self, request: Request, address: str, who: tuple[str, str, str]) -> None:
         """Adds the request to an open batch, or to a new one. who: the `batch_key` of its caller."""
         context, op, call = self._context, request.op, request.call
-        namespace, _, session, token, answered_below, _, _ = request.asked
+        asked = request.asked
         # Writes that return values are apart, because a lack of memory for one refuses the later ones.
         # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
         # And so are the rows of a PutMany: the shard may slow them down, but not a single write with them.
         kind = None
-        if token or not op.level:
+        if request.is_write or asked.token:
             hurry = _left_ms(call, context.now()).bit_length()
-            kind = answers_values(op), op.many is None, hurry, request.asked.is_row
+            kind = answers_values(op), op.many is None, hurry, asked.is_row
         consumer = op.consumer if op.feature else 0
-        key = address, namespace, session, token, kind, consumer, who
+        key = address, asked.namespace, asked.session, asked.token, kind, consumer, who
         batch = self._open.get(key)
         if (
             batch is None
@@ -335,15 +338,16 @@ class Gateway:
             or len(batch.requests) >= BATCH_OPERATIONS_MAX
             or batch.size_bytes >= BATCH_BYTES
         ):
+            vouched, _, _ = who
             batch = self._open[key] = RequestBatch(
                 address,
-                who[0],
+                vouched,
                 call.caller,
-                namespace,
-                session or self.session,
+                asked.namespace,
+                asked.session or self.session,
                 self._answers.add,
                 began=context.now(),
-                token=token,
+                token=asked.token,
                 tag=next(self._tags),
             )
             if not self._collected:
@@ -351,8 +355,8 @@ class Gateway:
             self._collected.append(batch)
         batch.requests[op.sequence] = request
         batch.size_bytes += len(request.data)
-        if answered_below:
-            batch.answered_below = max(batch.answered_below, answered_below)
+        if asked.answered_below:
+            batch.answered_below = max(batch.answered_below, asked.answered_below)
         request.batch = batch
         request.attempt_count += 1
         if request.call.spans:
@@ -360,7 +364,8 @@ class Gateway:
 
     def _check_alone(self, request: Request, shard: Shard | None) -> None:
         """Raises NO_QUORUM if the request needs another node."""
-        may_be_local = shard is not None and request.op.level not in (0, Level.LINEARIZABLE)
+        needs_leader = request.is_write or request.op.level == Level.LINEARIZABLE
+        may_be_local = shard is not None and not needs_leader
         if (request.attempts or not may_be_local) and (
             refusal := self._context.cut_off_refusal(request.entry)
         ):
@@ -380,47 +385,11 @@ class Gateway:
             return self._context.routing.group(request.entry.group)
         return shard
 
-    def _choose(self, request: Request, shard: Shard | None) -> str:
-        """The address for the next attempt."""
-        if request.call.is_forwarded:
-            return LOCAL
-        if request.attempts is None and shard is not None:
-            # The short path has just found that the local replica cannot prove a linearizable read.
-            is_behind = request.call.was_tried and request.op.level == Level.LINEARIZABLE
-            return LOCAL if request.op.level and not is_behind else self._leader_of(shard)
-        untried = self._untried(request, shard)
-        if not untried:
-            request.tried = ()
-            untried = self._untried(request, shard)
-        return next(iter(untried), LOCAL)
-
-    def _leader_of(self, shard: Shard) -> str:
-        """The address that the local replica would name in its refusal, if that node seems alive."""
-        context, leader = self._context, shard.leader
-        if not leader or leader == context.node or shard.moved or not context.is_connected(leader):
-            return LOCAL
-        address = context.address_of(leader)
-        return LOCAL if self._links.is_unresponsive(address) else address
-
-    def _untried(self, request: Request, shard: Shard | None) -> list[str]:
-        """The replicas that were not asked in this round, the best first.
-
-        Those that did not answer a moment ago are left out, unless there are no others.
-        """
-        context, entry = self._context, request.entry
-        leader = shard.leader if shard is not None else entry.leader
-        nodes = [replica.node for replica in entry.replicas if replica.node != context.node]
-        nodes.sort(key=lambda node: (not context.is_connected(node), node != leader))
-        others = filter(None, (context.address_of(node) or entry.address_of(node) for node in nodes))
-        known = [*filter(None, (request.hint,)), *(() if shard is None else (LOCAL,)), *others]
-        alive = [address for address in known if not self._links.is_unresponsive(address)]
-        return [address for address in dict.fromkeys(alive or known) if address not in request.tried]
-
     def _may_stamp(self, request: Request) -> bool:
         """Whether not_after may change: with an idempotency key, or in this node's session without doubt."""
         if request.asked.session:
             return request.asked.session.startswith(IDEMPOTENT)
-        return not (request.op.level or (request.attempts and request.attempts.in_doubt))
+        return request.is_write and not (request.attempts and request.attempts.in_doubt)
 
     def _stamp_ms(self, request: Request, shard: Shard | None, address: str) -> int:
         """The time of the request's group. After a wrong one, it is that of the node which is asked."""
@@ -505,7 +474,7 @@ class Gateway:
         unsent = self._context.unsent
         if size_bytes <= limits.UNARY_FREE_BYTES:
             return None
-        if batch.address != LOCAL and request.op.level and not unsent.has_room:
+        if batch.address != LOCAL and not request.is_write and not unsent.has_room:
             return unsent.refusal()
         if not request.asked.is_row:
             holder = object()
@@ -518,9 +487,7 @@ class Gateway:
         requests, batch.requests = batch.requests, {}
         for request in requests.values():
             if not request.is_over:
-                lost = retry.connection_lost(
-                    f"{batch.address}: {why}", batch.is_started, not request.op.level
-                )
+                lost = retry.connection_lost(f"{batch.address}: {why}", batch.is_started, request.is_write)
                 self._note_attempt(request, batch, None, lost.reason.name, self._context.now())
                 self._failed(request, batch, lost)
 
@@ -530,7 +497,7 @@ class Gateway:
         if request.attempts is None:
             policy = _SESSION_POLICY if request.op.level == Level.SESSION else POLICY
             call = request.call
-            request.attempts = retry.Attempts(policy, call.began, call.deadline, not request.op.level)
+            request.attempts = retry.Attempts(policy, call.began, call.deadline, request.is_write)
         return request.attempts
 
     def _failed(self, request: Request, batch: RequestBatch, failure: HoldfastError) -> None:
@@ -545,8 +512,7 @@ class Gateway:
             self._retry(request)
             return
         shard = self._context.routing.group(request.entry.group)
-        request.tried += (batch.address,)
-        has_hint = self._follow(request, failure)
+        has_hint = self._choice.learn_from_failure(request, batch.address, failure)
         # A new shard takes the cluster's level with its first entries, and so does each after an upgrade.
         is_early = failure.field == retry.EARLY and self._context.feature_level >= QUEUES_LEVEL
         decision = attempts.failed(
@@ -554,7 +520,7 @@ class Gateway:
             now=self._context.now(),
             jitter=random.random(),
             has_hint=has_hint,
-            has_untried=has_hint or bool(self._untried(request, shard)),
+            has_untried=has_hint or bool(self._choice.untried(request, shard)),
             is_changing=is_early or bool(failure.shards) or (shard is not None and shard.moved is not None),
         )
         # A node of release 0.1.0 has forwarded the call. It follows redirects itself, but waits for nothing.
@@ -565,21 +531,6 @@ class Gateway:
             self._loop.call_later(decision.after_ms / 1000, self._retry, request)
         else:
             self._retry(request)
-
-    def _follow(self, request: Request, failure: HoldfastError) -> bool:
-        """Takes over the leader or the newer shard that a refusal names. Returns whether there is one."""
-        request.hint = ""
-        if failure.reason is Reason.WRONG_SHARD:
-            place = _first_place(request.op)
-            for entry in failure.shards:
-                if entry.group > request.entry.group and place in entry.range:
-                    request.moved_to, request.tried = entry, ()
-                    return True
-        elif failure.leader == self._context.address_of(self._context.node):
-            return bool(failure.leader) and LOCAL not in request.tried
-        elif failure.leader not in request.tried and not self._links.is_unresponsive(failure.leader):
-            request.hint = failure.leader
-        return bool(request.hint)
 
     def _retry(self, request: Request) -> None:
         if request.is_over or request.call.is_over:
@@ -714,10 +665,3 @@ def _under_request_id(failure: HoldfastError) -> HoldfastError:
     else:
         return failure
     return error(failure.reason, f"{failure.message}; {advice}", outcome=outcome, field=failure.field)
-
-
-def _first_place(op: Op) -> bytes:
-    """The place of an operation's first key."""
-    if op.range is not None:
-        return op.range.start
-    return op.key or next(iter(op.keys()))

@@ -4,7 +4,7 @@ A frame names its session and a tag, so the writes of all callers share the link
 knows neither field. For each request id's session it gets a further link, which carries one frame at a time.
 
 Invariant: every request of a frame is passed to `Sender.on_answers` or `Sender.on_lost` once, unless it has
-ended before its frame was sent. Choosing nodes and retrying is the job of gateway.py.
+ended before its frame was sent. replica_choice.py chooses the nodes, and gateway.py retries.
 """
 
 from __future__ import annotations

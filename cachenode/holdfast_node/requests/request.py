@@ -58,6 +58,7 @@ class Request:
 
     Attributes:
         data, op, units: the operation as it is sent, as it is decoded, and what it was decoded with.
+        is_write: `op.is_write`, kept because each attempt reads it several times.
         tenant: of its namespace. piece: None unless it has been started by the tenant's queue.
         batch: of the present attempt; None between attempts.
         deadline: of the timer, a little after that of the call.
@@ -77,6 +78,7 @@ class Request:
         "entry",
         "hint",
         "is_over",
+        "is_write",
         "moved_to",
         "op",
         "piece",
@@ -89,6 +91,7 @@ class Request:
     )
     data: bytes
     op: Op
+    is_write: bool
     units: Units | None
     entry: MapEntry
     tenant: Tenant

@@ -39,6 +39,7 @@ from holdfast_node.placement.state import PlacementState
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
+from holdfast_node.requests.replica_choice import ranked
 from holdfast_node.rpc.callbacks import result_of
 from holdfast_node.rpc.placement import convert as placement_convert
 
@@ -70,7 +71,7 @@ Act = Callable[[Leading, Any], Awaitable[Any]]
 
 
 class LeaderCalls:
-    """See the module docstring."""
+    """Answers calls as the leader of the placement group, or forwards them to it."""
 
     def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder) -> None:
         self._context = context
@@ -234,9 +235,10 @@ class LeaderCalls:
     def _addresses(self) -> list[str]:
         """The last known leader, then the other members of the placement group."""
         context = self._context
-        nodes = [node for node in (self._leader(), *self._core.addresses.placement) if node]
+        leader = self._leader()
+        known = [node for node in (leader, *self._core.addresses.placement) if node]
         # Unconnected nodes come last: if one of them does not answer a change, no other node is tried.
-        nodes.sort(key=lambda node: node != context.node and not context.is_connected(node))
+        nodes = ranked(context, known, leader)
         return [address for address in dict.fromkeys(map(context.address_of, nodes)) if address]
 
     async def propose(self, leading: Leading, command: Command, dry_run: bool) -> Answer:

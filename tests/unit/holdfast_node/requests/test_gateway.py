@@ -66,9 +66,6 @@ class Peers:
         self.gateway, node.gateway._links = node.gateway, self
         return node
 
-    def is_unresponsive(self, _: str) -> bool:
-        return False
-
     def send(self, batch: RequestBatch) -> None:
         requests = batch.start()
         self.asked.append(batch.address)

@@ -62,9 +62,6 @@ class Others:
     def sent(self) -> list[bytes]:
         return [data for _, operations in self.frames for data in operations]
 
-    def is_unresponsive(self, _: str) -> bool:
-        return False
-
     def send(self, batch: RequestBatch) -> None:
         requests = batch.start()
         self.frames.append((batch, [request.data for request in requests]))

@@ -1,0 +1,111 @@
+"""Chooses the node for each attempt of a request, as `holdfast/_session/router.py` does in the SDK.
+
+The attempts of a request go in rounds, and a round asks each replica once. What its refusals have taught is
+kept in the request: `tried`, `hint` and `moved_to`.
+
+Invariants:
+- A call that another node has forwarded is not forwarded again.
+- A node that has just failed to answer is left out, unless there is no other.
+
+All this is only a hint: a wrong choice costs a redirect, never a wrong answer. Sends nothing and reads no
+clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from holdfast.errors import HoldfastError, Reason
+from holdfast.types import Level
+
+from holdfast_node.cache.op import Op
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.request import Request
+from holdfast_node.shard.shard import Shard
+
+LOCAL: Final = ""
+"""In place of an address: this node."""
+
+
+def ranked(context: NodeContext, nodes: Iterable[int], leader: int | None) -> list[int]:
+    """The order in which to ask a group's replicas: reachable ones first, and among equals the leader."""
+
+    def rank(node: int) -> tuple[bool, bool]:
+        is_reachable = node == context.node or context.is_connected(node)
+        return not is_reachable, node != leader
+
+    return sorted(nodes, key=rank)
+
+
+class ReplicaChoice:
+    """The gateway's choice of a node. In all methods, `shard` is the local replica, if there is one."""
+
+    def __init__(self, context: NodeContext, is_unresponsive: Callable[[str], bool]) -> None:
+        """is_unresponsive: whether the node at an address has failed to answer a moment ago."""
+        self._context = context
+        self._is_unresponsive = is_unresponsive
+
+    def next_address(self, request: Request, shard: Shard | None) -> str:
+        """The address for the next attempt. Starts a new round if all replicas have been asked."""
+        if request.call.is_forwarded:
+            return LOCAL
+        if request.attempts is None and shard is not None:
+            # The short path has just found that the local replica cannot prove a linearizable read.
+            is_behind = request.call.was_tried and request.op.level == Level.LINEARIZABLE
+            return self._leader_of(shard) if request.is_write or is_behind else LOCAL
+        untried = self.untried(request, shard)
+        if not untried:
+            request.tried = ()
+            untried = self.untried(request, shard)
+        return next(iter(untried), LOCAL)
+
+    def _leader_of(self, shard: Shard) -> str:
+        """The address that the local replica would name in its refusal, if that node seems alive."""
+        context = self._context
+        leader = shard.leader
+        if not leader or leader == context.node or shard.moved or not context.is_connected(leader):
+            return LOCAL
+        address = context.address_of(leader)
+        return LOCAL if self._is_unresponsive(address) else address
+
+    def untried(self, request: Request, shard: Shard | None) -> list[str]:
+        """The addresses that were not asked in this round, the best first."""
+        context = self._context
+        entry = request.entry
+        known = [request.hint] if request.hint else []
+        if shard is not None:
+            known.append(LOCAL)
+        leader = entry.leader if shard is None else shard.leader
+        others = [replica.node for replica in entry.replicas if replica.node != context.node]
+        addresses = [context.address_of(n) or entry.address_of(n) for n in ranked(context, others, leader)]
+        known += filter(None, addresses)
+        alive = [address for address in known if not self._is_unresponsive(address)]
+        return [address for address in dict.fromkeys(alive or known) if address not in request.tried]
+
+    def learn_from_failure(self, request: Request, address: str, failure: HoldfastError) -> bool:
+        """Notes that the attempt at `address` has failed.
+
+        Returns whether the failure names a leader or a newer shard that can be asked next.
+        """
+        request.tried += (address,)
+        request.hint = ""
+        if failure.reason is Reason.WRONG_SHARD:
+            place = _first_place(request.op)
+            for entry in failure.shards:
+                if entry.group > request.entry.group and place in entry.range:
+                    request.moved_to = entry
+                    request.tried = ()
+                    return True
+        elif failure.leader == self._context.address_of(self._context.node):
+            return bool(failure.leader) and LOCAL not in request.tried
+        elif failure.leader not in request.tried and not self._is_unresponsive(failure.leader):
+            request.hint = failure.leader
+        return bool(request.hint)
+
+
+def _first_place(op: Op) -> bytes:
+    """The place of an operation's first key."""
+    if op.range is not None:
+        return op.range.start
+    return op.key or next(iter(op.keys()))
