@@ -105,14 +105,14 @@ def test_only_a_caller_starts_a_gathering(tmp_path, monkeypatch):
 
 def test_a_moment_without_a_leader_is_no_finding(tmp_path, monkeypatch):
     """In its first answer the node has no replica of the shard, as when a split has just ended."""
-    report_of, reports = Gatherer._report_of, []
+    own_report, reports = Gatherer._own_report, []
 
-    async def first_without_replicas(self, node):
-        reports.append(await report_of(self, node))
+    async def first_without_replicas(self):
+        reports.append(await own_report(self))
         del reports[0].answer.replicas[:]
         return reports[-1]
 
-    monkeypatch.setattr(Gatherer, "_report_of", first_without_replicas)
+    monkeypatch.setattr(Gatherer, "_own_report", first_without_replicas)
 
     async def main():
         async with one_node(config_of(tmp_path)) as channel:

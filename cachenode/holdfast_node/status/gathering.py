@@ -35,6 +35,7 @@ from holdfast_node.recovery.survivor import Survivor
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Credentials
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
 from holdfast_node.rpc.placement.convert import known_namespaces
 from holdfast_node.rpc.placement.service import PlacementService
 from holdfast_node.status import checks
@@ -93,16 +94,27 @@ class Gathered(NamedTuple):
     refresh_ms: int
 
 
-def why_silent(problem: HoldfastError) -> str:
-    """The end of a sentence about a node that was asked."""
+def why_silent(problem: HoldfastError | None) -> str:
+    """The end of a sentence about a node without an answer. problem: as in `NodeReply`."""
+    if problem is None:
+        return "is down"
     if problem.reason is Reason.DEADLINE:
         return f"did not answer within {ANSWER_S:g} s"
     is_closed = problem.reason is Reason.STOPPED
     return "does not answer on its main port" if is_closed else f"gave no status: {problem.message}"
 
 
+def _report_of(reply: NodeReply) -> Report | str:
+    """The node's answer, or else the end of a sentence about the node."""
+    if reply.answer is None:
+        return why_silent(reply.problem)
+    if reply.answer.node != reply.node:
+        return "has another node at its address"
+    return Report(reply.answer, reply.at)
+
+
 class Gatherer:
-    """See the module docstring."""
+    """Keeps the latest status of the cluster, and gathers a new one when it is due."""
 
     def __init__(
         self,
@@ -225,9 +237,11 @@ class Gatherer:
     async def _look(self, stored: asyncio.Future[Any]) -> tuple[Picture, ShardMap]:
         """Asks every node once. stored: ends when the placement leader has answered, or has had its time."""
         context, shards, at = self._context, self._context.routing.map, self._context.now()
-        numbers = [context.node, *self._core.addresses.peers_of(context.node)]
-        found, _ = await asyncio.gather(asyncio.gather(*map(self._report_of, numbers)), stored)
-        answers = dict(zip(numbers, found, strict=True))
+        peers = self._core.addresses.peers_of(context.node)
+        asking = ask_nodes(context, self._forwarder, peers, _REQUEST, ANSWER_S, caller=None)
+        own, replies, _ = await asyncio.gather(self._own_report(), asking, stored)
+        answers: dict[int, Report | str] = {context.node: own}
+        answers.update((reply.node, _report_of(reply)) for reply in replies)
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
         overview, was_recovered = self._overview(shards, answers), bool(self._survivor.latest().incarnation)
         due = checks.due_replicas(self._core.namespaces.values(), overview.nodes, was_recovered=was_recovered)
@@ -253,18 +267,9 @@ class Gatherer:
             group if group.replicas else None, unanswered, tuple(reported),
         )  # fmt: skip
 
-    async def _report_of(self, node: int) -> Report | str:
-        """Its answer, or else the end of a sentence about the node."""
-        context = self._context
-        if node == context.node:
-            return Report(await self._placement.list_replicas(_REQUEST, self._call()), context.now())
-        if not context.is_connected(node):
-            return "is down"
-        try:
-            answer = await self._forwarder.ask(context.address_of(node), _REQUEST, ANSWER_S)
-        except HoldfastError as problem:
-            return why_silent(problem)
-        return Report(answer, context.now()) if answer.node == node else "has another node at its address"
+    async def _own_report(self) -> Report:
+        answer = await self._placement.list_replicas(_REQUEST, self._call())
+        return Report(answer, self._context.now())
 
     def _call(self) -> Call:
         return Call(self._caller, self._context.now(), ANSWER_S)

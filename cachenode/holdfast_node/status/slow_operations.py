@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError, MethodNotSupportedError
 from holdfast.v1 import tracing_pb2 as pb
 
 from holdfast_node.node.forwarder import Forwarder
@@ -14,6 +12,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Method, methods_of
+from holdfast_node.requests.other_nodes import ask_nodes
 from holdfast_node.tracing.slow import ADVICE, Timed
 
 LIMIT_DEFAULT, LIMIT_MAX = 100, 1000
@@ -23,7 +22,7 @@ _US_MAX: Final = 2**32 - 1
 
 
 class TracingService:
-    """See the module docstring."""
+    """Lists the latest slow operations of all nodes, or of one."""
 
     def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder) -> None:
         self._context = context
@@ -47,25 +46,15 @@ class TracingService:
         own = [timed for timed in own if request.namespace in ("", timed.namespace)]
         found = [self._message(timed) for timed in own[:limit]]
         asked = [node for node in peers if request.node in (0, node)]
-        answers = await asyncio.gather(*(self._ask(node, request, call) for node in asked))
-        found += [operation for answer in answers for operation in answer.operations]
+        response = pb.ListSlowOperationsResponse(threshold_ms=context.slow.threshold_ms)
+        for reply in await ask_nodes(context, self._forwarder, asked, request, PEER_S, caller=call.caller):
+            if reply.answer is None:
+                response.silent_nodes.add(node=reply.node, problem=reply.why_missing("this list"))
+            else:
+                found += reply.answer.operations
         found.sort(key=lambda operation: -operation.began_ms)
-        return pb.ListSlowOperationsResponse(
-            operations=found[:limit],
-            threshold_ms=context.slow.threshold_ms,
-            silent_nodes=[silent for answer in answers for silent in answer.silent_nodes],
-        )
-
-    async def _ask(self, node: int, request: Any, call: Call) -> Any:
-        why = "it is down"
-        if self._context.is_connected(node) and (address := self._context.address_of(node)):
-            try:
-                return await self._forwarder.forward(address, request, PEER_S, caller=call.caller.forwarded())
-            except HoldfastError as problem:
-                is_old = isinstance(problem, MethodNotSupportedError)
-                why = "it runs a release without this list" if is_old else problem.message
-        silent = pb.ListSlowOperationsResponse.SilentNode(node=node, problem=why)
-        return pb.ListSlowOperationsResponse(silent_nodes=[silent])
+        response.operations.extend(found[:limit])
+        return response
 
     def _message(self, timed: Timed) -> pb.SlowOperation:
         context, parts = self._context, timed.seconds_by_part()

@@ -6,10 +6,9 @@ It learns only of nodes that hold or have served its namespace.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any, Final
 
-from holdfast.errors import HoldfastError, MethodNotSupportedError, Reason, error
+from holdfast.errors import Reason, error
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.limits import MIB
@@ -22,6 +21,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
+from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
 
 FIGURES_S: Final = 1.2
 """How long another node may take. The command line waits 2 s for all of them."""
@@ -31,7 +31,7 @@ SAMPLE_BYTES_A_SECOND: Final = 4 * MIB
 
 
 class UsageCalls:
-    """See the module docstring."""
+    """Answers with the statistics of a namespace on all nodes, or with one node's sample of its reads."""
 
     def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder) -> None:
         self._context = context
@@ -61,27 +61,19 @@ class UsageCalls:
     async def _get_figures(self, request: pb.GetNamespaceFiguresRequest, call: Call) -> Any:
         own, context = self._own_figures(request.name), self._context
         others = () if call.is_forwarded else self._core.addresses.peers_of(context.node)
-        found = await asyncio.gather(*(self._figures_of(node, request, call) for node in others))
-        nodes = sorted([own, *found], key=lambda figures: figures.node)
+        replies = await ask_nodes(
+            context, self._forwarder, others, request, FIGURES_S, caller=call.caller, tries_unconnected=True
+        )
+        nodes = sorted([own, *map(_figures_of, replies)], key=lambda figures: figures.node)
         if others and not call.caller.grants("Placement/GetNamespaceFigures").may_monitor:
             shards = [shard for shard in context.routing.map.shards if shard.namespace == request.name]
             known = {context.node, *(replica.node for shard in shards for replica in shard.replicas)}
             nodes = [figures for figures in nodes if figures.node in known or _has_counts(figures.total)]
         return pb.GetNamespaceFiguresResponse(nodes=nodes, latency_bounds_s=SECONDS)
 
-    async def _figures_of(self, node: int, request: Any, call: Call) -> Any:
-        try:
-            return (await self._ask(node, request, call, FIGURES_S)).nodes[0]
-        except HoldfastError as problem:
-            is_old = isinstance(problem, MethodNotSupportedError)
-            why = "it runs a release without these figures" if is_old else problem.message
-            return pb.NodeFigures(
-                node=node, problem=why if self._context.is_connected(node) else "it is down"
-            )
-
     async def _get_sample(self, request: pb.GetReadSampleRequest, call: Call) -> Any:
         if request.node not in (0, self._context.node) and not call.is_forwarded:
-            return await self._ask(request.node, request, call, SAMPLE_S)
+            return await self._sample_of(request.node, request, call)
         traffic, now = self._traffic_of(request.name), self._context.now()
         if now < traffic.sample_free_at:
             wait_ms = 1 + int(1000 * (traffic.sample_free_at - now))
@@ -91,15 +83,21 @@ class UsageCalls:
         traffic.sample_free_at = max(traffic.sample_free_at, now - 1) + copying_s
         return sample_message(traffic.sample)
 
-    async def _ask(self, node: int, request: Any, call: Call, timeout_s: float) -> Any:
+    async def _sample_of(self, node: int, request: pb.GetReadSampleRequest, call: Call) -> Any:
         if not (address := self._context.address_of(node)):
             raise messages.invalid("node", f"{node} has no known address")
-        return await self._forwarder.forward(address, request, timeout_s, caller=call.caller.forwarded())
+        return await self._forwarder.forward(address, request, SAMPLE_S, caller=call.caller.forwarded())
 
     def _traffic_of(self, name: str) -> NamespaceTraffic:
         if (traffic := self._context.traffic.namespaces.by_name.get(name)) is None:
             raise self._context.routing.unknown_namespace(name[:80])
         return traffic
+
+
+def _figures_of(reply: NodeReply) -> Any:
+    if reply.answer is None:
+        return pb.NodeFigures(node=reply.node, problem=reply.why_missing("these figures"))
+    return reply.answer.nodes[0]
 
 
 def _has_counts(counts: pb.NamespaceCounts) -> bool:

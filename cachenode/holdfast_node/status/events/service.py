@@ -13,7 +13,7 @@ from holdfast._shared import system
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast._shared.status.problems import Problem
-from holdfast.errors import HoldfastError, MethodNotSupportedError
+from holdfast.errors import MethodNotSupportedError
 from holdfast.v1 import cluster_pb2 as pb
 
 from holdfast_node.access.rights import Grants
@@ -24,6 +24,7 @@ from holdfast_node.requests import messages
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import Handler
+from holdfast_node.requests.other_nodes import ask_nodes
 from holdfast_node.status.answer import concerns
 from holdfast_node.status.events import samples
 from holdfast_node.status.events.diary import Diary
@@ -47,7 +48,7 @@ class _Merged(NamedTuple):
 
 
 class EventsService:
-    """See the module docstring."""
+    """Merges the events and sums the samples of all nodes."""
 
     def __init__(self, context: NodeContext, core: NodeCore, forwarder: Forwarder, diary: Diary) -> None:
         self._context, self._core, self._forwarder, self._diary = context, core, forwarder, diary
@@ -170,20 +171,17 @@ class EventsService:
 
     async def _ask_others(self, request: Any) -> tuple[dict[int, Any], dict[int, str]]:
         """The answers, and why the other nodes have given none."""
-        nodes = list(self._core.addresses.peers_of(self._context.node))
-        found = dict(zip(nodes, await asyncio.gather(*(self._ask(n, request) for n in nodes)), strict=True))
-        missing = {node: why for node, why in found.items() if isinstance(why, str)}
-        return {node: answer for node, answer in found.items() if node not in missing}, missing
-
-    async def _ask(self, node: int, request: Any) -> Any:
-        if not self._context.is_connected(node):
-            return "is down"
-        try:
-            return await self._forwarder.ask(self._context.address_of(node), request, ANSWER_S)
-        except MethodNotSupportedError:
-            return "runs an earlier release, which keeps none"
-        except HoldfastError as problem:
-            return why_silent(problem)
+        peers = self._core.addresses.peers_of(self._context.node)
+        answers: dict[int, Any] = {}
+        missing: dict[int, str] = {}
+        for reply in await ask_nodes(self._context, self._forwarder, peers, request, ANSWER_S, caller=None):
+            if reply.answer is not None:
+                answers[reply.node] = reply.answer
+            elif isinstance(reply.problem, MethodNotSupportedError):
+                missing[reply.node] = "runs an earlier release, which keeps none"
+            else:
+                missing[reply.node] = why_silent(reply.problem)
+        return answers, missing
 
 
 def _authorize(call: Call, method: str, request: Any) -> Grants:

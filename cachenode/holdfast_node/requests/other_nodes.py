@@ -1,0 +1,70 @@
+"""Asks several nodes the same question at once, for answers that cover the whole cluster.
+
+Invariant: every node gets one entry in the result, so a node that has not answered cannot be overlooked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterable
+from typing import Any, NamedTuple
+
+from holdfast.errors import HoldfastError, MethodNotSupportedError
+
+from holdfast_node.node.forwarder import Forwarder
+from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.context import NodeContext
+
+
+class NodeReply(NamedTuple):
+    """What came of asking one node.
+
+    Attributes:
+        answer: None if it has given none.
+        problem: why not; None if it is down.
+        at: when the answer arrived, in monotonic seconds.
+    """
+
+    node: int
+    answer: Any = None
+    problem: HoldfastError | None = None
+    at: float = 0.0
+
+    def why_missing(self, what: str) -> str:
+        """A sentence about a node without an answer. what: was asked for, such as "this list"."""
+        if isinstance(self.problem, MethodNotSupportedError):
+            return f"it runs a release without {what}"
+        return "it is down" if self.problem is None else self.problem.message
+
+
+def ask_nodes(
+    context: NodeContext,
+    forwarder: Forwarder,
+    nodes: Iterable[int],
+    request: Any,
+    timeout_s: float,
+    *,
+    caller: Caller | None,
+    tries_unconnected: bool = False,
+) -> Awaitable[list[NodeReply]]:
+    """Starts the calls. Their replies are in the order of `nodes`.
+
+    caller: in whose name, and so with whose permissions, the nodes are asked; None: in this node's own.
+    tries_unconnected: also asks nodes without a connection to this one. Their main port may still answer.
+    """
+
+    async def ask(node: int) -> NodeReply:
+        address = context.address_of(node)
+        if not address or not (tries_unconnected or context.is_connected(node)):
+            return NodeReply(node)
+        try:
+            if caller is None:
+                answer = await forwarder.ask(address, request, timeout_s)
+            else:
+                answer = await forwarder.forward(address, request, timeout_s, caller=caller.forwarded())
+        except HoldfastError as problem:
+            is_down = tries_unconnected and not context.is_connected(node)
+            return NodeReply(node, problem=None if is_down else problem.with_traceback(None))
+        return NodeReply(node, answer, at=context.now())
+
+    return asyncio.gather(*map(ask, nodes))
