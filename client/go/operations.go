@@ -222,7 +222,8 @@ func (c *Client) watch(ctx context.Context, prefix string, exact bool) iter.Seq2
 				if out, err = stream.Recv(); err != nil {
 					break
 				}
-				if timer.Stop(); out.CaughtUp {
+				timer.Stop()
+				if out.CaughtUp {
 					left = forever
 				} else if !slices.ContainsFunc(out.Events, func(e *pb.Event) bool { return e.Kind == pb.Event_KIND_SNAPSHOT }) {
 					left = time.Until(end) // a node without a majority responds too

@@ -109,7 +109,8 @@ func (c *Client) repeat(ctx context.Context, k *call) (reported *Error) {
 		var failure *Error
 		short, cancel := context.WithTimeout(ctx, min(patience, time.Until(k.end)))
 		err := c.conn.Invoke(short, "/holdfast.v1.Cache/"+k.method, k.request, k.response, grpc.WaitForReady(true), grpc.Peer(&node))
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			failure = c.explain(err)
 		} else if why := c.accept(k); why != nil {
 			failure = answered(why)

@@ -80,7 +80,9 @@ class Tracker:
         """The job that has this one's name, if it may be replaced. None: the name is free."""
         existing = await self.jobs.get(job.namespace, job.name)
         if existing and not (replace and existing.job.kind == job.kind):
-            advice = "choose another name" + ", or change it with --replace" * (existing.job.kind == job.kind)
+            advice = "choose another name"
+            if existing.job.kind == job.kind:
+                advice += ", or change it with --replace"
             raise ObstacleError(f"job {job.path} already exists: {advice}")
         return existing.job if existing else None
 

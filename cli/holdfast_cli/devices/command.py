@@ -125,10 +125,10 @@ def _ask(
 
 def _existing(found: T | None, device: str, namespace: str) -> T:
     if not found:
-        advice = "; a name is no pattern or list: `holdfast device list --prefix` finds devices"
-        raise CommandError(
-            f"namespace {namespace} has no device {device!r}" + advice * habits.is_like_several(device)
-        )
+        message = f"namespace {namespace} has no device {device!r}"
+        if habits.is_like_several(device):
+            message += "; a name is no pattern or list: `holdfast device list --prefix` finds devices"
+        raise CommandError(message)
     return found
 
 

@@ -18,6 +18,7 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import Any, Final
 
+from holdfast._admin.clients import call_devices
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.protocol.argument_types import invalid
 from holdfast._shared.retry import may_pass
@@ -191,8 +192,8 @@ class Import:
         self._compared += 1
 
     async def _get(self, client: Client, device: str) -> pb.DevicesGetResponse:
-        found: pb.DevicesGetResponse = await client.devices._call(
-            pb.DevicesGetRequest(device=device), self._timeout_s
+        found: pb.DevicesGetResponse = await call_devices(
+            client, pb.DevicesGetRequest(device=device), self._timeout_s
         )
         return found
 
@@ -227,7 +228,7 @@ class Import:
         for name in sorted(outer_names):
             request = pb.DevicesImportRequest(device=name, dry_run=True)
             try:
-                await client.devices._call(request, self._timeout_s)
+                await call_devices(client, request, self._timeout_s)
             except HoldfastError as problem:
                 # From an earlier release, or from a node beside one.
                 if isinstance(problem, MethodNotSupportedError) or problem.field == "document":
@@ -243,7 +244,7 @@ class Import:
     async def _import_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
         request.overwrite, request.dry_run = self._overwrite, self._dry_run
         request.request_id = secrets.token_urlsafe(6)
-        return _OUTCOMES[(await client.devices._call(request, self._timeout_s)).result]
+        return _OUTCOMES[(await call_devices(client, request, self._timeout_s)).result]
 
     async def _merge_one(self, client: Client, request: pb.DevicesImportRequest) -> str:
         """Begins again if another writer comes between its read and its write."""
@@ -270,7 +271,7 @@ class Import:
                 if_revision=max(getattr(found.document, name).revision for name in texts),
                 request_id=secrets.token_urlsafe(6), first_attempt=True,
             )  # fmt: skip
-            await client.devices._call(update, self._timeout_s)
+            await call_devices(client, update, self._timeout_s)
         return "merged" if texts else "unchanged"
 
     # ---- calling ----

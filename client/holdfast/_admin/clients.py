@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, Final, NamedTuple, cast
 
 from holdfast._admin.methods import Admin, Method, Request, Response
@@ -11,10 +11,12 @@ from holdfast._bulk.many import put_all
 from holdfast._session import unary
 from holdfast._session.session import Session
 from holdfast._shared.documents.home import Home, home_of
+from holdfast._shared.protocol import wire
 from holdfast._shared.system import elapsed_ms
 from holdfast.client import Client
 from holdfast.shardmap import ShardMap
 from holdfast.types import Level
+from holdfast.v1.cache_pb2 import CompareAndSet
 
 MAP_POLL_S: Final = 0.1
 
@@ -85,6 +87,16 @@ def client_of(
 async def put_rows(client: Client, rows: Sequence[tuple[bytes, tuple[bytes, int]]]) -> None:
     """As `put_many` for checked rows (key, (value, ttl_ms)), which each have their own time to live."""
     await put_all(client._backend, client.namespace, rows, client.timeout_s)
+
+
+def compare_and_set(client: Client, key: str, swap: CompareAndSet) -> Awaitable[wire.Result]:
+    """As the client's method, with all fields of the message. Raises ConditionFailedError."""
+    return client._write(key, wire._kind(wire.TAG_CAS, swap.SerializeToString()), None)
+
+
+def call_devices(client: Client, request: Any, timeout_s: float | None = None) -> Awaitable[Any]:
+    """Sends any request of the service Devices, in the client's namespace. Returns the response message."""
+    return client.devices._call(request, timeout_s)
 
 
 async def learn_namespace(client: Client, namespace: str) -> None:

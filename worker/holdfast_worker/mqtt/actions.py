@@ -13,6 +13,7 @@ import secrets
 from dataclasses import dataclass
 from typing import Any, Final
 
+from holdfast._admin.clients import call_devices
 from holdfast._shared import retry
 from holdfast._shared.documents import methods, patches
 from holdfast._shared.documents.document import HEARD_EVERY_MS, Document
@@ -62,7 +63,7 @@ class _Stored:
 
 
 class Actions:
-    """See the module docstring."""
+    """Turns the requests of devices into reads and writes of their documents."""
 
     def __init__(
         self, run: Run, settings: Settings, notices: Notices, store: Records, contacts: Contacts
@@ -245,7 +246,7 @@ class Actions:
 
     async def _call(self, request: Any) -> Any:
         async with self._turns:
-            return await self._run.client.devices._call(request, None)
+            return await call_devices(self._run.client, request)
 
     async def _read(self, device: str, *, fetch: bool = False) -> pb.DeviceDocument | None:
         found: pb.DevicesGetResponse = await self._call(pb.DevicesGetRequest(device=device, fetch=fetch))

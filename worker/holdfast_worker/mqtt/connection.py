@@ -76,7 +76,7 @@ class _Sent(NamedTuple):
 
 
 class Connection(asyncio.Protocol):
-    """See the module docstring.
+    """The bridge's MQTT client: it subscribes, publishes and acknowledges on one connection.
 
     Attributes:
         has_session: the broker has kept the session of an earlier connection.
@@ -298,7 +298,7 @@ class Connection(asyncio.Protocol):
         self._backlog_bytes -= size
         cause = _name(packets.PUBACK, code) if code >= packets.FAILURE else ""
         if cause and code not in _OF_THE_MESSAGE:
-            advice = ". Check the rights of the bridge's user" * (code == _NOT_AUTHORIZED)
+            advice = ". Check the rights of the bridge's user" if code == _NOT_AUTHORIZED else ""
             self._fail(f"refuses a message to {topic[:200]}: {cause}{advice}")
             return
         if cause:

@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from holdfast import Client, Event, EventKind, Watch
+from holdfast._admin.clients import call_devices
 from holdfast._shared import retry
 from holdfast._shared.documents import patches
 from holdfast._shared.documents.document import Document, receipt_id
@@ -82,7 +83,7 @@ def _with_fields(delta: Json, paths: set[Path], desired: Json) -> Json:
 
 
 class Notices:
-    """See the module docstring. It watches from its creation until `close`.
+    """Publishes the changes of documents to their devices. It watches from its creation until `close`.
 
     Attributes:
         is_resending: some devices may not have their deltas yet.
@@ -273,7 +274,7 @@ class Notices:
         Returns the last message that it has published.
         """
         if is_greeting:  # this read sends nothing, so it must not displace one that does
-            found = await self._client.devices._call(pb.DevicesGetRequest(device=device), None)
+            found = await call_devices(self._client, pb.DevicesGetRequest(device=device))
             document = found.document if found.document.unfetched else None
             is_greeting = document is not None or not await self._is_undoing(found.document)
         if not is_greeting:
@@ -304,7 +305,7 @@ class Notices:
         """None: there is none, or a later one is sent in its place."""
         self._being_read[device] = this_read = object()
         try:
-            found = await self._client.devices._call(pb.DevicesGetRequest(device=device, fetch=fetch), None)
+            found = await call_devices(self._client, pb.DevicesGetRequest(device=device, fetch=fetch))
         finally:
             if is_latest := self._being_read.get(device) is this_read:
                 del self._being_read[device]

@@ -19,6 +19,7 @@ from time import monotonic
 from typing import Final
 
 from holdfast import Level
+from holdfast._admin.clients import call_devices
 from holdfast._shared.documents.connections import REJECTION_CHARS_MAX, RUN
 from holdfast._shared.documents.store import BRIDGE_KEY
 from holdfast.errors import HoldfastError, Reason
@@ -65,7 +66,7 @@ class _Device:
 
 
 class Presence:
-    """See the module docstring."""
+    """Collects the connections and rejections of devices, and writes them to their documents."""
 
     def __init__(self, run: Run) -> None:
         self._run, self._settings = run, run.settings(Settings)
@@ -173,7 +174,7 @@ class Presence:
             return True
         try:
             request = pb.DevicesUpdateRequest(device=name, connection=note)
-            version = (await self._run.client.devices._call(request, CALL_S)).version
+            version = (await call_devices(self._run.client, request, CALL_S)).version
         except HoldfastError as problem:
             if problem.reason is not Reason.WRONG_TYPE and problem.field != "device":
                 self._enqueue(name, device)

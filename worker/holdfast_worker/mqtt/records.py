@@ -11,11 +11,10 @@ from __future__ import annotations
 from typing import Final
 
 from holdfast import Client, Level
-from holdfast._admin.clients import home_and_time
+from holdfast._admin.clients import compare_and_set, home_and_time
 from holdfast._shared.documents import marks
 from holdfast._shared.documents.document import Document
 from holdfast._shared.documents.store import FULL
-from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason
 from holdfast.v1.cache_pb2 import CompareAndSet
 
@@ -42,9 +41,7 @@ class Records:
         """
         swap = CompareAndSet(revision=document.key_revision, value=value, ends_with_revision=True)
         try:
-            await self._client._write(
-                document.device, wire._kind(wire.TAG_CAS, swap.SerializeToString()), None
-            )
+            await compare_and_set(self._client, document.device, swap)
         except HoldfastError as problem:
             if problem.reason is Reason.CONDITION_FAILED:
                 return False

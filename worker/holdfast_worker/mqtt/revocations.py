@@ -30,7 +30,7 @@ PAUSE_S, PAUSE_OLDER_S = 0.02, 0.5
 
 
 class Revocations:
-    """See the module docstring. `load` and `follow` raise RetryError."""
+    """The bridge's copy of the list of revoked things. `load` and `follow` raise RetryError."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
@@ -74,8 +74,7 @@ class Revocations:
         try:
             return await admin_of(self._run.client).list_revocations(request, timeout_s=ANSWER_S)
         except HoldfastError as problem:
-            advice = ". Admin on the namespace is enough once all nodes are upgraded"
-            raise RetryError(
-                f"it serves no device while it cannot learn which are revoked: {problem}"
-                + advice * (problem.reason is Reason.PERMISSION_DENIED)
-            ) from None
+            message = f"it serves no device while it cannot learn which are revoked: {problem}"
+            if problem.reason is Reason.PERMISSION_DENIED:
+                message += ". Admin on the namespace is enough once all nodes are upgraded"
+            raise RetryError(message) from None

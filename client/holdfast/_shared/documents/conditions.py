@@ -95,7 +95,7 @@ def _json(text: str, field: str) -> Any:
         json.loads(text)
         return patches.parsed(f'{{"value":{text}}}', field)["value"]
     except (ValueError, RecursionError, HoldfastError):
-        advice = f". {_ALONE}" * (field == "where")
+        advice = f". {_ALONE}" if field == "where" else ""
         raise invalid(field, f"{patches.printable(text[:80])} is not one JSON value{advice}") from None
 
 

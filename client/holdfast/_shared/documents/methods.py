@@ -88,7 +88,8 @@ def _check_revision(document: Document, names: list[str], expected: int | None) 
         message = (
             f"{'+'.join(names)} of {document.device!r} has revision {found}, not {expected}: read it again"
         )
-        message += ", and give the highest revision of these sections" * (len(names) > 1)
+        if len(names) > 1:
+            message += ", and give the highest revision of these sections"
         raise error(Reason.CONDITION_FAILED, message, field="if_revision", revision=found)
 
 
