@@ -87,11 +87,17 @@ class OwnSnapshots:
         elif not self._taking.wants_turn:
             return
         node, pace = self._node, self._node.store.pace
-        if pace.is_resting:
-            pace.wait(self._group.id, self._group.turn, is_under_way=self._taking is not None)
-        else:
+        if not pace.is_resting:
             rest_factor = 0 if node.room.is_tight else node.log_limits.snapshot_rest
             pace.work(lambda: self._take_step(is_receiving), node, rest_factor)
+            if not (pace.is_resting and self._can_continue()):
+                return
+        # Also right after its own slice: on a busy loop the rest ends before the group's next turn, and only
+        # those who wait for that end can catch up.
+        pace.wait(self._group.id, self._group.turn, is_under_way=self._taking is not None)
+
+    def _can_continue(self) -> bool:
+        return self._taking is not None and self._taking.wants_turn
 
     def _take_step(self, is_receiving: Callable[[], bool]) -> bool:
         """Returns whether another step can follow at once."""
@@ -101,7 +107,7 @@ class OwnSnapshots:
             self.is_wanted = False
             if not is_receiving():
                 self._start()
-        if self._taking is None or not self._taking.wants_turn:
+        if not self._can_continue():
             return False
         self._node.mark(self._group)
         return True

@@ -7,6 +7,7 @@ from itertools import groupby
 
 import pytest
 from holdfast_raft.consensus.log import LogLimits
+from holdfast_raft.snapshots.transfer import WRITES_PENDING_MAX
 
 from tests.sim.tape import Tape
 from tests.unit.holdfast_raft.node.test_driver import Clock, DroppingTransport, Loop, driver_on
@@ -87,6 +88,11 @@ def test_a_snapshot_that_is_under_way_goes_first() -> None:
 
 def test_a_busy_loop_does_not_starve_the_snapshots() -> None:
     assert len(Node().run(between_turns_s=0.04)) < len(GROUPS) * CHUNKS / 3
+
+
+def test_a_single_snapshot_catches_up_on_a_busy_loop_too() -> None:
+    """Its rest is over before its next turn, so no turn finds it resting."""
+    assert max(Node(rest=0, groups=(2,)).run(between_turns_s=0.04)) == WRITES_PENDING_MAX
 
 
 def test_a_group_that_stops_while_it_waits_holds_up_no_other() -> None:
