@@ -8,6 +8,7 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+from holdfast._shared import system
 from holdfast._shared.http.pages import Page, text
 from holdfast_node.network.http import HEAD_BYTES_MAX, HttpServer
 from holdfast_node.network.listener import PortInUseError
@@ -68,6 +69,22 @@ def test_the_loop_runs_between_the_parts_of_a_page() -> None:
     answer = exchange(b"GET /parts HTTP/1.1\r\nHost: x\r\n\r\n")
 
     assert answer.endswith(b"\r\n\r\nfirst, the loop has run, last")
+
+
+def test_a_page_of_many_parts_needs_few_turns_of_a_busy_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise an overloaded node would not answer a scrape in time."""
+    slow_turns: list[None] = []
+
+    def many_parts() -> Iterator[bytes]:
+        for _ in range(100):
+            asyncio.get_running_loop().call_soon(slow_turns.append, None)
+            yield b""
+        yield b"delayed %d times" % len(slow_turns)
+
+    monkeypatch.setattr(system, "monotonic", lambda: float(len(slow_turns)))
+    monkeypatch.setitem(PAGES, "/many", lambda: Page(200, "text/plain", many_parts()))
+
+    assert exchange(b"GET /many HTTP/1.1\r\nHost: x\r\n\r\n").endswith(b"delayed 1 times")
 
 
 def test_a_page_that_fails_in_a_later_part_is_not_sent() -> None:
