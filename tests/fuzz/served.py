@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import grpc
-from holdfast._shared.protocol.wire import varint
+from holdfast._shared.varints import varint
 from holdfast.v1 import placement_pb2 as pb
 from holdfast.v1.placement_pb2_grpc import PlacementStub
 

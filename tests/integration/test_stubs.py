@@ -136,7 +136,7 @@ def test_a_wait_beyond_the_deadline_stops_the_retry_policy(tmp_path, monkeypatch
     options = [("grpc.service_config", SERVICE_CONFIG.read_text())]
 
     async def refusal(stub, wait_ms):
-        monkeypatch.setattr("holdfast_node.cache.state._BUSY_RETRY_MS", wait_ms)
+        monkeypatch.setattr("holdfast_node.cache.runs.BUSY_RETRY_MS", wait_ms)
         with pytest.raises(grpc.RpcError, match="no room for more idempotency keys") as raised:
             await stub.Increment(add("n"), metadata=[("idempotency-key", "x")])
         return raised.value.trailing_metadata()["grpc-retry-pushback-ms"], error_of(raised.value).outcome

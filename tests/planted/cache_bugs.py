@@ -27,19 +27,15 @@ CACHE_BUGS = (
         "The answer to a frame with several operations is lost, and the client repeats them.",
         (
             Edit(
-                "holdfast_node.cache.state",
-                "return overwrites(self._space, self._sessions, session, ops, self._apply_once)\n",
-                "head = ops[0] if ops else None\n"
-                "            known = session.answer(head, stamp_ms) if isinstance(head, Op) else None\n"
-                "            if known is not None:\n"
-                "                return [known] * len(ops)\n"
-                "            once, plain = self._apply_once, self._apply_operation\n"
-                "            return [once(op, session) if op is head else plain(op) for op in ops]\n",
-            ),
-            Edit(  # replicas that receive the entry make the same mistake
-                "holdfast_node.cache.encoding.commands",
-                "decode_plain_puts(messages, run.operations, units) if",
-                "None and decode_plain_puts if",
+                "holdfast_node.cache.runs",
+                "min(until, latest), space.stamp_ms)\n",
+                "min(until, latest), space.stamp_ms)\n"
+                "    head = ops[0] if ops else None\n"
+                "    known = session.answer(head, space.stamp_ms) if isinstance(head, Op) else None\n"
+                "    if known is not None:\n"
+                "        return [known] * len(ops)\n"
+                "    first = [_apply_once(space, sessions, session, op) for op in ops[:1]]\n"
+                "    return first + [_apply_without_session(space, op) for op in ops[1:]]\n",
             ),
         ),
     ),
@@ -87,7 +83,7 @@ CACHE_BUGS = (
                 "holdfast_raft.consensus.applier",
                 "            engine.applied(index)\n"
                 "            if proposal is not None:\n"
-                "                answer(proposal.done, Applied(index, term, result))\n",
+                "                answer(proposal.done, _new(Applied, (index, term, result)))\n",
                 "            if proposal is not None:\n"
                 "                try:\n"
                 "                    proposal.done(Applied(index, term, result))\n"

@@ -17,12 +17,12 @@ EVICTION_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.state",
-                "            victims = opened.victims\n",
-                "            victims = opened.victims\n"
-                "            if victims is not None and decoded is None and opened.runs:\n"
-                "                items = sorted(self.scan().items, key=lambda item: item.revision)\n"
-                "                oldest = [item.key for item in items[: len(victims.before)]]\n"
-                "                victims = victims._replace(before=oldest)\n",
+                "        victims = batch.victims\n",
+                "        victims = batch.victims\n"
+                "        if victims is not None and decoded is None and batch.runs:\n"
+                "            items = sorted(self.scan().items, key=lambda item: item.revision)\n"
+                "            oldest = [item.key for item in items[: len(victims.before)]]\n"
+                "            victims = victims._replace(before=oldest)\n",
             ),
         ),
     ),
@@ -34,8 +34,8 @@ EVICTION_BUGS = (
         (
             Edit(
                 "holdfast_node.cache.state",
-                "            victims = opened.victims\n",
-                "            victims = None if decoded is None and opened.runs else opened.victims\n",
+                "        victims = batch.victims\n",
+                "        victims = None if decoded is None and batch.runs else batch.victims\n",
             ),
         ),
     ),

@@ -1,17 +1,26 @@
-"""The short way to decode a plain put or get gives the same result as the general one."""
+"""The short ways to read and write puts, gets and batches give the same as protobuf."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from unittest import mock
+
+import pytest
 from google.protobuf.message import DecodeError as WireError
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
+from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding import operations as decoding
 from holdfast_node.cache.encoding.operations import decode_operation, decode_operations
+from holdfast_node.cache.encoding.plain import decode_put
 from holdfast_node.cache.op import Op
+from holdfast_node.v1 import command_pb2 as stored
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+HEAD_BYTES = 10  # of an entry
 UNITS = st.sampled_from([None, Units(1, b"/", hashed=True)])
 
 kinds = st.one_of(
@@ -19,7 +28,16 @@ kinds = st.one_of(
         lambda value, more: {"put": pb.Put(value=value, **more)},
         st.binary(max_size=200),
         st.sampled_from(
-            [{}, {}, {}, {"ttl_ms": 500}, {"if_revision": 0}, {"if_absent": True}, {"return_previous": True}]
+            [
+                {},
+                {},
+                {"ttl_ms": 9},
+                {"ttl_ms": 1 << 50},
+                {"ttl_ms": 500},
+                {"if_revision": 0},
+                {"if_absent": True},
+                {"return_previous": True},
+            ]
         ),
     ),
     st.builds(
@@ -85,8 +103,85 @@ def test_both_ways_decode_an_operation_alike(data: bytes, units: Units | None) -
 def test_plain_puts_and_gets_take_the_short_way(value: bytes, key: bytes) -> None:
     """Nearly all operations are of these kinds."""
     put = pb.Operation(sequence=300, key=key, not_after_ms=1_790_000_000_000, put=pb.Put(value=value))
+    expiring = pb.Operation(sequence=1, key=key, not_after_ms=1, put=pb.Put(value=value, ttl_ms=60_000))
     get = pb.Operation(sequence=300, key=key, get=pb.Get())
     session = pb.Operation(sequence=300, key=key, get=pb.Get(level=2))
 
-    for message in (put, get, session):
-        assert decoding._plain(message, message.SerializeToString(), None) is not None
+    for message in (put, expiring):
+        assert decode_put(message.SerializeToString(), None) is not None
+    for message in (get, session):
+        assert decoding._plain_get(message, message.SerializeToString(), None) is not None
+
+
+def damaged(data: bytes) -> Iterator[bytes]:
+    """Cut at each place, and with each byte left out or changed in several ways."""
+    for at, byte in enumerate(data):
+        yield data[:at]
+        yield data[:at] + data[at + 1 :]
+        for other in (0, byte ^ 1, byte ^ 2, byte ^ 8, byte ^ 128, 255):
+            yield data[:at] + bytes([other]) + data[at + 1 :]
+
+
+@pytest.mark.parametrize("ttl_ms", [0, 10])
+def test_a_damaged_put_is_decoded_as_by_protobuf_or_left_to_it(ttl_ms: int) -> None:
+    put = pb.Operation(
+        sequence=300, key=b"key", not_after_ms=1 << 40, put={"value": b"v\x10\x20", "ttl_ms": ttl_ms}
+    )
+
+    decoded = {data: op for data in damaged(put.SerializeToString()) if (op := decode_put(data, None))}
+
+    assert len(decoded) > 20
+    assert decoded == {data: outcome(data, None) for data in decoded}
+
+
+def test_a_put_beyond_the_largest_value_is_left_to_the_general_way() -> None:
+    def put_of(size_bytes: int) -> bytes:
+        return pb.Operation(
+            sequence=1, key=b"k", not_after_ms=1, put={"value": bytes(size_bytes)}
+        ).SerializeToString()
+
+    assert decode_put(put_of(limits.VALUE_BYTES_MAX), None) is not None
+    assert decode_put(put_of(limits.VALUE_BYTES_MAX + 1), None) is None
+
+
+runs = st.builds(
+    commands.Run,
+    st.sampled_from([b"s" * 16, b"\n" * 16, b"", b"short"]),
+    st.sampled_from([0, 1, 300, 1 << 63]),
+    st.lists(st.sampled_from([b"", b"\x1a\x01", b"o" * 200, b"o" * 20_000]), max_size=3),
+    st.sampled_from(["", "", "zoë"]),
+)
+victims = st.sampled_from(
+    [None, commands.Victims([], [], False), commands.Victims([b"a"], [b"b" * 20], True)]
+)
+
+
+@given(st.lists(runs, max_size=4), UNITS, victims)
+def test_a_batch_has_the_bytes_that_protobuf_gives_it_and_is_read_back(runs, units, victims) -> None:
+    message = stored.Batch(
+        runs=[run._asdict() for run in runs],
+        units=units and commands.units_message(units),
+        victims=victims and victims._asdict(),
+    )
+
+    entry = commands.encode_batch(7, runs, units, victims=victims)
+
+    assert entry[HEAD_BYTES:] == message.SerializeToString()
+    assert commands.decode_entry(entry) == commands.Entry(commands.BATCH, 7, runs, units, victims)
+
+
+def test_a_damaged_batch_is_read_or_refused_as_by_protobuf_alone() -> None:
+    def read(entry: bytes) -> commands.Entry | None:
+        try:
+            return commands.decode_entry(entry)
+        except commands.UnknownEntryError:
+            return None
+
+    run = commands.Run(b"s" * 16, 300, [b"\x1a\x01x", b"second"])
+    entries = list(
+        damaged(commands.encode_batch(7, [run, run], Units(1, b"/", hashed=True), has_columns=True))
+    )
+    with mock.patch.object(commands, "leading_runs", return_value=([], 0)):
+        expected = list(map(read, entries))
+
+    assert list(map(read, entries)) == expected

@@ -7,7 +7,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, overload
 
 from holdfast.keys import KeyRange
@@ -170,6 +170,9 @@ class Successes(Sequence[OpResult]):
     def __getitem__(self, at: int | slice) -> OpResult | Successes:
         found = self.revisions[at]
         return Successes(found) if isinstance(found, range) else success(found)
+
+    def __iter__(self) -> Iterator[OpResult]:
+        return map(success, self.revisions)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Sequence) and list(self) == list(other)

@@ -5,8 +5,8 @@ also holds for a replica that was restored from an image of any moment.
 
 What an entry does:
 1. encoding/commands.py decodes it. Its stamp becomes the state's time.
-2. A batch of client operations is applied run by run. sessions.py recognises repeated writes; operations.py
-   executes the others. overwrite.py and plain_puts.py do the same faster for plain puts.
+2. A batch of client operations is applied run by run. runs.py has the short path for puts, and
+   leads to the general one.
 3. Entries that the leader proposes on its own expire keys, evict keys, record reads, set the policy or raise
    the feature level.
 4. Seal, Abort and Unseal go to seal.py.
@@ -35,34 +35,27 @@ from holdfast.types import Level
 from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
-from holdfast_node.cache import estimates, handover, operations, plain_puts
-from holdfast_node.cache.bounds import DecodeError
+from holdfast_node.cache import estimates, handover, operations, runs
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding import commands
-from holdfast_node.cache.encoding.commands import Entry, Run
-from holdfast_node.cache.encoding.operations import as_idempotent
+from holdfast_node.cache.encoding.commands import Entry
+from holdfast_node.cache.encoding.operations import decode_writes
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
-from holdfast_node.cache.keyspace.buckets import Buckets
 from holdfast_node.cache.keyspace.history import Change, Event, Piece, RemainingEvents, event_of
 from holdfast_node.cache.mirror import mirror_state
-from holdfast_node.cache.mirror import steps as mirror_steps
 from holdfast_node.cache.mirror.mirror_state import MirrorState
-from holdfast_node.cache.op import CONFIRM, MIRROR_STEP, SCAN, TAKE, Columns, Op
-from holdfast_node.cache.overwrite import overwrites
+from holdfast_node.cache.op import SCAN, TAKE, Op
 from holdfast_node.cache.policy import Policy, Size
 from holdfast_node.cache.queues import consuming
 from holdfast_node.cache.queues.change_queue import ChangeQueue
 from holdfast_node.cache.results import OpResult, Page, QueueFigures
 from holdfast_node.cache.seal import Sealed, SealState
-from holdfast_node.cache.sessions import IDEMPOTENT, Session, Sessions, with_ttl_checks
+from holdfast_node.cache.sessions import Sessions
+from holdfast_node.cache.sizes import Sizes
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 
-_BUSY_RETRY_MS = 1000
-_IDEMPOTENT_BYTES = len(IDEMPOTENT)
-_IMAGE_HEAD_BYTES = 4096
-_STEP_DISK_BYTES = 32
 # About the time that a merge takes to decide.
 _UNDECIDED_RETRY_MS = 20
 _SEAL_COMMANDS = (commands.SEAL, commands.ABORT, commands.UNSEAL)
@@ -107,6 +100,119 @@ class State:
             f"bytes={self.byte_count} sessions={len(self._sessions.table)} "
             f"events={space.history.event_count}{' sealed' if self.sealed else ''}>"
         )
+
+    # ---- apply -----------------------------------------------------------------------------------------
+
+    def apply(
+        self,
+        entry: bytes,
+        decoded: Sequence[Sequence[Op]] | None = None,
+        position: tuple[int, int] = (0, 0),
+    ) -> list[Sequence[OpResult]]:
+        """Applies one entry and returns the results of each run's operations, in order.
+
+        SEAL, ABORT and UNSEAL return one run with one result: error 0, or CONDITION_FAILED with a message if
+        the command was refused and changed nothing.
+
+        Args:
+            entry: its bytes.
+            decoded: the operations of each run, if this replica has decoded them before. Saves work and
+                changes nothing.
+            position: the entry's index and term, which a seal records.
+
+        Raises:
+            UnknownEntryError: nothing was applied.
+        """
+        opened = commands.decode_entry(entry)
+        sealed = self._seal_state.sealed
+        if sealed is not None:
+            return self._apply_frozen(opened, sealed, position)
+        space, sessions = self._space, self._sessions
+        if sessions.idempotent and space.level >= IDEMPOTENCY_LEVEL:
+            sessions.skip_if_jump(opened.stamp_ms - space.stamp_ms)
+        space.begin_entry(opened.stamp_ms)
+        sessions.forget_late(space.stamp_ms)
+        first_change = 0 if self.on_changes is None else len(space.history.events)
+        if opened.kind == commands.BATCH:
+            results = self._apply_batch(opened, decoded)
+        elif opened.kind in _SEAL_COMMANDS:
+            results = self._apply_seal_command(opened, position)
+        elif opened.restored is not None:
+            handover.restore(space, opened.restored)
+            results = [[OpResult(number=self.key_count)]]
+        else:
+            self._apply_own(opened)
+            results = []
+        if self.on_changes is not None:
+            events = space.history.events
+            count = max(0, len(events) - first_change)  # a restore may have replaced the history
+            self.on_changes(list(islice(reversed(events), count))[::-1])
+        space.end_entry()
+        return results
+
+    def _apply_batch(self, batch: Entry, decoded: Sequence[Sequence[Op]] | None) -> list[Sequence[OpResult]]:
+        space = self._space
+        victims = batch.victims
+        if victims is not None:
+            eviction.evict_named(space, victims.before)
+            if victims.is_all:
+                space.evicts_left = 0
+        results = []
+        for at, run in enumerate(batch.runs):
+            ops = decode_writes(run.operations, batch.units) if decoded is None else decoded[at]
+            results.append(runs.apply(space, self._sessions, run, ops))
+        if victims is not None and victims.after:
+            eviction.evict_named(space, victims.after)
+        return results
+
+    def apply_entry(self, entry: bytes, position: tuple[int, int]) -> list[Sequence[OpResult]]:
+        """As `apply`, for an entry that was not decoded before."""
+        return self.apply(entry, None, position)
+
+    def _apply_frozen(
+        self, entry: Entry, sealed: Sealed, position: tuple[int, int]
+    ) -> list[Sequence[OpResult]]:
+        """Applies an entry to a sealed state: only seal commands have an effect."""
+        if entry.kind in _SEAL_COMMANDS:
+            return self._apply_seal_command(entry, position)
+        if entry.kind != commands.BATCH:
+            return []
+        if sealed.decides:
+            refusal = OpResult(int(Reason.WRONG_SHARD), message="the keys have moved to other groups")
+        else:
+            message = "the shard is about to be merged"
+            refusal = OpResult(int(Reason.BUSY), message=message, retry_after_ms=_UNDECIDED_RETRY_MS)
+        return [[refusal] * len(run.operations) for run in entry.runs]
+
+    def _apply_seal_command(self, entry: Entry, position: tuple[int, int]) -> list[Sequence[OpResult]]:
+        if entry.kind == commands.SEAL:
+            assert entry.seal is not None, "decode_entry gives every SEAL a seal"
+            problem = self._seal_state.seal(entry.seal, position)
+        elif entry.kind == commands.ABORT:
+            problem = self._seal_state.abort(entry.plan)
+        else:
+            problem = self._seal_state.unseal(entry.plan)
+        return [[OpResult(int(Reason.CONDITION_FAILED), message=problem) if problem else OpResult()]]
+
+    def _apply_own(self, entry: Entry) -> None:
+        """Applies an entry that the leader has proposed on its own."""
+        space = self._space
+        if entry.kind == commands.TOUCH_SAMPLES:
+            eviction.touch_samples(space, entry.keys)
+        elif entry.kind == commands.EXPIRE:
+            due = [] if space.policy.mirror.is_copy else space.deadlines.take(space.stamp_ms, entry.keys_max)
+            if due:
+                space.expire(due)
+        elif entry.kind == commands.EVICT:
+            eviction.evict_entry(space, entry.keys_max)
+        elif entry.kind == commands.RAISE_LEVEL:
+            space.level = max(space.level, entry.level)
+        else:
+            assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
+            if entry.policy.epoch >= space.policy.epoch:
+                before = space.policy.mirror
+                space.set_policy(entry.policy)
+                space.follow_role(before)
 
     # ---- facts -----------------------------------------------------------------------------------------
 
@@ -166,36 +272,9 @@ class State:
         return not self.policy.eviction.evicts and estimates.none_fits(self._space, ops)
 
     @property
-    def memory_bytes(self) -> int:
-        """An estimate of the memory that the keys and the queues take."""
-        buckets = self._space.buckets
-        deadlines = buckets.deadlines.count * limits.DEADLINE_MEMORY_BYTES
-        return _memory_bytes(buckets) + deadlines + self.queues_memory_bytes
-
-    @property
-    def queues_memory_bytes(self) -> int:
-        """The part of `memory_bytes` that the queues take. Values that they share with keys count again."""
-        queues = self._space.queues.values()
-        return sum(_memory_bytes(part) for queue in queues for part in queue.parts)
-
-    @property
-    def disk_bytes(self) -> int:
-        """The most that a snapshot takes for everything but the history."""
-        sessions = self._sessions.byte_count - self._sessions.record_count * (limits.REPEAT_RECORD_BYTES - 48)
-        sessions += self._sessions.step_count * _STEP_DISK_BYTES
-        return _IMAGE_HEAD_BYTES + _disk_bytes(self._space.buckets) + sessions + self.queues_disk_bytes
-
-    @property
-    def queues_disk_bytes(self) -> int:
-        """The part of `disk_bytes` that the queues take."""
-        queues = self._space.queues.values()
-        return sum(_disk_bytes(part) for queue in queues for part in queue.parts) if queues else 0
-
-    @property
-    def history_disk_bytes(self) -> int:
-        """The most that it takes for the history, without the events of a split that are not filtered yet."""
-        history = self._space.history
-        return history.byte_count - history.event_count * (limits.EVENT_OVERHEAD_BYTES - 32)
+    def sizes(self) -> Sizes:
+        """What it takes in memory and on disk."""
+        return Sizes(self._space, self._sessions)
 
     @property
     def queues(self) -> Mapping[int, ChangeQueue]:
@@ -233,11 +312,6 @@ class State:
     def refuses_writes_at(self, stamp_ms: int) -> bool:
         """Whether another cluster takes the namespace's writes at this time, or may do so."""
         return self._space.refuses_writes_at(stamp_ms)
-
-    @property
-    def history_bytes(self) -> int:
-        """The size of the history as counted against its bound."""
-        return self._space.history.byte_count
 
     @property
     def capacity_bytes(self) -> int:
@@ -330,204 +404,6 @@ class State:
             "evicted_total": space.evicted_total,
             "expired_total": space.expired_total,
         }
-
-    # ---- apply -----------------------------------------------------------------------------------------
-
-    def apply(
-        self,
-        entry: bytes,
-        decoded: Sequence[Sequence[Op]] | None = None,
-        position: tuple[int, int] = (0, 0),
-    ) -> list[Sequence[OpResult]]:
-        """Applies one entry and returns the results of each run's operations, in order.
-
-        SEAL, ABORT and UNSEAL return one run with one result: error 0, or CONDITION_FAILED with a message if
-        the command was refused and changed nothing.
-
-        Args:
-            entry: its bytes.
-            decoded: the operations of each run, if this replica has decoded them before. Saves work and
-                changes nothing.
-            position: the entry's index and term, which a seal records.
-
-        Raises:
-            UnknownEntryError: nothing was applied.
-        """
-        opened = commands.decode_entry(entry)
-        sealed = self._seal_state.sealed
-        if sealed is not None:
-            return self._apply_frozen(opened, sealed, position)
-        space = self._space
-        if self._sessions.idempotent and space.level >= IDEMPOTENCY_LEVEL:
-            self._sessions.skip_if_jump(opened.stamp_ms - space.stamp_ms)
-        space.begin_entry(opened.stamp_ms)
-        self._sessions.forget_late(space.stamp_ms)
-        first_change = 0 if self.on_changes is None else len(space.history.events)
-        if opened.kind == commands.BATCH:
-            victims = opened.victims
-            if victims is not None:
-                eviction.evict_named(space, victims.before)
-                if victims.is_all:
-                    space.evicts_left = 0
-            parts: Sequence[Sequence[Op | DecodeError] | Columns]
-            parts = decoded if decoded is not None else commands.read_writes(entry, opened.runs, opened.units)
-            results = [self._apply_run(run, ops) for run, ops in zip(opened.runs, parts, strict=True)]
-            if victims is not None and victims.after:
-                eviction.evict_named(space, victims.after)
-        elif opened.kind in _SEAL_COMMANDS:
-            results = self._apply_seal_command(opened, position)
-        elif opened.restored is not None:
-            handover.restore(space, opened.restored)
-            results = [[OpResult(number=self.key_count)]]
-        else:
-            self._apply_own(opened)
-            results = []
-        if self.on_changes is not None:
-            events = space.history.events
-            count = max(0, len(events) - first_change)  # a restore may have replaced the history
-            self.on_changes(list(islice(reversed(events), count))[::-1])
-        space.end_entry()
-        return results
-
-    def apply_entry(self, entry: bytes, position: tuple[int, int]) -> list[Sequence[OpResult]]:
-        """As `apply`, for an entry that was not decoded before."""
-        return self.apply(entry, None, position)
-
-    def _apply_frozen(
-        self, entry: Entry, sealed: Sealed, position: tuple[int, int]
-    ) -> list[Sequence[OpResult]]:
-        """Applies an entry to a sealed state: only seal commands have an effect."""
-        if entry.kind in _SEAL_COMMANDS:
-            return self._apply_seal_command(entry, position)
-        if entry.kind != commands.BATCH:
-            return []
-        if sealed.decides:
-            refusal = OpResult(int(Reason.WRONG_SHARD), message="the keys have moved to other groups")
-        else:
-            message = "the shard is about to be merged"
-            refusal = OpResult(int(Reason.BUSY), message=message, retry_after_ms=_UNDECIDED_RETRY_MS)
-        return [[refusal] * len(run.operations) for run in entry.runs]
-
-    def _apply_seal_command(self, entry: Entry, position: tuple[int, int]) -> list[Sequence[OpResult]]:
-        if entry.kind == commands.SEAL:
-            assert entry.seal is not None, "decode_entry gives every SEAL a seal"
-            problem = self._seal_state.seal(entry.seal, position)
-        elif entry.kind == commands.ABORT:
-            problem = self._seal_state.abort(entry.plan)
-        else:
-            problem = self._seal_state.unseal(entry.plan)
-        return [[OpResult(int(Reason.CONDITION_FAILED), message=problem) if problem else OpResult()]]
-
-    def _apply_own(self, entry: Entry) -> None:
-        """Applies an entry that the leader has proposed on its own."""
-        space = self._space
-        if entry.kind == commands.TOUCH_SAMPLES:
-            eviction.touch_samples(space, entry.keys)
-        elif entry.kind == commands.EXPIRE:
-            due = [] if space.policy.mirror.is_copy else space.deadlines.take(space.stamp_ms, entry.keys_max)
-            if due:
-                space.expire(due)
-        elif entry.kind == commands.EVICT:
-            eviction.evict_entry(space, entry.keys_max)
-        elif entry.kind == commands.RAISE_LEVEL:
-            space.level = max(space.level, entry.level)
-        else:
-            assert entry.policy is not None, "decode_entry gives every SET_POLICY a policy"
-            if entry.policy.epoch >= space.policy.epoch:
-                before = space.policy.mirror
-                space.set_policy(entry.policy)
-                space.follow_role(before)
-
-    def _apply_run(self, run: Run, ops: Sequence[Op | DecodeError] | Columns) -> Sequence[OpResult]:
-        stamp_ms = self._space.stamp_ms
-        if run.author:
-            first = len(self._space.history.events)
-            unsigned = self._apply_run(run._replace(author=""), ops)
-            self._space.history.sign(first, (run.author, stamp_ms))
-            return unsigned
-        if run.session[:_IDEMPOTENT_BYTES] == IDEMPOTENT and self._space.level >= IDEMPOTENCY_LEVEL:
-            until = stamp_ms + limits.IDEMPOTENCY_RECORD_MS
-            session = self._sessions.open_idempotent(run.session, until, stamp_ms)
-            each = plain_puts.as_operations(ops) if isinstance(ops, Columns) else ops
-            return [self._apply_idempotent(*pair, session) for pair in zip(each, run.operations, strict=True)]
-        if isinstance(ops, Columns):
-            until = min(max(ops.not_afters), stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX)
-            session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
-            return plain_puts.apply(self._space, self._sessions, session, ops, self._apply_once)
-        if run.session:
-            # An operation with a later not_after is refused, so it must not prolong the session.
-            latest = stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX
-            until = 0
-            for op in ops:
-                if type(op) is Op and op.not_after > until:
-                    until = op.not_after if op.not_after < latest else latest  # noqa: FURB136 - no call
-            session = self._sessions.open(run.session, run.answered_below, until, stamp_ms)
-            if ops and type(only := ops[0]) is Op and only.many is not None and len(ops) == 1:
-                return [self._apply_once(only, session)]
-            return overwrites(self._space, self._sessions, session, ops, self._apply_once)
-        return [self._apply_operation(op) for op in ops]
-
-    def _apply_operation(self, op: Op | DecodeError) -> OpResult:
-        """Applies a write without a session."""
-        if isinstance(op, DecodeError):
-            return OpResult(int(op.reason), message=op.message, field=op.field)
-        if op.many is not None:
-            return OpResult(int(Reason.INVALID), message="needs a session", field="put_many")
-        stamp_ms = self._space.stamp_ms
-        if not stamp_ms <= op.not_after <= stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX:
-            return _untimely(op, stamp_ms)
-        return self._write(op)
-
-    def _write(self, op: Op) -> OpResult:
-        space = self._space
-        if op.feature is not None:
-            return consuming.confirm(space, op) if op.kind == CONFIRM else mirror_steps.write(space, op)
-        if space.is_read_only:
-            return OpResult(int(Reason.READ_ONLY), message=space.policy.mirror.refusal_text())
-        if op.meaning and space.mirrored.promoted_revision:
-            mirror_steps.note_removals(space, op)
-        return consuming.write(space, op) if space.queues else operations.write(space, op)
-
-    def _apply_idempotent(self, op: Op | DecodeError, data: bytes, session: Session) -> OpResult:
-        """Applies a write that has an idempotency key."""
-        if isinstance(op, DecodeError) or op.many is not None or op.feature is not None:
-            return self._apply_operation(op)
-        stamp_ms = self._space.stamp_ms
-        if not stamp_ms <= op.not_after <= stamp_ms + limits.IDEMPOTENCY_RECORD_MS:
-            return _untimely(op, stamp_ms)
-        op = as_idempotent(op, data, stamp_ms + limits.IDEMPOTENCY_RECORD_MS)
-        if (recorded := session.answer(op, stamp_ms)) is not None:
-            return recorded
-        if self._sessions.byte_count >= limits.IDEMPOTENCY_TABLE_BYTES_MAX:
-            message = "the shard has no room for more idempotency keys: retry later, or send request ids"
-            return OpResult(int(Reason.BUSY), message=message, retry_after_ms=_BUSY_RETRY_MS)
-        if not (result := self._write(op)).error:
-            self._sessions.record(session, op, result, is_idempotent=True)
-        return result
-
-    def _apply_once(self, op: Op | DecodeError, session: Session) -> OpResult:
-        """Applies a write of a session: a repeated write gets its recorded result."""
-        if isinstance(op, DecodeError) or op.kind == MIRROR_STEP:  # a step may be applied twice
-            return self._apply_operation(op)
-        if op.many is not None:
-            puts = with_ttl_checks(op.many) if self._space.level >= IDEMPOTENCY_LEVEL else op.many
-            rows = plain_puts.apply(self._space, self._sessions, session, puts, self._apply_once)
-            return plain_puts.as_one(rows)
-        stamp_ms = self._space.stamp_ms
-        if not stamp_ms <= op.not_after <= stamp_ms + limits.NOT_AFTER_AHEAD_MS_MAX:
-            return _untimely(op, stamp_ms)
-        sessions, full = self._sessions, self._sessions.is_full()
-        known = session.answer(op, stamp_ms)
-        if known is not None:
-            return known
-        if full:
-            return OpResult(
-                int(Reason.BUSY), message="the shard's session table is full", retry_after_ms=_BUSY_RETRY_MS
-            )
-        result = self._write(op)
-        if not result.error:
-            sessions.record(session, op, result)
-        return result
 
     # ---- reads -----------------------------------------------------------------------------------------
 
@@ -728,23 +604,3 @@ class State:
             return digest
         finally:
             image.release()
-
-
-def _memory_bytes(buckets: Buckets) -> int:
-    return buckets.byte_count + buckets.key_count * limits.KEY_MEMORY_BYTES
-
-
-def _disk_bytes(buckets: Buckets) -> int:
-    """A record's header and the tags of a key take at most 24 bytes. One more is for the chunks."""
-    return buckets.byte_count - buckets.key_count * (limits.KEY_OVERHEAD_BYTES - 25)
-
-
-def _untimely(op: Op, stamp_ms: int) -> OpResult:
-    if op.not_after < stamp_ms:
-        late = stamp_ms - op.not_after
-        return OpResult(int(Reason.TOO_LATE), message=f"the write arrived {late} ms after its not_after_ms")
-    return OpResult(
-        int(Reason.INVALID),
-        message=f"must be at most {limits.NOT_AFTER_AHEAD_MS_MAX} ms after the group's clock, {stamp_ms}",
-        field="not_after_ms",
-    )

@@ -56,7 +56,7 @@ class DiskKeeper:
 
     def _image_bytes(self, group: int) -> int | None:
         state = self._state_of(group)
-        return None if state is None else state.disk_bytes + state.history_disk_bytes
+        return None if state is None else state.sizes.disk_bytes + state.sizes.history_disk_bytes
 
     def _is_sealed(self, group: int) -> bool:
         state = self._state_of(group)
@@ -103,7 +103,7 @@ class DiskKeeper:
         keys_bytes, capacity = division.size(replicas), division.capacity(limit, self._wal)
         before = self._heard[me].keys_bytes_max if me in self._heard else 0
         ceiling = division.ceiling(before, capacity, elapsed_s, has_failed=has_failed)
-        histories = [shard.state.history_bytes for shard in shards]
+        histories = [shard.state.sizes.history_bytes for shard in shards]
         return DiskReport(
             limit_bytes=limit,
             needed_bytes=division.needed_bytes(keys_bytes, limit, self._wal),
@@ -140,8 +140,8 @@ class DiskKeeper:
 def disk_footprints(state: State) -> list[Footprint]:
     """One for a shard. If it evicts, its queues have another: they are never evicted."""
     evicts = state.policy.eviction.evicts
-    queued_bytes = state.queues_disk_bytes if evicts else 0
-    keys = Footprint(state.disk_bytes - queued_bytes, evicts)
+    queued_bytes = state.sizes.queues_disk_bytes if evicts else 0
+    keys = Footprint(state.sizes.disk_bytes - queued_bytes, evicts)
     return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
 
 

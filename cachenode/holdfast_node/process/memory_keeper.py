@@ -211,7 +211,10 @@ class MemoryKeeper:
     ) -> MemoryReport:
         copies = [copy.machine for copy in self._core.local_replicas.copies.values()]
         states = [machine.state for machine in copies if isinstance(machine, LearnerStateMachine)]
-        replicas = [*replicas, *(Footprint(s.memory_bytes, False) for s in states if isinstance(s, State))]
+        replicas = [
+            *replicas,
+            *(Footprint(s.sizes.memory_bytes, False) for s in states if isinstance(s, State)),
+        ]
         keys_bytes = sum(replica.size_bytes for replica in replicas)
         ceiling = self._ceiling.update(use.limit_bytes, use.used_bytes, keys_bytes)
         is_high = use.used_bytes > HIGH_SHARE * use.limit_bytes
@@ -225,7 +228,9 @@ class MemoryKeeper:
             is_full=division.is_full(ceiling, replicas, was_full=self._was_full(self._core.node)),
             cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
             cache_bounds=division.near_bounds(ceiling, replicas),
-            history_bytes_max=division.fair_bound(buffer_bytes, [s.state.history_bytes for s in shards]),
+            history_bytes_max=division.fair_bound(
+                buffer_bytes, [s.state.sizes.history_bytes for s in shards]
+            ),
             paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
         )
 
@@ -273,7 +278,7 @@ class MemoryKeeper:
             return True
         replaced = [shards[n] for n in shards if n == group or self._driver.groups[n].is_receiving()]
         room = max(own.limit_bytes * BUFFER_SHARE, (own.keys_bytes_max - own.keys_bytes) / 2)
-        return sum(shard.state.memory_bytes for shard in replaced) <= room
+        return sum(shard.state.sizes.memory_bytes for shard in replaced) <= room
 
     def _publish(self, report: MemoryReport, peers: Sequence[int]) -> None:
         agent = self._core.agent
@@ -315,8 +320,10 @@ class MemoryKeeper:
 def _footprints(shard: Shard) -> list[Footprint]:
     """Queued changes are never evicted."""
     state = shard.state
-    queued_bytes = state.queues_memory_bytes
-    keys = Footprint(state.memory_bytes - queued_bytes, state.policy.eviction.evicts, shard.entry.namespace)
+    queued_bytes = state.sizes.queues_memory_bytes
+    keys = Footprint(
+        state.sizes.memory_bytes - queued_bytes, state.policy.eviction.evicts, shard.entry.namespace
+    )
     return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
 
 
@@ -340,7 +347,7 @@ def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
     history = min([report.history_bytes_max for _, report in reports])
     return MemoryBound(
         budget,
-        _steady(history, state.history_bytes, before.history_bytes),
+        _steady(history, state.sizes.history_bytes, before.history_bytes),
         any(group in report.paused_groups for _, report in reports if isinstance(report, MemoryReport)),
         why,
         _queue_bound(shard, full[1] if full else None, shard_count),

@@ -24,7 +24,8 @@ from typing import Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 
-from holdfast_node.cache.encoding.commands import Run, encode_batch
+from holdfast_node.cache.encoding.commands import encode_batch
+from holdfast_node.cache.encoding.plain import Run
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.shard import record_budget

@@ -509,7 +509,7 @@ Global___RestoreKeys: _TypeAlias = RestoreKeys  # noqa: Y015
 
 @_typing.final
 class ReadableBatch(_message.Message):
-    """For reading a Batch together with its operations in one step. It has the same encoding and is never written."""
+    """A Batch with parsed operations. It is never written, and only releases up to 0.4.0 read it."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -20,6 +20,7 @@ APPLY_BYTES_A_TURN = 2 * 1024 * 1024
 APPLY_ENTRIES_A_TURN = 64
 APPLY_SECONDS_A_TURN = 0.01
 """After this time a replica that catches up returns to the loop, which has heartbeats to send."""
+_new = tuple.__new__  # the constructor of a named tuple takes three times as long
 
 
 class Applier:
@@ -58,7 +59,7 @@ class Applier:
                     return 0
             engine.applied(index)
             if proposal is not None:
-                answer(proposal.done, Applied(index, term, result))
+                answer(proposal.done, _new(Applied, (index, term, result)))
             applied_bytes += len(command)
             if group.stopped or (index < engine.commit_index and now() >= until):
                 break

@@ -1,4 +1,4 @@
-"""Decodes gets and puts as columns: GetMany, PutMany, and runs of single puts without options.
+"""Decodes GetMany and PutMany as columns.
 
 Each check covers a whole column in one call, so a row costs a fraction of a message.
 """
@@ -6,7 +6,6 @@ Each check covers a whole column in one call, so a row costs a fraction of a mes
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
 
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
@@ -22,8 +21,6 @@ from holdfast_node.cache.bounds import (
 )
 from holdfast_node.cache.op import GET_MANY, INT64_MAX, PUT_MANY, Columns, Op, defaults
 
-# Up to these sizes a length in an encoded put takes one byte, so its five tags and three lengths take eight.
-_SHORT_KEY_BYTES, _SHORT_VALUE_BYTES, _PUT_FRAME_BYTES = 127, 125, 8
 # Built by position. The constructors fill all defaults, at three times the cost.
 _new = tuple.__new__
 _BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("range", "many")
@@ -77,41 +74,3 @@ def _places(
     if not 0 < len(worst) <= limits.KEY_BYTES_MAX:
         raise key_problem(f"{name}.keys", worst)
     return keys if units is None else list(map(units.placed, keys))
-
-
-def _varint_bytes(number: int) -> int:
-    return (number.bit_length() + 6) // 7
-
-
-def decode_plain_puts(
-    run: Sequence[pb.Operation], operations: Sequence[bytes], units: Units | None
-) -> Columns | None:
-    """Decodes a run that consists of plain puts; None: the operations must be decoded one by one.
-
-    A plain put has a key, a value, a sequence and a not_after, and no other field. The total length proves
-    that: these fields alone account for all bytes, so there is no other field in any operation, known or
-    unknown.
-    """
-    if len(run) < 2:  # columns would cost more than they save
-        return None
-    sequences, keys = [m.sequence for m in run], [m.key for m in run]
-    not_afters, values = [m.not_after_ms for m in run], [m.put.value for m in run]
-    key_sizes, value_sizes = list(map(len, keys)), list(map(len, values))
-    first, last = min(sequences), max(sequences)
-    soonest, latest = min(not_afters), max(not_afters)
-    numbers_bytes = _varint_bytes(first) + _varint_bytes(soonest)
-    if (
-        not (min(key_sizes) and min(value_sizes) and first and soonest)
-        or max(key_sizes) > _SHORT_KEY_BYTES
-        or max(value_sizes) > _SHORT_VALUE_BYTES
-        or last > limits.SEQUENCE_MAX
-        or latest > INT64_MAX
-        or _varint_bytes(last) != _varint_bytes(first)
-        or _varint_bytes(latest) != _varint_bytes(soonest)
-        or sum(map(len, operations))
-        != sum(key_sizes) + sum(value_sizes) + len(run) * (_PUT_FRAME_BYTES + numbers_bytes)
-    ):
-        return None
-    if units is not None:
-        keys = list(map(units.placed, keys))
-    return Columns(keys, sequences, not_afters, list(map(zlib.crc32, operations)), values)

@@ -19,24 +19,15 @@ from functools import lru_cache, partial
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
+from holdfast._shared.varints import varint
 from holdfast.units import HASH_BYTES, Units
-from holdfast.v1 import cache_pb2, types_pb2
+from holdfast.v1 import types_pb2
 
 from holdfast_node import feature_levels, limits
-from holdfast_node.cache.bounds import (
-    DecodeError,
-)
-from holdfast_node.cache.encoding.columns import decode_plain_puts
-from holdfast_node.cache.encoding.operations import (
-    decode_each,
-    decode_operations,
-)
+from holdfast_node.cache.encoding.plain import Run, leading_runs
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import (
     INT64_MAX,
-    PUT,
-    Columns,
-    Op,
 )
 from holdfast_node.cache.policy import Consumer, Eviction, Mirror, Policy, Size
 from holdfast_node.cache.seal import Abort, OtherSource, Seal, SealCommand, Target
@@ -58,20 +49,12 @@ COLUMNS_VERSION = 4
 # The version of a BATCH with victims.
 VICTIMS_VERSION = 5
 _AHEAD_MS_MAX = 2**53  # more than any clock shows, and little enough to be added to a stamp
+_UNITS_BYTES_MAX = 16
 _CONTAINER = struct.Struct("<BBQ")
 
 
 class UnknownEntryError(ValueError):
     """This program does not know the entry's kind, version or content. The replica must stop."""
-
-
-class Run(NamedTuple):
-    """The operations of one frame in a batch. Session b'': repeated writes are not recognised."""
-
-    session: bytes
-    answered_below: int
-    operations: Sequence[bytes]
-    author: str = ""
 
 
 class Victims(NamedTuple):
@@ -140,25 +123,35 @@ def encode_batch(
     victims: Victims | None = None,
 ) -> bytes:
     """An entry of client operations, as they were received. units: those of a hashed namespace."""
-    batch = stored.Batch()
-    add = batch.runs.add
     version = VERSION if units is None else PLACED_VERSION
+    fields: list[bytes] = []
+    # Joining the bytes takes a third of the time of protobuf's objects. The comments name the tags.
     for session, answered_below, operations, author in runs:
-        run = add()
-        run.session, run.answered_below = session, answered_below
-        run.operations.extend(operations)
+        run = [b"\x0a", varint(len(session)), session] if session else []  # Run.session
+        if answered_below:
+            run += (b"\x10", varint(answered_below))
+        for data in operations:
+            run += (b"\x1a", varint(len(data)), data)  # Run.operations
         if author:
-            run.author, version = author, AUTHORED_VERSION
+            version = AUTHORED_VERSION
+            run.append(stored.Run(author=author).SerializeToString())
+        content = b"".join(run)
+        fields += (b"\x0a", varint(len(content)), content)  # Batch.runs
     if units is not None:
-        batch.units.parts, batch.units.separator = units.parts, units.separator
+        fields.append(_units_field(units))
     if victims is not None:
-        version, message = VICTIMS_VERSION, batch.victims
-        message.is_all = victims.is_all
-        message.before.extend(victims.before)
-        message.after.extend(victims.after)
+        version = VICTIMS_VERSION
+        fields.append(stored.Batch(victims=stored.Victims(**victims._asdict())).SerializeToString())
     elif has_columns:
         version = COLUMNS_VERSION
-    return _CONTAINER.pack(BATCH, version, stamp_ms) + batch.SerializeToString()
+    return b"".join([_CONTAINER.pack(BATCH, version, stamp_ms), *fields])
+
+
+@lru_cache(maxsize=256)
+def _units_field(units: Units) -> bytes:
+    return stored.Batch(
+        units=types_pb2.Units(parts=units.parts, separator=units.separator)
+    ).SerializeToString()
 
 
 def encode_restored(stamp_ms: int, keys: RestoredKeys) -> bytes:
@@ -328,19 +321,30 @@ def decode_entry(data: bytes) -> Entry:
 
 
 def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:
-    batch = stored.Batch.FromString(payload)
+    """In protobuf, the fields of a message can be read in parts. plain.py reads the first part."""
+    runs, end = leading_runs(payload)
+    read_rest = _rest_of_batch if len(payload) - end > _UNITS_BYTES_MAX else _short_rest_of_batch
+    later_runs, units, victims = read_rest(version, payload[end:])
+    return _new(Entry, (BATCH, stamp_ms, runs + later_runs, units, victims, *_AFTER_VICTIMS))
+
+
+def _rest_of_batch(version: int, data: bytes) -> tuple[list[Run], Units | None, Victims | None]:
+    batch = stored.Batch.FromString(data)
     has_authors = version >= AUTHORED_VERSION
     runs = [
-        _new(Run, (run.session, run.answered_below, run.operations[:], run.author if has_authors else ""))
+        Run(run.session, run.answered_below, run.operations[:], run.author if has_authors else "")
         for run in batch.runs[:]  # protobuf's lists are slow to iterate
     ]
     is_placed = version == PLACED_VERSION or (has_authors and batch.HasField("units"))
     victims = None
     if version >= VICTIMS_VERSION:
         message = batch.victims
-        victims = _new(Victims, (message.before[:], message.after[:], message.is_all))
-    units = units_of(batch.units) if is_placed else None
-    return _new(Entry, (BATCH, stamp_ms, runs, units, victims, *_AFTER_VICTIMS))
+        victims = Victims(message.before[:], message.after[:], message.is_all)
+    return runs, units_of(batch.units) if is_placed else None, victims
+
+
+_short_rest_of_batch = lru_cache(maxsize=256)(_rest_of_batch)
+"""Usually only the units are left, which all entries of a namespace share."""
 
 
 def _restore_keys(stamp_ms: int, payload: bytes) -> Entry:
@@ -407,51 +411,3 @@ _ENTRIES: dict[tuple[int, int], Callable[[int, bytes], Entry]] = {
     (BATCH, COLUMNS_VERSION): partial(_batch, COLUMNS_VERSION),
     (BATCH, VICTIMS_VERSION): partial(_batch, VICTIMS_VERSION),
 }
-
-
-def decode_writes(
-    entry: bytes, runs: Sequence[Run], units: Units | None = None
-) -> list[list[Op | DecodeError]]:
-    """Decodes the operations of a batch's runs.
-
-    entry: the batch. runs, units: what `decode_entry` returned for it.
-    """
-    readable = _readable(entry)
-    if readable is None:
-        return [_writes(decode_each(run.operations, units)) for run in runs]
-    return [
-        _writes(decode_operations(messages, run.operations, units))
-        for messages, run in zip(readable, runs, strict=True)
-    ]
-
-
-def read_writes(
-    entry: bytes, runs: Sequence[Run], units: Units | None = None
-) -> list[list[Op | DecodeError] | Columns]:
-    """As `decode_writes`, but returns a session's run of plain puts as Columns."""
-    readable = _readable(entry)
-    if readable is None:
-        return [*decode_writes(entry, runs, units)]
-    return [
-        (decode_plain_puts(messages, run.operations, units) if run.session and messages[1:2] else None)
-        or _writes(decode_operations(messages, run.operations, units))
-        for messages, run in zip(readable, runs, strict=True)
-    ]
-
-
-def _readable(entry: bytes) -> list[list[cache_pb2.Operation]] | None:
-    """The operations of each run of the batch, parsed as messages; None: one of them is damaged."""
-    try:
-        return [
-            run.operations[:] for run in stored.ReadableBatch.FromString(entry[_CONTAINER.size :]).runs[:]
-        ]
-    except WireError:
-        return None
-
-
-def _writes(ops: list[Op | DecodeError]) -> list[Op | DecodeError]:
-    """Replaces reads by errors."""
-    for i, op in enumerate(ops):
-        if type(op) is Op and op.kind != PUT and not op.is_write:
-            ops[i] = DecodeError("kind", "reads do not go through the log")
-    return ops

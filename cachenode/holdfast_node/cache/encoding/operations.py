@@ -7,7 +7,7 @@ Keys become places here: clients name keys, and everything behind this module wo
 those of a hashed namespace; None: the namespace is not hashed.
 
 Most operations are plain puts and gets. Shorter ways for them avoid most of the checks: columns.py
-for many, `_plain` for one operation. Tests check that all ways give the same result.
+for many, plain.py for one put, `_plain_get` for one get. Tests check that all ways give the same result.
 
 Invariant: the result is an `Op` or a `DecodeError`, for any bytes.
 commands.py decodes the entry around operations; node/shard_routing.py finds the shard of a key.
@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.consumers import LEASE_MS_MAX, READER_BYTES_MAX
 from holdfast._shared.revised import REVISION_BYTES
+from holdfast._shared.varints import varint
 from holdfast.errors import Reason
 from holdfast.keys import KeyRange, prefix_end
 from holdfast.units import EVERYWHERE, Units
@@ -39,6 +40,7 @@ from holdfast_node.cache.bounds import (
     key_problem,
 )
 from holdfast_node.cache.encoding.columns import decode_get_many, decode_put_many
+from holdfast_node.cache.encoding.plain import decode_put
 from holdfast_node.cache.mirror.steps import decode_step
 from holdfast_node.cache.op import (
     ABSENT,
@@ -74,11 +76,9 @@ from holdfast_node.cache.op import (
 _parse = pb.Operation.FromString
 # The most frequent operations are built by position.
 _new = tuple.__new__
-_AFTER_VALUE = defaults("ttl_ms")
 _AFTER_REVISION, _ENDS_WITH_REVISION = defaults("presence"), defaults("presence", ends_with_revision=True)
 _BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("bound_ms")
-# The encoded tags of two fields of Operation.
-_NOT_AFTER_TAG, _GET_TAG = 0x18, 0x42
+_NOT_AFTER_TAG = b"\x18"
 
 
 def decode_operation(data: bytes, units: Units | None = None) -> Op:
@@ -104,15 +104,15 @@ def _check_size(data: bytes) -> None:
 def decode_operations(
     messages: Iterable[pb.Operation], operations: Iterable[bytes], units: Units | None = None
 ) -> list[Op | DecodeError]:
-    """Decodes operations that were parsed together with their frame or entry.
+    """Decodes operations that have been parsed already.
 
-    operations: the bytes of each message. Parsing them together costs a tenth of parsing each.
+    operations: the bytes of each message.
     """
     decoded: list[Op | DecodeError] = []
     add = decoded.append
     for message, data in zip(messages, operations, strict=True):
         try:
-            add(_plain(message, data, units) or _decode(message, data, units))
+            add(decode_put(data, units) or _plain_get(message, data, units) or _decode(message, data, units))
         except DecodeError as problem:
             add(_bare(problem))
     return decoded
@@ -127,6 +127,19 @@ def decode_each(operations: Iterable[bytes], units: Units | None = None) -> list
         except DecodeError as problem:
             decoded.append(_bare(problem))
     return decoded
+
+
+def decode_writes(operations: Iterable[bytes], units: Units | None) -> list[Op | DecodeError]:
+    """Decodes the operations of a run in the log. A read among them is an error."""
+    return [decode_put(data, units) or _decode_write(data, units) for data in operations]
+
+
+def _decode_write(data: bytes, units: Units | None) -> Op | DecodeError:
+    try:
+        op = decode_operation(data, units)
+    except DecodeError as problem:
+        return _bare(problem)
+    return op if op.is_write else DecodeError("kind", "reads do not go through the log")
 
 
 def _bare(problem: DecodeError) -> DecodeError:
@@ -144,55 +157,24 @@ def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, 
 
 def as_idempotent(op: Op, data: bytes, until: int) -> Op:
     """A write with an idempotency key as it is compared and recorded. until: the end of its record."""
-    not_after = pb.Operation(not_after_ms=op.not_after).SerializeToString()
-    check = zlib.crc32(data.replace(not_after, b"", 1))
-    return op._replace(check=check, not_after=until)
+    check = zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
+    return _new(Op, (*op[:NOT_AFTER_AT], until, check, *op[VALUE_AT:]))
 
 
-def _plain(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:
-    """Decodes a put without conditions or a get without a bound; None: `_decode` must do it.
+def _plain_get(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:
+    """Decodes a get without a bound, at half the cost of `_decode`. None: it is something else.
 
-    This costs half of the general way, which asks for every possible field. Here the length decides: the
-    known fields in their shortest encoding fill `data` exactly, so there is no other field, known or unknown.
-    tests/property/test_decoding.py checks that both ways give the same result.
+    The known fields in their shortest encoding fill `data` exactly, so there is no other field, known or
+    unknown. tests/property/test_decoding.py checks that both ways give the same result.
     """
-    sequence = message.sequence
-    key = message.key
+    if not message.HasField("get"):
+        return None
+    sequence, key, level = message.sequence, message.key, message.get.level
     size = len(key)
     if not (0 < size <= limits.KEY_BYTES_MAX and 0 < sequence <= limits.SEQUENCE_MAX):
         return None
     # The bytes of the sequence, the key's length and the key, with their tags.
     at = 3 + (sequence.bit_length() + 6) // 7 + (size > 127) + size
-    tag = data[at] if at < len(data) else 0
-    if tag == _NOT_AFTER_TAG:
-        return _plain_put(message, data, units, sequence, key, at)
-    return _plain_get(message, data, units, sequence, key, at) if tag == _GET_TAG else None
-
-
-def _plain_put(
-    message: pb.Operation, data: bytes, units: Units | None, sequence: int, key: bytes, at: int
-) -> Op | None:
-    value = message.put.value
-    not_after = message.not_after_ms
-    size = len(value)
-    inner = 1 + (size.bit_length() + 6) // 7 + size
-    if (
-        len(data) != at + 2 + (not_after.bit_length() + 6) // 7 + (inner.bit_length() + 6) // 7 + inner
-        or not 0 < size <= limits.VALUE_BYTES_MAX
-        or not 0 < not_after <= INT64_MAX
-    ):
-        return None
-    if units is not None:
-        key = units.placed(key)
-    return _new(Op, (sequence, PUT, key, not_after, zlib.crc32(data), value, *_AFTER_VALUE))
-
-
-def _plain_get(
-    message: pb.Operation, data: bytes, units: Units | None, sequence: int, key: bytes, at: int
-) -> Op | None:
-    if not message.HasField("get"):
-        return None
-    level = message.get.level
     if level not in PLAIN_LEVELS or len(data) != at + (4 if level else 2):
         return None
     if units is not None:

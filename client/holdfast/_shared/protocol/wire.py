@@ -13,11 +13,11 @@ The messages are documented in proto/holdfast/v1.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
 
 from holdfast._shared.protocol.arguments import Compare, Step
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.protocol.shard_messages import shard_of
+from holdfast._shared.varints import VARINTS, varint
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
 from holdfast.shardmap import Shard, ShardMap
@@ -49,26 +49,6 @@ Such a put is encoded when it is sent, because it may become a row of a PutMany.
 """
 COLUMNS_LEVEL = 3
 """The feature level of GetMany, PutMany and WatchProbe."""
-
-_LAST = [bytes((n,)) for n in range(128)]
-_FIRST = [bytes((n,)) for n in range(128, 256)]
-VARINTS_END = 1 << 14
-# The varints below that number. Joining bytes makes the table in a tenth of the time, at every import.
-VARINTS = (*_LAST, *(first + last for last in _LAST[1:] for first in _FIRST))
-
-
-def varint(number: int) -> bytes:
-    """Encodes a non-negative number in protobuf's base-128 format."""
-    if number < VARINTS_END:
-        return VARINTS[number]
-    if number < 1 << 21:
-        return bytes((number & 127 | 128, number >> 7 & 127 | 128, number >> 14))
-    return bytes((number & 127 | 128, number >> 7 & 127 | 128)) + _upper_bytes(number >> 14)
-
-
-_upper_bytes = lru_cache(256)(varint)
-"""Large numbers are times and counters, whose upper bits change slowly."""
-
 
 PING = StreamRequest(ping=True).SerializeToString()
 """A frame without operations that asks the node for a pong."""

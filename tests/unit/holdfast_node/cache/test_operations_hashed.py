@@ -11,7 +11,7 @@ from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import UnknownEntryError
-from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.encoding.operations import decode_operation, decode_writes
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.cache.state import State
@@ -135,11 +135,11 @@ def test_an_entry_contains_the_units_of_its_namespace() -> None:
     opened = commands.decode_entry(entry)
 
     assert opened.units == UNITS
-    assert commands.decode_writes(entry, opened.runs, opened.units) == [
-        [decode_operation(item, UNITS) for item in data]
+    assert decode_writes(opened.runs[0].operations, opened.units) == [
+        decode_operation(item, UNITS) for item in data
     ]
     beside = batch(b"\xff", *data, units=UNITS)
-    damaged, *rest = commands.decode_writes(beside, commands.decode_entry(beside).runs, UNITS)[0]
+    damaged, *rest = decode_writes(commands.decode_entry(beside).runs[0].operations, UNITS)
     assert isinstance(damaged, DecodeError)
     assert rest == [decode_operation(item, UNITS) for item in data]
 

@@ -33,7 +33,7 @@ def test_a_snapshot_is_no_larger_than_the_state_says(kind: str, fields: dict[str
         (result,) = apply(state, operation(kind, key, number + 1, **fields), session=SESSION)
         assert not result.error
 
-    assert snapshot_bytes(state) <= state.disk_bytes + state.history_disk_bytes
+    assert snapshot_bytes(state) <= state.sizes.disk_bytes + state.sizes.history_disk_bytes
 
 
 @pytest.mark.parametrize("end", [{"session": SESSION, "below": 2}, {"stamp": STAMP + 10**6}])
@@ -41,9 +41,9 @@ def test_the_record_of_a_transaction_counts_until_it_is_dropped(end: dict[str, o
     """Whether it is confirmed or expires. A restored state says the same."""
     state = State()
     apply(state, operation("txn", then=[{"key": b"k", "put": {}}] * 3), session=SESSION)
-    before = state.disk_bytes
-    assert copy_of(state).disk_bytes == before
+    before = state.sizes.disk_bytes
+    assert copy_of(state).sizes.disk_bytes == before
 
     apply(state, operation("put", b"k", 2), **end)
 
-    assert copy_of(state).disk_bytes == state.disk_bytes < before
+    assert copy_of(state).sizes.disk_bytes == state.sizes.disk_bytes < before

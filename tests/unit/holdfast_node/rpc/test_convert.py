@@ -111,7 +111,7 @@ FLOODS = """
 import gc
 import sys
 from contextlib import suppress
-from holdfast._shared.protocol.wire import varint
+from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError
 from holdfast.v1 import backup_pb2, placement_pb2
 from holdfast_node.requests import messages

@@ -11,7 +11,7 @@ from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run, UnknownEntryError, decode_entry
-from holdfast_node.cache.encoding.operations import decode_operation
+from holdfast_node.cache.encoding.operations import decode_operation, decode_writes
 from holdfast_node.cache.op import EITHER, GET, PUT, Op
 from holdfast_node.cache.policy import Eviction, Policy
 from hypothesis import given
@@ -282,5 +282,5 @@ def test_the_range_of_just_the_longest_key_can_be_read_but_never_applied() -> No
     assert decode_operation(scan).range == KeyRange(key, key + b"\0")
     assert refusal(delete).field == "delete.range.end"
     entry = batch(scan, delete)
-    (applied,) = commands.read_writes(entry, decode_entry(entry).runs)
+    applied = decode_writes(decode_entry(entry).runs[0].operations, None)
     assert [type(each) for each in applied] == [DecodeError, DecodeError]

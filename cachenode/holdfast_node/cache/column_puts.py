@@ -1,24 +1,22 @@
-"""Applies puts without conditions column by column: a PutMany, or a run of single puts.
+"""Applies a PutMany column by column.
 
 `apply` changes keys, history and session table a column at a time, at a third of the cost of one put after
-the other. If a put meets a deadline, a repeat or the budget, all of them take the general path.
+the other. If a row meets a deadline, a repeat or the budget, runs.py applies all rows one by one.
 
-tests/property/test_plain_puts.py checks that both paths give the same results, events, counts and digest.
+tests/property/test_short_writes.py checks that both ways give the same results, events, counts and digest.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import repeat
 
-from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, NO_DEADLINE, RECORD_OVERHEAD, Bucket
 from holdfast_node.cache.keyspace.eviction import RECENCY_MAX, RECENCY_NEW
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT
 from holdfast_node.cache.keyspace.keyspace import Keyspace
 from holdfast_node.cache.op import PUT, Columns, Op
-from holdfast_node.cache.overwrite import overwrites
 from holdfast_node.cache.results import ManyResults, OpResult, Successes
 from holdfast_node.cache.sessions import Session, Sessions
 from holdfast_node.limits import (
@@ -30,7 +28,8 @@ from holdfast_node.limits import (
 
 _pack, _new = HEADER.pack, tuple.__new__
 _BEFORE_MANY = tuple(OpResult())[:-1]
-_RAISED = tuple(min(recency + 1, RECENCY_MAX) for recency in range(256))
+RAISED = tuple(min(recency + 1, RECENCY_MAX) for recency in range(256))
+"""The recency of a key that is written again, by its recency before."""
 
 
 def as_one(results: Sequence[OpResult]) -> OpResult:
@@ -41,14 +40,8 @@ def as_one(results: Sequence[OpResult]) -> OpResult:
     return OpResult(many=ManyResults(revisions, errors=tuple(result for result in results if result.error)))
 
 
-def apply(
-    space: Keyspace,
-    sessions: Sessions,
-    session: Session,
-    puts: Columns,
-    otherwise: Callable[[Op | DecodeError, Session], OpResult],
-) -> Sequence[OpResult]:
-    """Applies a session's run. `otherwise` applies single operations that need the general path."""
+def apply(space: Keyspace, sessions: Sessions, session: Session, puts: Columns) -> Successes | None:
+    """None: nothing has changed, and the rows must be applied one by one."""
     keys, values = puts.keys, puts.values
     count = len(keys)
     if not puts.ttls and _is_timely(space, sessions, session, puts) and len(set(keys)) == count:
@@ -66,7 +59,7 @@ def apply(
             records = []
         else:
             records = [
-                _pack(RECENCY_NEW if old is None else _RAISED[old[0]], revision, 0) + value
+                _pack(RECENCY_NEW if old is None else RAISED[old[0]], revision, 0) + value
                 for old, revision, value in zip(before, revisions, values, strict=True)
             ]
         if records:
@@ -82,7 +75,7 @@ def apply(
             sessions.byte_count += count * REPEAT_RECORD_BYTES
             sessions.record_count += count
             return Successes(revisions)
-    return overwrites(space, sessions, session, as_operations(puts), otherwise)
+    return None
 
 
 def as_operations(puts: Columns) -> list[Op]:

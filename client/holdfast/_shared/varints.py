@@ -1,0 +1,24 @@
+"""Encodes numbers as protobuf does, for code that joins the bytes of a message itself."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+_LAST = [bytes((n,)) for n in range(128)]
+_FIRST = [bytes((n,)) for n in range(128, 256)]
+VARINTS_END = 1 << 14
+# The varints below that number. Joining bytes makes the table in a tenth of the time, at every import.
+VARINTS = (*_LAST, *(first + last for last in _LAST[1:] for first in _FIRST))
+
+
+def varint(number: int) -> bytes:
+    """Encodes a non-negative number in protobuf's base-128 format."""
+    if number < VARINTS_END:
+        return VARINTS[number]
+    if number < 1 << 21:
+        return bytes((number & 127 | 128, number >> 7 & 127 | 128, number >> 14))
+    return bytes((number & 127 | 128, number >> 7 & 127 | 128)) + _upper_bytes(number >> 14)
+
+
+_upper_bytes = lru_cache(256)(varint)
+"""Large numbers are times and counters, whose upper bits change slowly."""

@@ -1,0 +1,199 @@
+"""The short paths of a state for puts (runs.py, column_puts.py) give the same as its general path."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from holdfast._shared.cached_values import LOADING
+from holdfast.units import Units
+from holdfast.v1 import cache_pb2 as pb
+from holdfast_node import limits
+from holdfast_node.cache.content import Content
+from holdfast_node.cache.encoding.commands import Run, encode_batch, encode_expire, encode_level
+from holdfast_node.cache.policy import Consumer, Eviction, Policy
+from holdfast_node.cache.results import Successes
+from holdfast_node.cache.sessions import IDEMPOTENT
+from holdfast_node.cache.state import State
+from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
+
+from tests.entries import STAMP
+from tests.planted.put_bugs import PUT_BUGS
+
+SESSIONS = (b"a" * 16, b"b" * 16, IDEMPOTENT + b"user-one", b"")
+DATABASE = Consumer(1, "db", stores=True, copies=False)
+SEEDS, ENTRIES = 24, 120
+
+
+class Entries:
+    """Makes the log of a shard. Most writes succeed; the others meet every rule that can refuse one."""
+
+    def __init__(self, seed):
+        self.rng = rng = random.Random(seed)
+        self.stamp_ms = STAMP
+        self.units = rng.choice([None, Units(1, b"/", hashed=True)])
+        self.policy = Policy(
+            budget_bytes=rng.choice([1500, 1 << 30]),
+            eviction=rng.choice(list(Eviction)),
+            history_events=20,
+            epoch=1,
+            consumers=rng.choice([(), (DATABASE,)]),
+        )
+        self._sequence = 0
+        self._sent = []
+
+    def next(self, revision):
+        rng = self.rng
+        self.stamp_ms += rng.choice([0, 1, 20])
+        if rng.random() < 0.05:
+            return encode_expire(self.stamp_ms)
+        if self._sent and rng.random() < 0.2:
+            run = rng.choice(self._sent[-5:])
+        else:
+            answered_below = max(0, self._sequence - rng.choice([0, 5, 1000]))
+            operations = [self._write(revision).SerializeToString() for _ in range(rng.choice([1, 1, 4]))]
+            run = Run(rng.choice(SESSIONS), answered_below, operations, rng.choice(["", "", "", "ann"]))
+        self._sent.append(run)
+        return encode_batch(self.stamp_ms, [run], self.units, has_columns=True)
+
+    def _key(self):
+        return b"k/%d" % self.rng.randrange(12)
+
+    def _value(self):
+        return self.rng.choice([b"", b"1234", b"5678", b"5678", b"v" * 200, LOADING])
+
+    def _not_after_ms(self):
+        ahead_ms = [60_000] * 20 + [
+            -1,
+            5,
+            limits.IDEMPOTENCY_RECORD_MS + 1,
+            limits.NOT_AFTER_AHEAD_MS_MAX + 1,
+        ]
+        return self.stamp_ms + self.rng.choice(ahead_ms)
+
+    def _next_sequence(self):
+        self._sequence += 1
+        return self._sequence if self.rng.random() < 0.95 else self.rng.randint(1, self._sequence)
+
+    def _write(self, revision):
+        rng = self.rng
+        if rng.random() < 0.1:
+            return self._put_many()
+        value, ttl_ms = self._value(), rng.choice([0, 0, 0, 10, 5000])
+        condition = rng.choice([0, max(0, revision - rng.randrange(4))])
+        option = rng.choice(["if_absent", "if_present", "return_previous", "cached"])
+        kinds = [
+            *[{"put": {"value": value, "ttl_ms": ttl_ms}}] * 6,
+            {"put": {"value": value, option: True}},
+            {"put": {"value": value, "if_revision": condition}},
+            {"compare_and_set": {"value": value, "revision": condition, "ttl_ms": ttl_ms}},
+            {"compare_and_set": {"value": value, "revision": condition, "ends_with_revision": True}},
+            {"delete": {}},
+        ]
+        return pb.Operation(
+            sequence=self._next_sequence(),
+            key=self._key(),
+            not_after_ms=self._not_after_ms(),
+            **rng.choice(kinds),
+        )
+
+    def _put_many(self):
+        rows = range(self.rng.randint(1, 4))
+        many = pb.PutMany(
+            keys=[self._key() for _ in rows],
+            values=[self._value() for _ in rows],
+            sequences=[self._next_sequence() for _ in rows],
+            not_after_ms=[self._not_after_ms() for _ in rows],
+            ttl_ms=self.rng.choice([(), (), [5000 for _ in rows]]),
+        )
+        return pb.Operation(sequence=many.sequences[0], put_many=many)
+
+
+def apply_generally(state, entry):
+    begin_entry = Content.begin_entry
+
+    def without_short_paths(space, stamp_ms):
+        begin_entry(space, stamp_ms)
+        space.allows_fast_paths = False
+
+    with mock.patch.object(Content, "begin_entry", without_short_paths):
+        return state.apply(entry)
+
+
+def comparable(results):
+    """The revisions of a PutMany may be a range or a list."""
+    return [
+        [
+            each._replace(many=(list(each.many.revisions), each.many.errors)) if each.many else each
+            for each in run
+        ]
+        for run in results
+    ]
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_both_paths_give_the_same_results_events_and_digest(seed, monkeypatch):
+    """An image that was taken before an entry keeps its digest too."""
+    monkeypatch.setattr("holdfast_node.cache.keyspace.buckets.BUCKET_KEYS_MAX", 4)
+    if seed % 4 == 0:
+        monkeypatch.setattr(limits, "IDEMPOTENCY_TABLE_BYTES_MAX", 30 * limits.REPEAT_RECORD_BYTES)
+    log = Entries(seed)
+    short, general = State(log.policy), State(log.policy)
+    for state in (short, general):
+        state.keep_events = True
+        state.apply(encode_level(STAMP, IDEMPOTENCY_LEVEL))
+    short_runs = 0
+    for _ in range(ENTRIES):
+        entry = log.next(short.revision)
+        image = short.freeze() if log.rng.random() < 0.15 else None
+        digest_before = None if image is None else general.digest()
+
+        results = short.apply(entry)
+
+        assert comparable(results) == comparable(apply_generally(general, entry))
+        assert short.take_events() == general.take_events()
+        assert short.stats() == general.stats()
+        assert short.next_deadline() == general.next_deadline()
+        if image is not None:
+            assert list(image.digest_steps())[-1] == digest_before
+            image.release()
+        short_runs += sum(isinstance(run, Successes) for run in results)
+    assert short.digest() == general.digest()
+    assert short_runs > 0
+
+
+def test_many_new_keys_leave_no_bucket_too_large():
+    """After a PutMany, buckets are split several times if necessary."""
+    state, count = State(), 5000
+    for first in range(0, count, 1000):
+        rows = range(first, first + 1000)
+        many = pb.PutMany(
+            keys=[b"%05d" % row for row in rows],
+            values=[b"v" for _ in rows],
+            sequences=[row + 1 for row in rows],
+            not_after_ms=[STAMP + 9 for _ in rows],
+        )
+        operation = pb.Operation(sequence=first + 1, put_many=many).SerializeToString()
+        state.apply(encode_batch(STAMP, [Run(SESSIONS[0], 0, [operation])], has_columns=True))
+
+    assert state.key_count == count
+    assert max(len(bucket.records) for bucket in state._space.buckets.buckets_from()) <= 512
+    assert [item.key for item in state.scan(limit=1000).items] == [b"%05d" % n for n in range(1000)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", [bug.name for bug in PUT_BUGS])
+def test_the_comparison_finds_a_planted_bug(bug):
+    test = f"{__file__}::{test_both_paths_give_the_same_results_events_and_digest.__name__}"
+    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", test]
+
+    ended = subprocess.run(
+        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
+    )
+
+    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
+    assert "AssertionError" in ended.stdout
