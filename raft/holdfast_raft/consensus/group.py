@@ -67,6 +67,7 @@ PROPOSALS_IN_FLIGHT_MAX = 1024
 PROPOSED_BYTES_MAX = 64 * 1024 * 1024
 AGE_UNKNOWN_SECONDS = 3600.0
 """The age of the leadership in heartbeats that prove nothing about the followers' state."""
+_new = tuple.__new__  # the constructor of a named tuple takes three times as long
 
 
 def quorum_age_ms(seconds: float) -> int:
@@ -89,6 +90,7 @@ class Group:
         receive, take_row, take_row_reply, take_heartbeat, take_commit, take_term: see `MessageHandler`.
         barrier, join_round, index_for: see `Barriers`.
         transfer: see `LeaderTransfer.start`.
+        is_receiving: see `Replication`.
         has_quorum, staleness_ms, age_ms, is_recovering, note_age: see `Freshness`.
     """
 
@@ -125,6 +127,7 @@ class Group:
         self._barriers = Barriers(self, node, rounds, self._replication)
         self._transfer = LeaderTransfer(self, node)
         self._freshness = Freshness(self, node)
+        self._recall = self._freshness.recall
         handler = MessageHandler(
             self,
             node,
@@ -133,7 +136,6 @@ class Group:
             self._freshness.contact,
             self._transfer,
         )
-        self._with_deadlines = (self._proposals, self._applier.waits, self._transfer)
         self._led_since = float("inf")
         self._seen_leader: int | None = None
         self._notify_index = 0  # an entry whose commit followers learn before it is applied here; 0: none
@@ -155,6 +157,7 @@ class Group:
         self.has_quorum = self._freshness.has_quorum
         self.note_age = self._freshness.note_age
         self.transfer = self._transfer.start
+        self.is_receiving = self._replication.is_receiving
         self.refusal_of_growth = node.room.refusal
         self._candidacy.start()
 
@@ -245,7 +248,9 @@ class Group:
             return None
         times = EntryTimes(self._node.clock.monotonic())
         index = self.engine.append(data)
-        self._proposals.add(index, Proposal(self.engine.term, len(data), context, deadline, done, times))
+        self._proposals.add(
+            index, _new(Proposal, (self.engine.term, len(data), context, deadline, done, times))
+        )
         if notify_followers_now:
             self._notify_index = index
         if not self._is_machine_running:  # otherwise this turn sends the entry
@@ -296,10 +301,6 @@ class Group:
     def want_snapshot(self) -> None:
         """Requests a snapshot, for example because this group's entries keep the oldest WAL segment."""
         self.snapshots.want()
-
-    def is_receiving(self) -> bool:
-        """Whether a leader's snapshot is on its way in."""
-        return self._replication.is_receiving()
 
     def own_snapshot(self) -> SnapshotInfo | None:
         """See `OwnSnapshots.latest`."""
@@ -361,14 +362,18 @@ class Group:
         last_index, leadership = self.journal.last_index, self.leadership
         if self.engine.applied_index < last_index or self._owes_apply or self._is_machine_waiting:
             return False
-        recall = self._freshness.recall
-        if self.stopped or recall.is_ageless or last_index < recall.reads_from or any(self._with_deadlines):
+        recall = self._recall
+        if self.stopped or recall.is_ageless or last_index < recall.reads_from:
             return False
-        if self._barriers.member:
+        if self._has_callers() or self._barriers.member:
             return False
         if leadership is None:
             return True
         return self.is_leader and leadership.all_have(last_index, self._node.is_connected)
+
+    def _has_callers(self) -> bool:
+        """Whether somebody waits for a proposal, an index or a transfer, each with a deadline."""
+        return bool(self._proposals.count or self._applier.waits.heap or self._transfer.under_way)
 
     def wake(self) -> None:
         """Ends its sleep, if it sleeps."""
@@ -423,11 +428,12 @@ class Group:
             self._node.mark(self)
         elif self.engine.commit_index > self.engine.applied_index:  # it is a patient follower
             self._node.mark_log(self)
-        if self._freshness.recall.is_ageless:
+        if self._recall.is_ageless:
             self.note_age()  # the first proof immediately: the process may end before the next second
-        for waits in self._with_deadlines:
-            if waits:
-                waits.expire(now)
+        if self._has_callers():
+            self._proposals.expire(now)
+            self._applier.waits.expire(now)
+            self._transfer.expire(now)
         if self.leadership is not None:
             if self.leadership.heard_quorum(now, self._node.timing.timeout_max):
                 self._replication.tick()
@@ -449,7 +455,7 @@ class Group:
         try:
             self.machine.turn()
         except Exception as error:  # noqa: BLE001 - it is logged
-            self._fail(error)
+            self.fail(error)
         self._is_machine_running = False
         self.advance()
 
@@ -457,37 +463,36 @@ class Group:
         """Does all work on the log that is ready: commit, replicate, apply, snapshot."""
         if self.stopped:
             return
+        engine, journal, leadership = self.engine, self.journal, self.leadership
         try:
-            self._advance()
+            is_unsynced = journal.durable_index < journal.last_index
+            if is_unsynced:
+                self._node.await_sync(self)
+            if leadership is not None:
+                self._lead(leadership)
+            if engine.commit_index <= engine.applied_index:
+                self._owes_apply = False
+            elif leadership is None and is_unsynced and not (self._owes_apply or self._applier.waits.heap):
+                # The leader waits for a follower's sync, not for its state. So that applies one turn later.
+                self._owes_apply = True
+            else:
+                self._owes_apply = False
+                self._apply()
+            if self._recall.noted < engine.applied_index:
+                self._recall.applied(journal, engine.applied_index)
+            self.snapshots.step(self.is_receiving)
         except Exception as error:  # noqa: BLE001 - it is logged
-            self._fail(error)
+            self.fail(error)
 
     def apply_now(self) -> None:
         """As `advance`, but a follower does not put off applying: a read waits for it."""
         self._owes_apply = True
         self.advance()
 
-    def _fail(self, defect: Exception) -> None:
+    def fail(self, defect: Exception) -> None:
         """A defect stops this replica only; the node's other groups continue."""
         logger.error("group %d failed", self.id, exc_info=defect)
         self.stop(f"a defect in this replica, please report it: {defect!r}")
-
-    def _advance(self) -> None:
-        engine, journal, leadership = self.engine, self.journal, self.leadership
-        is_unsynced = journal.durable_index < journal.last_index
-        if is_unsynced:
-            self._node.await_sync(self)
-        if leadership is not None:
-            self._lead(leadership)
-        has_entries = engine.commit_index > engine.applied_index
-        # The leader waits for a follower's sync, not for its state. So a follower applies one turn later.
-        may_wait = leadership is None and is_unsynced and not self._owes_apply
-        self._owes_apply = has_entries and may_wait and not self._applier.waits.heap
-        if has_entries and not self._owes_apply:
-            self._apply()
-        if (recall := self._freshness.recall).noted < engine.applied_index:
-            recall.applied(journal, engine.applied_index)
-        self.snapshots.step(self._replication.is_receiving)
 
     def _lead(self, leadership: Leadership) -> None:
         before = self.engine.commit_index
@@ -519,18 +524,19 @@ class Group:
             self._barriers.start_serving()
             self._node.mark(self)
 
-    def synced(self, durable_lsn: int) -> None:
-        """The WAL is durable up to `durable_lsn`."""
-        journal, engine, leadership = self.journal, self.engine, self.leadership
+    def synced(self, durable_lsn: int) -> bool:
+        """The WAL is durable up to `durable_lsn`. Returns whether entries wait for a later sync."""
+        journal, leadership = self.journal, self.leadership
         before = journal.durable_index
         journal.synced(durable_lsn)
-        if leadership is not None:
-            self._proposals.note_durable(before, journal.durable_index, self._node.clock.monotonic())
-        may_commit = (
-            leadership is not None and leadership.committed_index(journal.durable_index) > engine.commit_index
-        )
-        if may_commit or self._owes_apply or engine.applied_index > before:
+        durable = journal.durable_index
+        may_commit = False
+        if leadership is not None and durable > before:
+            self._proposals.note_durable(before, durable, self._node.clock.monotonic())
+            may_commit = leadership.committed_index(durable) > self.engine.commit_index
+        if may_commit or self._owes_apply or self.engine.applied_index > before:
             self._node.mark_log(self)
+        return durable < journal.last_index
 
     def snapshot_installed(self, index: int) -> None:
         """The state machine now has the state of a leader's snapshot at `index`."""
@@ -546,7 +552,7 @@ class Group:
         """
         alone = len(self.members) == 1
         self._candidacy.keep_earlier_promise()
-        self.engine.know_committed(self._freshness.recall.committed(self.journal, known, alone=alone))
+        self.engine.know_committed(self._recall.committed(self.journal, known, alone=alone))
 
     def catch_up(self) -> None:
         """Applies everything that is known to be committed, in one call: before the node serves reads."""
@@ -558,7 +564,7 @@ class Group:
 
         A leader's snapshot can come earlier. After a crash, its note would pass for proof of a lost log.
         """
-        recall = self._freshness.recall
+        recall = self._recall
         recall.notes_to = self.created.base_index
 
         def allow() -> None:

@@ -25,9 +25,6 @@ class LeaderTransfer:
         self._target = 0
         self._asked = False  # the target was asked to start an election
 
-    def __bool__(self) -> bool:
-        return self.under_way
-
     def start(self, to_node: int | None, deadline: float, done: Done) -> None:
         """Calls done(node) once another node leads. None: the follower with the longest matching log."""
         group = self._group

@@ -64,6 +64,8 @@ class Leadership:
         """When the leader sent its latest message that a majority confirmed. For a group of one: now."""
         if not self._majority_of_others:
             return now
+        if self._majority_of_others == 1:  # the usual case, without sorting
+            return max(self._round_confirmed_at, self._each[0].confirmed_at, self._each[-1].confirmed_at)
         times = sorted((p.confirmed_at for p in self.followers.values()), reverse=True)
         return max(self._round_confirmed_at, times[self._majority_of_others - 1])
 

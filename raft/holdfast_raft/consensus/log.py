@@ -50,8 +50,8 @@ class LogLimits:
         append_entries: the most entries in one append.
         bulk_bytes: appends of this size and more take the bulk lane.
         copied_bytes: as trailing_bytes, while another node copies this group.
-        snapshot_rest: after each step a snapshot pauses this many times as long as the step took. Clients
-            wait for the loop and no client waits for a snapshot, so it gets a fifth of the loop's time.
+        snapshot_rest: after some steps, the snapshots of a node pause this many times as long as those took.
+            Clients wait for the loop and none waits for a snapshot, so snapshots get a fifth of its time.
         entry_bytes: what an entry counts for in trailing_bytes and copied_bytes, besides its data.
     """
 

@@ -36,7 +36,7 @@ _PROBE, _REPLICATE, _SNAPSHOT = Phase.PROBE, Phase.REPLICATE, Phase.SNAPSHOT  # 
 
 
 class Replication:
-    """See the module docstring."""
+    """What one replica sends as a leader, and the snapshot that it receives as a follower."""
 
     def __init__(self, group: GroupView, node: GroupContext, snapshots: OwnSnapshots) -> None:
         self._group = group
@@ -54,34 +54,58 @@ class Replication:
     # ---- leader: entries and commit index ------------------------------------------------------------
 
     def send(self, leadership: Leadership, *, has_committed: bool) -> None:
-        """Sends every follower what it may receive now. What has to wait: node/commit_notices.py."""
-        group, now = self._group, self._node.clock.monotonic()
-        last_index, commit_index = group.journal.last_index, group.engine.commit_index
-        # If the latest commit has passed the leader's own disk, the next one may need the spare too.
-        held_after = last_index - HELD_MAX if group.journal.durable_index >= commit_index else last_index
-        is_busy, is_owing, is_holding = has_committed, False, False
+        """Sends every follower what it may receive now. What has to wait: node/commit_notices.py.
+
+        In the steady state all followers are patient, which they can be only while they replicate.
+        """
+        journal, commit_index = self._group.journal, self._group.engine.commit_index
+        last_index = journal.last_index
+        is_busy, has_eager, is_holding = has_committed, self._is_noticed, False
         for peer, progress in leadership.followers.items():
+            if not progress.is_patient:
+                has_eager = True
+            elif progress.next > last_index:
+                continue
+            # If the latest commit has passed the leader's own disk, the next one may need the spare too.
+            elif (
+                progress.is_spare
+                and progress.next > last_index - HELD_MAX
+                and journal.durable_index >= commit_index
+            ):
+                is_holding = True
+            else:
+                first = progress.next
+                self._feed(peer, progress)
+                is_busy = is_busy or progress.next > first
+        if has_eager:
+            self._send_to_eager(leadership, is_busy=is_busy)
+        self._append = None
+        if self._is_hedged and has_committed:
+            self._is_hedged = False
+            self._hedges.cancel(self._group.id)
+        if is_holding:
+            self._plan_feeding(self._node.clock.monotonic(), is_urgent=commit_index < last_index)
+
+    def _send_to_eager(self, leadership: Leadership, *, is_busy: bool) -> None:
+        """For followers that are not patient. is_busy: the group has just committed or sent entries."""
+        group, now = self._group, self._node.clock.monotonic()
+        is_owing = False
+        for peer, progress in leadership.followers.items():
+            if progress.is_patient:
+                continue
             if progress.phase is not _REPLICATE:
                 self._feed(peer, progress)
-            elif progress.next <= last_index:
-                if progress.is_spare and progress.is_patient and progress.next > held_after:
-                    is_holding = True
-                elif progress.is_spare and not progress.is_patient and now < progress.fed_at + SPARE_EVERY:
+            elif progress.next <= group.journal.last_index:
+                if progress.is_spare and now < progress.fed_at + SPARE_EVERY:
                     is_busy = is_owing = True
                 else:
                     first, progress.fed_at = progress.next, now
                     self._feed(peer, progress)
                     is_busy = is_busy or progress.next > first
-            if progress.commit_sent < commit_index and not progress.is_patient:
+            if progress.commit_sent < group.engine.commit_index:
                 is_owing = True
-        self._append = None
         if self._is_noticed or is_owing:
             self._plan_notice(now, is_owing=is_owing, is_busy=is_busy)
-        if self._is_hedged and has_committed:
-            self._is_hedged = False
-            self._hedges.cancel(group.id)
-        if is_holding:
-            self._plan_feeding(now, is_urgent=commit_index < last_index)
 
     def _plan_feeding(self, now: float, *, is_urgent: bool) -> None:
         """is_urgent: a commit waits for another follower, which may have failed."""
@@ -91,7 +115,7 @@ class Replication:
             self._hedges.add(self._group.id, self._feed_spares, now)
 
     def _plan_notice(self, now: float, *, is_owing: bool, is_busy: bool) -> None:
-        """It is due when the group has paused."""
+        """Schedules a commit notice, which is sent if no append follows."""
         number = self._group.id
         if self._is_noticed and (is_busy or not is_owing):
             self._is_noticed = False

@@ -599,10 +599,9 @@ class Driver:
             self._copies.synced(durable)
             # A marked group may have appended entries since its last turn.
             waiting, self._unsynced = self._unsynced | self._marked | self._log_marked, {}
-            for group in waiting.values():
-                group.synced(durable)
-                if group.journal.durable_index < group.journal.last_index:
-                    self._unsynced[group.id] = group
+            for number, group in waiting.items():
+                if group.synced(durable):
+                    self._unsynced[number] = group
         finally:
             self._in_turn = False
         self.turn()

@@ -24,6 +24,7 @@ from holdfast_raft.transport.messages import Heartbeat, HeartbeatReplies, Heartb
 SLEEP_EVERY = 4
 """Groups fall asleep only in one of this many ticks, so that a busy group seldom sleeps between entries."""
 
+_new = tuple.__new__  # the constructor of a named tuple takes three times as long
 _Nodes = tuple[int, ...]
 _Columns = tuple[list[int], list[int], list[int], list[int]]
 Post = Callable[[int, PeerMessage, int], bool]
@@ -127,14 +128,11 @@ class HeartbeatExchange:
         asleep, lsn = sleepers.groups, sleepers.lsn
         accepted = list(asleep)
         others: list[tuple[int, int]] = []
-        numbers = message.groups if len(asleep) < len(message.groups) else ()
-        for row in [row for row, number in enumerate(numbers) if number not in asleep]:
-            beat = Heartbeat(
-                message.groups[row],
-                message.terms[row],
-                message.commit_indexes[row],
-                message.quorum_ages_ms[row],
-            )
+        rows = zip(message.groups, message.terms, message.commit_indexes, message.quorum_ages_ms, strict=True)
+        awake: list[Heartbeat] = []
+        if len(asleep) < len(message.groups):
+            awake = [_new(Heartbeat, row) for row in rows if row[0] not in asleep]
+        for beat in awake:
             group = self._groups.get(beat.group)
             term = 0 if group is None else group.take_heartbeat(peer, beat, echoed_at, now)
             if term is None and group is not None:
