@@ -213,6 +213,10 @@ class EvictionDriver:
         name = self._shard.eviction_policy
         return name in POLICIES and name != self._failed_policy and self._shard.state.level >= EVICTION_LEVEL
 
+    def needs_evictor(self) -> bool:
+        """Whether it has an evictor, or `keep_evictor` may start one."""
+        return bool(self._shard.eviction_policy) and (self._evictor is not None or self._is_near_budget())
+
     def _is_near_budget(self, factor: int = 1) -> bool:
         state = self._shard.state
         return state.over_budget(factor * state.byte_count + NEAR_BYTES, factor * state.key_count + NEAR_KEYS)

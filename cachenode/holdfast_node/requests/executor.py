@@ -199,36 +199,45 @@ def _parts_of(entry: EntryTimes, until: float) -> slow.Parts:
 
 
 class _Part:
-    """The operations of a batch for one shard. `after`: reads that must wait for writes of the same batch."""
+    """The operations of a batch for one shard. writes, ops: its writes, encoded and decoded."""
 
-    __slots__ = ("_keys", "_seen", "_spans", "after", "ops", "reads", "shard", "writes")
+    __slots__ = ("ops", "reads", "shard", "writes")
 
     def __init__(self, shard: Shard) -> None:
         self.shard = shard
         self.writes: list[bytes] = []
         self.ops: list[Op] = []
-        self.reads: dict[How, list[Op]] = {}
+        self.reads: _Reads | None = None
+
+
+class _Reads:
+    """The reads of a part, by level. after: those that must wait for its writes. others: the rest."""
+
+    __slots__ = ("_keys", "_seen", "_spans", "after", "others")
+
+    def __init__(self) -> None:
+        self.others: dict[How, list[Op]] = {}
         self.after: dict[How, list[Op]] = {}
         self._seen = 0
         self._keys: set[bytes] = set()
         self._spans: list[KeyRange] = []
 
-    def read(self, op: Op) -> None:
-        """Adds a read."""
-        reads = self.after if self.ops and self._follows(op) else self.reads
+    def add(self, op: Op, writes: list[Op]) -> None:
+        """writes: those that precede it in the part."""
+        reads = self.after if writes and self._follows(op, writes) else self.others
         how = op[LEVEL_AT:RANGE_AT]
         if how in reads:
             reads[how].append(op)
         else:
             reads[how] = [op]
 
-    def _follows(self, op: Op) -> bool:
-        for write in self.ops[self._seen :]:
+    def _follows(self, op: Op, writes: list[Op]) -> bool:
+        for write in writes[self._seen :]:
             if write.range is not None:
                 self._spans.append(write.range)
             else:
                 self._keys.update(write.keys())
-        self._seen = len(self.ops)
+        self._seen = len(writes)
         if op.kind == GET:
             return op.key in self._keys or any(op.key in span for span in self._spans)
         if op.many is not None:
@@ -275,7 +284,8 @@ class Executor:
             if part is None:
                 part = parts[shard] = _Part(shard)
             if op[LEVEL_AT]:  # only reads have a level
-                part.read(op)
+                part.reads = part.reads or _Reads()
+                part.reads.add(op, part.ops)
             else:
                 part.writes.append(encoded)
                 part.ops.append(op)
@@ -327,7 +337,7 @@ class Executor:
         return shard
 
     def _start(self, batch: Batch, part: _Part) -> None:
-        earlier = batch.earlier.get(part.shard) if batch.earlier else None
+        earlier = writes = batch.earlier.get(part.shard) if batch.earlier else None
         if part.ops:
             owed = self._set_aside(batch, part) if any(map(answers_values, part.ops)) else 0
             writes = self._write(batch, part, owed) if part.ops else None
@@ -335,10 +345,11 @@ class Executor:
                 if writes is not None and not writes.settled:
                     batch.earlier[part.shard] = writes
                 writes = batch.earlier.get(part.shard)
-            for how, ops in part.after.items():
+        if part.reads is not None:
+            for how, ops in part.reads.after.items():
                 self._read(batch, part.shard, how, ops, writes, self._context.gate.table)
-        for how, ops in part.reads.items():
-            self._read(batch, part.shard, how, ops, earlier, self._context.gate.table)
+            for how, ops in part.reads.others.items():
+                self._read(batch, part.shard, how, ops, earlier, self._context.gate.table)
 
     def _set_aside(self, batch: Batch, part: _Part) -> int:
         """Reserves memory for the values that writes will return, and refuses writes for which there is none.

@@ -12,8 +12,8 @@ Invariants:
   those of leaders with older metadata. A new epoch alone is proposed only for `confirm_policy`: otherwise
   each change of the map would cost an entry in every shard.
 
-All decisions are made in `turn`, which the shard calls. The only timer requests the next turn, or runs it
-while the group sleeps. What the entries do is decided in cache/.
+All decisions are made in `turn`, which the shard calls. Writes need no turn while `are_settled`. The only
+timer requests the next turn, or runs it while the group sleeps. What the entries do is decided in cache/.
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ class LeaderTasks:
         self._planned_ms: float = _NEVER  # the deadline for which it was requested
         self._in_flight: dict[str, object] = {}
         self._policy_holds = 0
+        self.are_settled = False
+        """The latest turn found nothing that must precede a write, and nothing has asked for a turn since."""
         self.confirmed_epoch = 0
         """The log has the settings of this epoch or of a later one; see `confirm_policy`."""
         self._asked_epoch = 0
@@ -83,6 +85,7 @@ class LeaderTasks:
     def want_policy(self, policy: Policy | None) -> None:
         """The namespace's configured policy has changed."""
         before, self._policy = self._policy, policy
+        self.are_settled = False
         if before is None or policy is None or policy != before._replace(epoch=policy.epoch):
             if policy is not None:
                 self._shard.slices.want_limit(policy.limit)
@@ -94,6 +97,7 @@ class LeaderTasks:
         """Raises `confirmed_epoch` to this one as soon as that is true, and calls the latest `done`."""
         if epoch > self._asked_epoch:
             self._asked_epoch, self._on_confirmed = epoch, done
+            self.are_settled = False
             self.request_turn_at(self._clock.monotonic())
 
     def wanted_policy(self) -> Policy:
@@ -139,6 +143,7 @@ class LeaderTasks:
 
     def role_changed(self, leading: bool) -> None:
         self._steered, self._steer_at = False, 0.0
+        self.are_settled = False
         self._in_flight.clear()
         self._shard.slices.forget()
         self.eviction.role_changed()
@@ -154,6 +159,8 @@ class LeaderTasks:
             return
         self.stamps.seen(stamp_ms, self._clock.elapsed())
         state = self._shard.state
+        if self.are_settled and self.eviction.needs_evictor():
+            self.are_settled = False
         due = state.next_expiry()
         if (due is not None and due < self._planned_ms) or (
             state.over_budget() and EVICT not in self._in_flight
@@ -165,6 +172,7 @@ class LeaderTasks:
     def turn(self) -> bool:
         """Runs the tasks that are due. True: this replica leads and may stamp entries now."""
         now = self._clock.monotonic()
+        self.are_settled = False
         if not self._group.is_leader:
             self.eviction.send_samples(now)
             return False
@@ -185,6 +193,8 @@ class LeaderTasks:
                 self.propose(_LEVEL, lambda stamp_ms: encode_level(stamp_ms, level), now)
             if state.over_budget():
                 self.eviction.evict(now)
+            follows_writes = self._shard.slices.units or self.eviction.needs_evictor()
+            self.are_settled = policy == state.policy and state.level >= level and not follows_writes
         expire_at = self._expire(now, state.next_expiry())
         eviction_at = self.eviction.propose_samples(now)
         # One timer, for the earliest time. A timer for each far deadline would pile up, one every second.

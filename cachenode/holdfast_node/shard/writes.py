@@ -30,6 +30,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import compress, repeat
+from operator import itemgetter
 from typing import NamedTuple
 
 from holdfast._shared.retry import EARLY
@@ -39,7 +40,8 @@ from holdfast_raft.consensus.proposals import Applied, EntryTimes
 from holdfast_raft.errors import RaftError
 
 from holdfast_node import limits
-from holdfast_node.cache.encoding.commands import Run, encode_batch
+from holdfast_node.cache.encoding.commands import encode_batch
+from holdfast_node.cache.encoding.plain import Run
 from holdfast_node.cache.op import (
     CONFIRM,
     DELETE,
@@ -100,6 +102,8 @@ Outcomes = Sequence[OpResult | HoldfastError]
 WriteDone = Callable[[Outcomes | HoldfastError, int], None]
 
 _NOT_PROPOSED = error(Reason.INTERNAL, "an operation was left without an outcome; please report this")
+_kind_of = itemgetter(KIND_AT)
+_new = tuple.__new__  # the constructor of a named tuple takes three times as long
 _ADDS_NOTHING = (DELETE, TOUCH, GET, CONFIRM)
 
 
@@ -132,7 +136,7 @@ class Write:
         self.size = sum(map(len, op_bytes)) + RUN_BYTES + len(author)
         # The number of keys that applying it may touch. Most frames have single-key operations only, and then
         # this is their count: it saves a call of `weight` for each operation.
-        kinds = {op[KIND_AT] for op in ops}
+        kinds = set(map(_kind_of, ops))
         self.weight = len(ops) if _HEAVY.isdisjoint(kinds) else sum(map(Op.weight, ops))
         # The feature level that its entries need.
         self.level = COLUMNS_LEVEL if PUT_MANY in kinds else ACCESS_LEVEL if author else 0
@@ -176,16 +180,8 @@ class _Part(NamedTuple):
     end: int
 
 
-class _Entry(NamedTuple):
-    """An entry about to be proposed."""
-
-    runs: list[Run]
-    context: list[Sequence[Op]]
-    parts: list[_Part]
-
-
 class Writes:
-    """See the module docstring."""
+    """The queue of one replica's writes, and the entries that it has proposed for them."""
 
     def __init__(self, shard: ShardContext, circuit: CircuitBreaker, tasks: LeaderTasks) -> None:
         """tasks: gives each entry its stamp and its victims."""
@@ -269,7 +265,17 @@ class Writes:
         self.queue_operations += len(write.ops)
         self._under_way.add(write)
         if len(queue) == 1 or queue[0].is_held or (was_waiting and not self._is_worth_waiting()):
+            self._shard.driver.call_in_turn(self._propose_queued)
+
+    def _propose_queued(self) -> None:
+        """Usually the leader's own tasks have nothing to do, and then the shard needs no whole turn."""
+        if not self._tasks.are_settled:
             self._shard.request_turn()
+            return
+        try:
+            self.turn(may_stamp=True)
+        except Exception as defect:  # noqa: BLE001 - it is logged
+            self._group.fail(defect)
 
     def turn(self, *, may_stamp: bool) -> None:
         """Proposes the queued frames if this replica is the leader."""
@@ -284,10 +290,9 @@ class Writes:
                     return
                 if self._proposed_at and self._is_worth_waiting():
                     break
-                entry = self._pack()
-                if not entry.parts:
+                if not (parts := self._pack()):
                     break
-                self._propose(entry)
+                self._propose(parts)
         self._held_by = None
 
     def _is_slow(self) -> bool:
@@ -298,21 +303,22 @@ class Writes:
         """Whether the queue should become one entry when the outstanding one is applied."""
         return self._is_near and self.queue_operations < WAITING_MAX and self.queue_bytes < WAITING_BYTES_MAX
 
-    def _pack(self) -> _Entry:
+    def _pack(self) -> list[_Part]:
         """Takes from the queue what fits one entry: whole frames, or a part of one that is larger."""
-        entry = _Entry([], [], [])
+        parts: list[_Part] = []
         size = weight = 0
-        queue = self._queue
+        queue, now = self._queue, self._clock.monotonic()
         no_disk = self._shard.refusal_of_growth()
         is_paused = self._shard.memory_bound.is_paused if no_disk is None else no_disk.reason is Reason.BUSY
         may_hold = self._shard.slices.units or is_paused
         while queue:
             write = queue[0]
-            if write.settled or (no_disk is not None and not is_paused and not _is_upkeep(write.ops)):
-                self._skip_first(no_disk)
+            is_over = write.settled or write.deadline <= now
+            if is_over or (no_disk is not None and not is_paused and not _is_upkeep(write.ops)):
+                self._skip_first(no_disk, now)
                 continue
             if self._shard.memory_bound.why and self._finds_no_memory(write):
-                if entry.parts or self._proposed_at:  # they may make room
+                if parts or self._proposed_at:  # they may make room
                     break
                 if self._group.applied_index == self._group.status().last_index:
                     self._take_first()
@@ -325,24 +331,24 @@ class Writes:
             size += write.size
             weight += write.weight
             # A frame is divided only if it exceeds an entry's bounds, never to fill up an entry.
-            keys_max = PACK_KEYS_MAX if entry.parts else limits.ENTRY_KEYS_MAX
+            keys_max = PACK_KEYS_MAX if parts else limits.ENTRY_KEYS_MAX
             fits = size <= limits.ENTRY_BYTES_MAX and weight <= keys_max
             if write.proposed or not fits:
-                if not entry.parts:
-                    self._pack_part(entry, write)
+                if not parts:
+                    parts.append(self._next_part(write))
                 break
             self._take_first()
-            entry.runs.append(Run(write.session, write.answered_below, write.op_bytes, write.author))
-            entry.context.append(write.ops)
-            entry.parts.append(_Part(write, 0, len(write.ops)))
             write.proposed = len(write.ops)
-        return entry
+            parts.append(_new(_Part, (write, 0, write.proposed)))
+        return parts
 
-    def _skip_first(self, no_disk: HoldfastError | None) -> None:
+    def _skip_first(self, no_disk: HoldfastError | None, now: float) -> None:
         """The first frame is overdue, or would add to a full disk."""
         write = self._queue[0]
         self._take_first()
-        if no_disk is not None and not write.settled:
+        if write.deadline <= now:  # the timers of this turn may not have run yet
+            self.overdue(write)
+        elif no_disk is not None and not write.settled:
             self._refuse_growth(write, no_disk)
 
     def _refuse_growth(self, write: Write, why: HoldfastError) -> None:
@@ -405,8 +411,8 @@ class Writes:
             write.when_settled(release)
         return True
 
-    def _pack_part(self, entry: _Entry, write: Write) -> None:
-        """Packs as many of a large frame's next operations as fit an entry, at least one."""
+    def _next_part(self, write: Write) -> _Part:
+        """Takes as many of a large frame's next operations as fit an entry, at least one."""
         start = end = write.proposed
         size, weight = RUN_BYTES, 0
         while end < len(write.ops):
@@ -418,39 +424,40 @@ class Writes:
         write.proposed = end
         if end == len(write.ops):
             self._take_first()
-        entry.runs.append(Run(write.session, write.answered_below, write.op_bytes[start:end], write.author))
-        entry.context.append(write.ops[start:end])
-        entry.parts.append(_Part(write, start, end))
+        return _Part(write, start, end)
 
     def _take_first(self) -> None:
         write = self._queue.popleft()
         self.queue_bytes -= write.size
         self.queue_operations -= len(write.ops)
 
-    def _propose(self, entry: _Entry) -> None:
-        parts = entry.parts
+    def _propose(self, parts: list[_Part]) -> None:
+        runs: list[Run] = []
+        decoded: list[Sequence[Op]] = []
         deadline, has_columns = 0.0, False
-        for write, _, _ in parts:
+        for write, start, end in parts:
+            run = (write.session, write.answered_below, write.op_bytes[start:end], write.author)
+            runs.append(_new(Run, run))
+            decoded.append(write.ops[start:end])
             write.entries_under_way += 1
             deadline = max(deadline, write.deadline)
             has_columns |= write.level == COLUMNS_LEVEL
         self.entries += 1
-        number = self.entries
-        self._proposed_at[number] = self._clock.monotonic()
+        self._proposed_at[self.entries] = self._clock.monotonic()
         stamp_ms = self._tasks.estimated_ms()
         victims, done = self._tasks.eviction.with_victims(
-            entry.context, partial(self._proposed, number, parts)
+            decoded, partial(self._proposed, self.entries, parts)
         )
-        data = encode_batch(stamp_ms, entry.runs, self._entry.units, has_columns=has_columns, victims=victims)
-        self._latest_times = self._group.propose(data, entry.context, deadline, done)
-        for part in parts:
-            part.write.times, part.write.behind = self._latest_times, self._held_by
+        data = encode_batch(stamp_ms, runs, self._entry.units, has_columns=has_columns, victims=victims)
+        self._latest_times = self._group.propose(data, decoded, deadline, done)
+        for write, _, _ in parts:
+            write.times, write.behind = self._latest_times, self._held_by
 
     def _proposed(self, number: int, parts: list[_Part], outcome: Applied | RaftError) -> None:
         """Hands the outcome of an entry to each frame that has a part in it."""
         self._is_near = self._clock.monotonic() - self._proposed_at.pop(number) < NEAR_S
         if self._queue:  # it may have waited for this entry, see `_is_slow`
-            self._shard.request_turn()
+            self._shard.driver.call_in_turn(self._propose_queued)
         if isinstance(outcome, RaftError):
             why = from_raft(outcome, self._shard.entry)
             for part in parts:
@@ -461,9 +468,7 @@ class Writes:
         shard = self._shard
         # A sealed shard has errors in the place of results.
         if (shard.slices.units or shard.memory_bound.why) and shard.moved is None:
-            results = [
-                run if isinstance(run, Successes) else list(map(self._explained, run)) for run in results
-            ]
+            results = [run if type(run) is Successes else list(map(self._explained, run)) for run in results]
         for part, answers in zip(parts, results, strict=True):
             write = part.write
             write.entries_under_way -= 1

@@ -66,6 +66,10 @@ class Driver:
     def mark(self, group: Any) -> None:
         self.marked = True
 
+    def call_in_turn(self, act: Callable[[], None]) -> None:
+        self.marked = True
+        self.call_at(0.0, act)  # before all timers, as in the real driver
+
     def call_at(self, when: float, act: Callable[[], None]) -> None:
         self._order += 1
         heapq.heappush(self.timers, (when, self._order, act))
@@ -125,6 +129,9 @@ class Group:
 
     def want_commits(self, for_s: float) -> None:
         self.eager_s = for_s
+
+    def fail(self, defect: Exception) -> None:
+        raise defect
 
     def can_propose(self) -> bool:
         return self.is_leader and len(self.proposed) < self.window

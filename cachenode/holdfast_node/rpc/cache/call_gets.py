@@ -41,7 +41,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import REFUSAL_S, Gateway
 from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.requests.stages import ANSWER, COLLECT, COUNT
-from holdfast_node.rpc.cache import get_answers
+from holdfast_node.rpc.cache import short_answers
 from holdfast_node.shard.gets import ROW_BYTES, Found, Gets, How, Miss, count_served
 from holdfast_node.shard.shard import Shard
 from holdfast_node.tracing import slow
@@ -286,7 +286,7 @@ class CallGets(ABC):
             batch.tenant.rates.charge_answer(gets.size_bytes - ROW_BYTES * len(gets.rows), now)
         if context.tracer is not None or now - batch.began >= context.slow.threshold_s:
             self._note_times(batch, gets, now)
-        self._answer(batch.asking, gets.rows, gets.found, get_answers.header_of(context, gets), gets)
+        self._answer(batch.asking, gets.rows, gets.found, short_answers.header_of(context, gets), gets)
 
     def _note_times(self, batch: _Batch, gets: Gets, now: float) -> None:
         """Exports the spans of traced calls, and lists the gets if they were slow."""

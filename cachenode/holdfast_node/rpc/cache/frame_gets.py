@@ -18,7 +18,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final
 
-from holdfast._shared.protocol.wire import varint
+from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError
 from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
@@ -26,12 +26,13 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each
+from holdfast_node.cache.encoding.plain import decode_put
 from holdfast_node.cache.op import GET, GET_MANY, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.rpc import convert
-from holdfast_node.rpc.cache import get_answers
+from holdfast_node.rpc.cache import short_answers
 from holdfast_node.rpc.cache.queued_frame import Frame, note_reply
 from holdfast_node.shard.errors import not_leader
 from holdfast_node.shard.gets import Gets, How, Miss, count_served
@@ -127,6 +128,11 @@ class FrameGets:
                         gets.places.append(place)
                         gets.rows.append(data[: key_at - 2])
                         continue
+            if (put := decode_put(data, units)) is not None:
+                written.add(put.key)
+                found.data.append(data)
+                found.ops.append(put)
+                continue
             op = convert.operation_of(data, units)
             if isinstance(op, Op) and op.is_write:
                 written.update(op.keys())
@@ -207,7 +213,7 @@ class FrameGets:
             miss = gets.take(room) if may_take else Miss.OTHER
             if miss is None:
                 ready.popleft()
-                fields.append(field := get_answers.answers_field(context, gets, frame.tag))
+                fields.append(field := short_answers.answers_field(context, gets, frame.tag))
                 served[frame].append(gets)
                 room -= len(field)
             elif miss is Miss.TOO_LARGE and fields:

@@ -32,7 +32,7 @@ from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import Done
 from holdfast_node.requests.request import Answered, Request
 from holdfast_node.rpc import errors
-from holdfast_node.rpc.cache import get_answers
+from holdfast_node.rpc.cache import short_answers
 from holdfast_node.rpc.cache.call_gets import Asking, CallGets, Get, Origin
 from holdfast_node.rpc.cache.unary import Rows
 from holdfast_node.rpc.cache.unary_gets import asking_of
@@ -144,7 +144,7 @@ class _RowGets(CallGets):
     def _answer(self, _: Asking, rows: list[Get], found: Iterable[Value], header: bytes, __: Origin) -> None:
         for get, value in zip(rows, found, strict=True):
             run, at = get.request
-            run.end_row(at, Success(header, get_answers.result(b"", value)))
+            run.end_row(at, Success(header, short_answers.result(b"", value)))
 
     def _pass_on(self, get: Get) -> None:
         run, at = get.request

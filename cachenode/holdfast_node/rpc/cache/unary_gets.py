@@ -20,7 +20,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.methods import General
 from holdfast_node.requests.request import Asked
 from holdfast_node.rpc import convert, errors
-from holdfast_node.rpc.cache import get_answers, unary
+from holdfast_node.rpc.cache import short_answers, unary
 from holdfast_node.rpc.cache.call_gets import Asking, CallGets, Get, Origin
 from holdfast_node.rpc.text import add_text
 from holdfast_node.shard.gets import Found, How
@@ -121,7 +121,7 @@ class UnaryGets(CallGets):
         now, count_call = context.now(), context.traffic.timer_of(METHOD)
         for get, value in zip(rows, found, strict=True):
             call = get.call
-            response = get_answers.get_response(header, get.key, value)
+            response = short_answers.get_response(header, get.key, value)
             if asking.wants_text:
                 response = _with_text(response)
             if len(response) > limits.UNARY_FREE_BYTES:

@@ -28,7 +28,7 @@ from holdfast_node.namespace_limits import Limits
 from holdfast_node.quotas.tenants.queue import Queue
 from holdfast_node.requests.call import Call, StatusError
 from holdfast_node.requests.caller import Credentials
-from holdfast_node.rpc.cache import get_answers
+from holdfast_node.rpc.cache import short_answers
 from holdfast_node.rpc.cache.service import CacheService
 from holdfast_node.rpc.handlers import Handlers
 from holdfast_node.shard.gets import Gets
@@ -375,7 +375,7 @@ async def test_a_get_outlasts_the_patience_of_its_neighbour_in_a_queue(node, mon
 
 
 @pytest.mark.parametrize("method", ["Get", "GetMany"])
-@pytest.mark.parametrize(("owner", "name"), [(Gets, "take"), (get_answers, "header_of")])
+@pytest.mark.parametrize(("owner", "name"), [(Gets, "take"), (short_answers, "header_of")])
 @with_node
 async def test_a_defect_ends_its_calls_and_costs_no_other_its_answer(node, monkeypatch, method, owner, name):
     sound = getattr(owner, name)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from holdfast.types import Level
+from holdfast.types import Level, Outcome
 from holdfast_node import limits
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import decode_entry, encode_batch, encode_touch
-from holdfast_node.cache.policy import Eviction, Policy
+from holdfast_node.cache.policy import Eviction, MemoryBound, Policy
 from holdfast_node.cache.seal import Seal, Target
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_raft.errors import Busy
@@ -467,3 +467,45 @@ def test_an_idle_shard_keeps_idempotency_keys_for_their_real_time(jump_ms) -> No
     replica.clock.wall_offset_ms = jump_ms
     replica.driver.offsets = {2: jump_ms, 3: jump_ms}
     assert [is_kept(104), is_kept(6)] == [True, False]
+
+
+def test_a_write_is_proposed_without_a_turn_of_the_shard() -> None:
+    replica = small()
+    replica.turn()
+
+    replica.write(put(b"a"))
+    replica.driver.run_timers()
+
+    assert kinds(replica) == [commands.BATCH]
+
+
+@pytest.mark.parametrize(
+    ("change", "kind"),
+    [
+        (lambda shard: shard.want_policy(Policy(budget_bytes=2000)), commands.SET_POLICY),
+        (lambda shard: shard.want_memory_bound(MemoryBound(500, why="memory is short")), commands.SET_POLICY),
+        (lambda shard: shard.want_level(1), commands.RAISE_LEVEL),
+    ],
+    ids=["policy", "memory", "level"],
+)
+def test_a_write_does_not_overtake_a_change_that_is_due(change, kind) -> None:
+    replica = small()
+    replica.turn()
+
+    replica.write(put(b"a"))
+    change(replica.shard)
+    replica.turn()
+
+    assert kinds(replica) == [kind, commands.BATCH]
+
+
+def test_a_write_whose_deadline_passes_before_the_next_turn_is_not_proposed() -> None:
+    """So it is refused, and its client knows that it has no effect."""
+    replica = small()
+    replica.turn()
+    told = replica.write(put(b"a"), timeout=0.001)
+
+    replica.turn(0.002)
+
+    assert kinds(replica) == []
+    assert told[0][0].outcome is Outcome.REFUSED

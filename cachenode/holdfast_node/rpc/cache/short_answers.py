@@ -1,7 +1,6 @@
-"""Encodes the answers of the short path as bytes. Protobuf's objects would cost more than the rest of a get.
+"""Encodes the answers of the short paths as bytes. Protobuf's objects would cost more than the rest of a get.
 
-What changes only with a shard's applied index is encoded once, by protobuf, and cached. The comments name
-the field of each tag.
+What many answers share is encoded once, by protobuf, and cached. The comments name the field of each tag.
 """
 
 from __future__ import annotations
@@ -9,12 +8,14 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any, Final
 
-from holdfast._shared.protocol.wire import VARINTS, VARINTS_END, varint
+from holdfast._shared.varints import VARINTS, VARINTS_END, varint
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
 from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Reply
 from holdfast_node.shard.gets import Found, Gets
+from holdfast_node.shard.shard import Shard
 
 CACHED_MAX: Final = 1024
 Span = tuple[bytes, bytes]
@@ -124,3 +125,34 @@ def _origin(
 def _answers_times(age_ms: int | None, stamp_ms: int) -> bytes:
     age = b"" if age_ms is None else b"\x30" + varint(age_ms)  # `age_ms`
     return age + b"\x38" + varint(stamp_ms)  # `stamp_ms`
+
+
+def written_field(context: NodeContext, reply: Reply, shard: Shard, revisions: range) -> bytes:
+    """One element of StreamResponse.answers, for writes whose results are only their revisions."""
+    index = varint(reply.applied_index)
+    token = _token_without_index(shard.span, shard.entry.group) + b"\x20" + index  # TokenEntry.index
+    parts = [
+        _writer(context.node, shard.group.leader),
+        b"\x12", varint(len(token)), token,  # `token`
+        b"\x28", index,  # `applied_index`
+        _answers_times(None, shard.stamp_ms()),
+    ]  # fmt: skip
+    if reply.batch.tag:
+        parts += (b"\x50", varint(reply.batch.tag))  # `tag`
+    for op, revision in zip(reply.ops, revisions, strict=True):
+        encoded = b"".join(
+            (b"\x08", varint(op.sequence), b"\x18", varint(revision))
+        )  # `sequence`, `revision`
+        parts += (b"\x0a", VARINTS[len(encoded)], encoded)  # `results`
+    content = b"".join(parts)
+    return b"\x12" + varint(len(content)) + content
+
+
+@lru_cache(CACHED_MAX)
+def _token_without_index(span: Span, group: int) -> bytes:
+    return types.TokenEntry(start=span[0], end=span[1], group=group).SerializeToString()
+
+
+@lru_cache(16)
+def _writer(node: int, leader: int | None) -> bytes:
+    return pb.Answers(node=node, leader=leader or 0).SerializeToString()
