@@ -64,7 +64,7 @@ from holdfast_raft.wal.wal import Created, Wal
 
 logger = logging.getLogger(__name__)
 
-LATE_AFTER = 0.1  # a turn is late if it comes this many seconds after its timer
+LATE_AFTER = 0.1  # a turn is late if it comes this many seconds after its timer or tick
 STALL_AFTER = 0.01  # a tick reports a stall if it comes this many seconds too late
 PAUSED_AFTER = 0.5  # if a tick comes more seconds too late, the process has not run meanwhile
 RETENTION_EVERY = 1.0
@@ -445,7 +445,8 @@ class Driver:
         now = self.clock.monotonic()
         if now > self._stalled_at:  # reported once: this turn ticks or puts the tick off
             self.on_stall(now - self._next_tick)
-        late = now - self._timer_at > LATE_AFTER
+        # A turn that leaves work sets no timer, so a stall within it shows only in the overdue tick.
+        late = now - self._timer_at > LATE_AFTER or now - self._stalled_at > LATE_AFTER
         if self._timer_at <= now:
             self._timer_at = float("inf")  # the end of this turn sets the next timer
         self._in_turn = True

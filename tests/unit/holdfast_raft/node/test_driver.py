@@ -256,6 +256,27 @@ def test_a_loop_that_is_always_late_still_ticks() -> None:
     assert len(ticked) == 10
 
 
+def test_a_stall_within_a_turn_that_leaves_work_is_not_taken_for_silence_of_the_peers() -> None:
+    """Such a turn sets no timer. A leader that missed the stall would step down without reading replies."""
+    node = Node()
+    excused: list[float] = []
+    node.group.loop_was_late = excused.append  # type: ignore[method-assign] - counted instead of done
+    node.driver.turn()
+
+    def stall_in_a_step() -> None:
+        node.clock.now += 0.7
+        node.driver.mark(node.group)
+
+    node.group.turn = stall_in_a_step  # type: ignore[method-assign] - as a step of a snapshot
+    node.driver.mark(node.group)
+    node.clock.now += node.driver.timing.heartbeat
+    node.driver.turn()
+    stalled_until = node.clock.now
+    node.driver.turn()
+
+    assert excused == [stalled_until]
+
+
 def test_the_time_before_the_first_tick_is_no_stall() -> None:
     """A node reads its snapshots before its loop runs."""
     clock, stalls = Clock(), []
