@@ -83,7 +83,7 @@ def _takes_key(op: Op | DecodeError) -> TypeGuard[Op]:
 # ---- the short path ----
 
 
-def _apply_in_order(  # noqa: C901, PLR0912 - the hot loop
+def _apply_in_order(  # noqa: C901, PLR0912 - calls would cost more than the work of a put
     space: Content, sessions: Sessions, session: Session, ops: Writes, latest_ms: int, table_bytes_max: int,
     general: General,
 ) -> Sequence[OpResult]:  # fmt: skip

@@ -1,5 +1,7 @@
 """Encodes replies as responses of bounded size, for one stream or for the gateway.
 
+A stream's writes that return only a revision do not come here: see rpc/cache/frame_writes.py.
+
 Invariants:
 - Every reply is encoded, whole or in parts. Each part names the applied index of the state it was read from.
 - Values are copied from the state only when a response is encoded. A slow reader therefore costs the memory

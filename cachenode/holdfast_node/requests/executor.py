@@ -337,7 +337,8 @@ class Executor:
         return shard
 
     def _start(self, batch: Batch, part: _Part) -> None:
-        earlier = writes = batch.earlier.get(part.shard) if batch.earlier else None
+        earlier = batch.earlier.get(part.shard) if batch.earlier else None
+        writes = earlier  # what a read waits for if it follows a write of this part
         if part.ops:
             owed = self._set_aside(batch, part) if any(map(answers_values, part.ops)) else 0
             writes = self._write(batch, part, owed) if part.ops else None

@@ -274,7 +274,7 @@ class Writes:
             return
         try:
             self.turn(may_stamp=True)
-        except Exception as defect:  # noqa: BLE001 - it is logged
+        except Exception as defect:  # noqa: BLE001 - `fail` logs it, and stops only this replica
             self._group.fail(defect)
 
     def turn(self, *, may_stamp: bool) -> None:

@@ -35,11 +35,13 @@ class WriteAnswers:
         while ready and room > 0:
             reply = ready.popleft()
             frame, shard, outcome = reply.batch, reply.shard, reply.outcome
-            assert shard is not None and type(outcome) is Successes  # noqa: PT018 - one fact
+            assert shard is not None, "a result has a shard"
+            assert type(outcome) is Successes, "the stream gives other replies to the general path"
             field = short_answers.written_field(context, reply, shard, outcome.revisions)
             fields.append(field)
             room -= len(field)
-            count = reply.at = len(reply.ops)
+            count = len(reply.ops)
+            reply.at = count
             answered.append((frame, count))
             context.traffic.writes += count
             shard.traffic.writes.add(now - frame.began, count)
