@@ -42,6 +42,7 @@ from holdfast_node.limits import (
 IDEMPOTENT = b"\0idemkey"
 """Begins the sessions of idempotency keys. Only nodes may use them."""
 _SWEEP_MS = 250
+_FEW = 32  # records
 _PLAIN = success(0)[VALUE_AT:]
 
 
@@ -389,15 +390,15 @@ class Sessions:
     def _drop_below(self, session: Session, mark: int) -> None:
         applied = session.applied
         count = len(applied)
-        if count == 1 and not (
-            session.values or session.shared or self.step_count
-        ):  # one caller, or many shards
-            (sequence,) = applied
-            if sequence < mark:
-                del applied[sequence]
-                self.byte_count -= REPEAT_RECORD_BYTES
-                self.record_count -= 1
-            gone = []
+        gone: Sequence[int] = ()
+        if (
+            0 < count <= _FEW
+            and max(applied) < mark
+            and not (session.values or session.shared or self.step_count)
+        ):
+            applied.clear()  # the usual case with one caller, or with many shards
+            self.byte_count -= count * REPEAT_RECORD_BYTES
+            self.record_count -= count
         elif mark - session.mark <= count:
             gone = list(filter(applied.__contains__, range(session.mark, mark)))
         else:
