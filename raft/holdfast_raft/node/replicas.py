@@ -159,6 +159,8 @@ class Replicas:
         opened = self._add(created, journal, machine, applied_index)
         # A replica is created only from committed state, so the log is committed up to its base.
         opened.recover(max(committed, created.base_index))
+        if info is not None and info.index == journal.base_index and self._node.store.has_older(group):
+            opened.snapshots.remove_older(base_lsn)  # left by a crash; disk_room.py does not count them
         return opened
 
     def replay(self, group: int, machine: StateMachine) -> bool:

@@ -255,6 +255,10 @@ class SnapshotStore:
         """Removes the snapshot at `index`. Blocks."""
         self._remove(group, lambda each: each == index)
 
+    def has_older(self, group: int) -> bool:
+        """Whether there is a snapshot besides the latest."""
+        return len(self._known.get(group, ())) > 1
+
     def remove_older(self, group: int, keep_index: int) -> None:
         """Removes the snapshots below `keep_index`. Blocks."""
         self._remove(group, lambda index: index < keep_index)
