@@ -81,7 +81,7 @@ CACHE_BUGS = (
         (
             Edit(
                 "holdfast_raft.consensus.applier",
-                "            engine.applied(index)\n"
+                "            engine.applied_index = index  # before any callback runs (D16)\n"
                 "            if proposal is not None:\n"
                 "                answer(proposal.done, _new(Applied, (index, term, result)))\n",
                 "            if proposal is not None:\n"
@@ -91,7 +91,7 @@ CACHE_BUGS = (
                 '                    logger.exception("a caller\'s callback failed")\n'
                 "                    self._node.mark(group)\n"
                 "                    return 0\n"
-                "            engine.applied(index)\n",
+                "            engine.applied_index = index\n",
             ),
             Edit(
                 "holdfast_node.shard.writes",

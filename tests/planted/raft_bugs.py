@@ -198,7 +198,7 @@ RAFT_BUGS = (
         "A leader sends entries of earlier terms in a row, which gives them its own term.",
         "docs/design/replication.md#the-steady-state",
         "A follower is behind when the leader changes.",
-        (Edit("holdfast_raft.consensus.replication", " and entries[0][2] == term:", ":  # of any term"),),
+        (Edit("holdfast_raft.consensus.replication", " or journal.terms[at] != term:", ":  # of any term"),),
     ),
     Bug(
         "row-reply-any-term",
@@ -256,12 +256,12 @@ RAFT_BUGS = (
         (
             Edit(
                 "holdfast_raft.consensus.log",
-                "        del self._entries[entryFrom:]\n"
+                "        del self.commands[entryFrom:], self.terms[entryFrom:]\n"
                 "        while self._unsynced and self._unsynced[-1][1] >= index:\n"
                 "            self._unsynced.pop()\n"
                 "        self.durable_index = min(self.durable_index, index - 1)\n"
                 "\n",
-                "        del self._entries[entryFrom:]\n\n",
+                "        del self.commands[entryFrom:], self.terms[entryFrom:]\n\n",
             ),
             Edit(
                 "holdfast_raft.consensus.message_handler",

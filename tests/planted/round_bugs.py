@@ -135,8 +135,8 @@ ROUND_BUGS = (
         (
             Edit(
                 ROUNDS,
-                "member.group.apply_now()",
-                "member.group.engine.know_committed(index); member.group.apply_now()",
+                "member.group.advance()",
+                "member.group.engine.know_committed(index); member.group.advance()",
             ),
         ),
     ),

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from holdfast_raft.consensus import progress, replication
+from holdfast_raft.consensus import progress
 from holdfast_raft.consensus.log import LogLimits
 from holdfast_raft.node.driver import Driver
 from holdfast_raft.simulation import SimDisk
@@ -34,7 +34,7 @@ from tests.sim.tape import Tape
 
 GROUP, PEERS = 2, (2, 3)
 SEEDS, TURNS = 20, 400
-PROGRESS = [name for name in progress.Progress.__slots__ if name != "fed_at"]  # that one is a turn's time
+PROGRESS = progress.Progress.__slots__
 
 
 def _as_row(message: PeerMessage) -> PeerMessage:
@@ -286,8 +286,6 @@ class Events:
 def test_rows_give_the_same_as_the_general_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """After each turn: the log, WAL records, indexes, progress, applied entries, and messages with LSNs."""
     monkeypatch.setattr(progress, "MESSAGES_IN_FLIGHT_MAX", 2)  # so that replies release waiting entries
-    # Any turn may end a spare follower's wait, and the general path has more turns.
-    monkeypatch.setattr(replication, "SPARE_EVERY", 0.0)
     taken: Counter[tuple[type, bool]] = Counter()
     truncations = applied = 0
 

@@ -125,6 +125,7 @@ def test_if_all_disks_are_full_the_leader_stays() -> None:
     outcome: object = None
     while not isinstance(outcome, DiskFull):
         outcome = cluster.write(b"q" * 1000)
+        cluster.world.run_for(0.01)
     term = cluster.elect().group().term
 
     cluster.world.run_for(60)

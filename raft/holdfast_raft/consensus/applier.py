@@ -39,36 +39,35 @@ class Applier:
 
     def apply(self) -> int:
         """Applies the entries of one turn; returns their size in bytes."""
-        group = self._group
-        engine, machine = group.engine, group.machine
-        entries = engine.unapplied(APPLY_BYTES_A_TURN, APPLY_ENTRIES_A_TURN)
-        if not entries:
-            return 0
-        applied_bytes = 0
-        now = self._node.clock.monotonic
-        until, is_proposer = now() + APPLY_SECONDS_A_TURN, group.leadership is not None
-        for command, index, term in entries:
-            proposal = self.proposals.take(index, term) if is_proposer else None
+        group, proposals, now = self._group, self.proposals, self._node.clock.monotonic
+        engine, journal = group.engine, group.journal
+        applied_bytes, last_index = 0, engine.applied_index + APPLY_ENTRIES_A_TURN
+        until = now() + APPLY_SECONDS_A_TURN
+        while (index := engine.applied_index + 1) <= engine.commit_index:
+            at = index - journal.base_index
+            command, term = journal.commands[at], journal.terms[at]
+            if applied_bytes and (
+                index > last_index or applied_bytes + len(command) > APPLY_BYTES_A_TURN or now() >= until
+            ):
+                self._node.mark_log(group)
+                break
+            proposal = proposals.take(index, term) if proposals.count else None
             result: object = None
             if command[:1] == REGULAR:
                 try:
-                    result = machine.apply(index, term, command[1:], proposal.context if proposal else None)
+                    result = group.machine.apply(index, term, command[1:], proposal and proposal.context)
                 except Exception as error:
                     logger.exception("group %d: entry %d cannot be applied", group.id, index)
                     self._fail(f"entry {index} of term {term} cannot be applied: {error}", proposal)
                     return 0
-            engine.applied(index)
+            engine.applied_index = index  # before any callback runs (D16)
             if proposal is not None:
                 answer(proposal.done, _new(Applied, (index, term, result)))
             applied_bytes += len(command)
-            if group.stopped or (index < engine.commit_index and now() >= until):
-                break
-        if group.stopped:
-            return 0
+            if group.stopped:
+                return 0
         if self.waits.heap:
             self.waits.reached(engine.applied_index)
-        if engine.commit_index > engine.applied_index:
-            self._node.mark_log(group)
         return applied_bytes
 
     def _fail(self, why: str, proposal: Proposal | None) -> None:

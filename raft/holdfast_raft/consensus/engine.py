@@ -344,19 +344,6 @@ class Engine:
         self.commit_index = index
         return True
 
-    def unapplied(self, bytes_max: int, count_max: int) -> list[Entry]:
-        """The next committed entries to apply, within the bounds."""
-        missing = self.commit_index - self.applied_index
-        if missing <= 0:
-            return []
-        count = missing if missing < count_max else count_max  # noqa: FURB136 - no call
-        return self.journal.from_index(self.applied_index + 1, bytes_max, count)
-
-    def applied(self, index: int) -> None:
-        """The state machine has applied the entry at `index` (D16: recorded before any callback runs)."""
-        assert index == self.applied_index + 1, "entries are applied one by one, in order"
-        self.applied_index = index
-
     def install(self, index: int, term: int) -> int:
         """The machine has the state of a durable snapshot at (index, term). Returns the BASE record's LSN."""
         assert index > self.commit_index, "an obsolete snapshot never reaches this (D6)"

@@ -2,9 +2,9 @@
 
 A proposal travels like this:
 1. The leader appends the entry to its log (`propose`).
-2. In the same turn or the next one, `Replication` sends the entry to the followers. Each writes it to its own
+2. In the same turn or the next one, `replicate` sends the entry to the followers. Each writes it to its own
    WAL and acknowledges it once it is durable. At the same time the leader's node syncs its own WAL.
-3. When a majority, the leader's own disk included, has the entry durably, the commit index rises (`_lead`).
+3. When a majority, the leader's own disk included, has the entry durably, `advance` raises the commit index.
 4. `Applier` applies the entry to the state machine and calls the proposer's `done`. The followers receive the
    commit index with the next append, or shortly after by itself, and apply the entry too.
 
@@ -13,8 +13,8 @@ Elsewhere: messages of other members (message_handler.py), elections (candidacy.
 the log is taken from the WAL and the state from the latest snapshot; entries behind it are applied as soon as
 they are known to be committed (`recover`).
 
-Everything is synchronous and runs on the node's loop thread. The driver calls `receive`, `tick`, `turn`
-and `advance`.
+Everything is synchronous and runs on the node's loop thread. The driver calls `receive`, `tick` and
+`turn`. The steady state needs only parts of a turn: `replicate` after a proposal, `advance` after a reply.
 
 Invariants:
 - A message that promises something leaves only when the WAL record it depends on is durable (`lsn`).
@@ -139,7 +139,7 @@ class Group:
         self._led_since = float("inf")
         self._seen_leader: int | None = None
         self._notify_index = 0  # an entry whose commit followers learn before it is applied here; 0: none
-        self._owes_apply = False
+        self._owes_apply = False  # at the end of the next sync
         self._is_machine_waiting = False  # for room in the window of proposals, or on the disk
         self._is_machine_running = False
         # Bound methods: called for every message or read, they cost no second call.
@@ -254,7 +254,7 @@ class Group:
         if notify_followers_now:
             self._notify_index = index
         if not self._is_machine_running:  # otherwise this turn sends the entry
-            self._node.mark_log(self)
+            self._node.mark_unsent(self)
         return times
 
     def _refusal(self, size_bytes: int) -> RaftError | None:
@@ -266,7 +266,7 @@ class Group:
         elif size_bytes > ENTRY_BYTES_MAX:
             refusal = TooLarge(f"the entry has {size_bytes} bytes; the limit is {ENTRY_BYTES_MAX}")
         elif self._node.wal_is_short() and not self._fits_wal(size_bytes):
-            refusal = self.refusal_of_growth()
+            refusal = self._node.room.refusal_of_all()
             self._is_machine_waiting = True  # no event tells it that there is room again, so it needs ticks
         elif self._node.disk.refusal:
             refusal = Busy(f"node {self._node.me} refuses writes: {self._node.disk.refusal}", 50)
@@ -360,7 +360,7 @@ class Group:
     def is_idle(self) -> bool:
         """Whether the whole log is applied and replicated, and a tick would only check for silent peers."""
         last_index, leadership = self.journal.last_index, self.leadership
-        if self.engine.applied_index < last_index or self._owes_apply or self._is_machine_waiting:
+        if self.engine.applied_index < last_index or self._is_machine_waiting:
             return False
         recall = self._recall
         if self.stopped or recall.is_ageless or last_index < recall.reads_from:
@@ -424,9 +424,9 @@ class Group:
         """Does what is due by the clock. Called every heartbeat while awake, and when an election is due."""
         if self.stopped:
             return
-        if self._owes_apply or self._is_machine_waiting:  # the disk is slow, or there may be room by now
+        if self._is_machine_waiting:  # there may be room by now
             self._node.mark(self)
-        elif self.engine.commit_index > self.engine.applied_index:  # it is a patient follower
+        if self.engine.commit_index > self.engine.applied_index:  # it is patient, or its disk is slow
             self._node.mark_log(self)
         if self._recall.is_ageless:
             self.note_age()  # the first proof immediately: the process may end before the next second
@@ -448,7 +448,7 @@ class Group:
     # ---- the turn ------------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Lets the state machine work and propose, then advances."""
+        """Lets the state machine work and propose, then does all work on the log that is ready."""
         if self.stopped:
             return
         self._is_machine_running, self._is_machine_waiting = True, False
@@ -457,63 +457,83 @@ class Group:
         except Exception as error:  # noqa: BLE001 - it is logged
             self.fail(error)
         self._is_machine_running = False
-        self.advance()
+        if self.leadership is None and self.journal.has_unsynced:
+            self.took_entries(is_due=True)
+        else:
+            self.advance()
+            self.replicate()
+        self._step_snapshot()
+
+    def replicate(self) -> None:
+        """As the leader: sends new entries to the followers."""
+        if self.journal.durable_index < self.journal.last_index:
+            self._node.await_sync(self)
+        if self.leadership is None:
+            return
+        try:
+            self._replication.send(self.leadership)
+        except Exception as error:  # noqa: BLE001 - it is logged
+            self.fail(error)
+        if self.snapshots.is_wanted:  # a follower may need one
+            self._step_snapshot()
+
+    def took_entries(self, *, is_due: bool) -> None:
+        """As a follower: its log has grown. is_due: what is committed should not wait for the next tick.
+
+        The leader waits for this replica's sync, not for its state. So unless a read waits, it syncs first.
+        """
+        self._node.await_sync(self)
+        if is_due and self.engine.commit_index > self.engine.applied_index:
+            if self._applier.waits.heap:
+                self._node.mark_log(self)
+            else:
+                self._owes_apply = True
 
     def advance(self) -> None:
-        """Does all work on the log that is ready: commit, replicate, apply, snapshot."""
+        """Commits what a majority has, and applies what is committed."""
         if self.stopped:
             return
-        engine, journal, leadership = self.engine, self.journal, self.leadership
+        engine, leadership = self.engine, self.leadership
+        self._owes_apply = False
         try:
-            is_unsynced = journal.durable_index < journal.last_index
-            if is_unsynced:
-                self._node.await_sync(self)
             if leadership is not None:
-                self._lead(leadership)
-            if engine.commit_index <= engine.applied_index:
-                self._owes_apply = False
-            elif leadership is None and is_unsynced and not (self._owes_apply or self._applier.waits.heap):
-                # The leader waits for a follower's sync, not for its state. So that applies one turn later.
-                self._owes_apply = True
-            else:
-                self._owes_apply = False
+                self._commit(leadership)
+            if engine.commit_index > engine.applied_index:
                 self._apply()
             if self._recall.noted < engine.applied_index:
-                self._recall.applied(journal, engine.applied_index)
-            self.snapshots.step(self.is_receiving)
+                self._recall.applied(self.journal, engine.applied_index)
         except Exception as error:  # noqa: BLE001 - it is logged
             self.fail(error)
 
-    def apply_now(self) -> None:
-        """As `advance`, but a follower does not put off applying: a read waits for it."""
-        self._owes_apply = True
-        self.advance()
+    def _step_snapshot(self) -> None:
+        try:
+            if not self.stopped:
+                self.snapshots.step(self.is_receiving)
+        except Exception as error:  # noqa: BLE001 - it is logged
+            self.fail(error)
 
     def fail(self, defect: Exception) -> None:
         """A defect stops this replica only; the node's other groups continue."""
         logger.error("group %d failed", self.id, exc_info=defect)
         self.stop(f"a defect in this replica, please report it: {defect!r}")
 
-    def _lead(self, leadership: Leadership) -> None:
+    def _commit(self, leadership: Leadership) -> None:
         before = self.engine.commit_index
         index = leadership.committed_index(self.journal.durable_index)
-        has_committed = index > before and self.engine.commit(index)
-        if has_committed:
-            self._proposals.note_committed(before, self.engine.commit_index, self._node.clock.monotonic())
-            leadership.committed(self.engine.commit_index)
-            if 0 < self._notify_index <= self.commit_index:
+        if index > before and self.engine.commit(index):
+            now = self._node.clock.monotonic()
+            self._proposals.note_committed(before, index, now)
+            self._replication.committed(leadership, now)
+            if 0 < self._notify_index <= index:
                 self._notify_index = 0
                 self._replication.send_commit_to_all()
                 self._node.flush()
-        self._replication.send(leadership, has_committed=has_committed)
         if self._transfer.under_way:
             self._transfer.advance()
 
     def _apply(self) -> None:
-        applied_bytes = self._applier.apply()
-        if applied_bytes:
-            self.snapshots.applied(applied_bytes)
-        if self._is_machine_waiting:
+        is_snapshot_due = self.snapshots.applied(self._applier.apply())
+        if is_snapshot_due or self._is_machine_waiting:
             self._node.mark(self)
         if (
             self.leadership is not None

@@ -46,12 +46,13 @@ class Leadership:
             progress.match >= index and progress.phase is Phase.REPLICATE for progress in connected
         )
 
-    def committed(self, index: int) -> None:
-        """The commit index has risen. Followers that were needed for it are no spares."""
+    def committed(self, index: int) -> bool:
+        """The commit index has risen. Followers that were needed for it are no spares. True: that is new."""
         for progress in self._each:
             if progress.match < index and not progress.is_spare:
                 self._rank(index)
-                return
+                return True
+        return False
 
     def _rank(self, index: int) -> None:
         ranked = sorted(

@@ -1,13 +1,13 @@
 """A group's log in memory, over the node's WAL: the journal that PySyncObj reads and writes.
 
-The log is a list of (command, index, term) tuples. The first item is the *base*: the position just before the
+The log is two lists, of commands and of terms. Their first item is the *base*: the position just before the
 first entry, with its true term and a command that is never applied. Every change appends a WAL record and
 does not wait for it. Whether an entry is durable depends on the LSN of the last record that wrote it, not on
 its index: after a truncation the same index belongs to another record
 (docs/design/replication.md#commit-and-durability).
 
 Invariants:
-- `entries[i][1] == base_index + i`.
+- Item i of both lists belongs to the entry `base_index + i`.
 - `durable_index` <= the last index, and every entry up to it is on disk as it is held here.
 - Entries covered by the latest snapshot may stay in memory for slow followers. The WAL no longer keeps them.
 
@@ -77,6 +77,7 @@ class Journal:
     """See the module docstring. Only the journal changes its attributes.
 
     Attributes:
+        commands, terms: of the base and the entries.
         base_index, last_index, last_term: the ends of the log.
         durable_index: the last index known to be on disk.
     """
@@ -86,16 +87,18 @@ class Journal:
         self._wal = wal
         self._group = recovered.group
         base_index, base_term = recovered.base
-        self._entries: list[Entry] = [(BASE_COMMAND, base_index, base_term), *recovered.entries]
+        self.commands = [BASE_COMMAND, *(command for command, _, _ in recovered.entries)]
+        self.terms = [base_term, *(term for _, _, term in recovered.entries)]
         self._term = recovered.term
         self._vote = recovered.vote
         self._unsynced: deque[tuple[int, int]] = deque()  # (lsn, index), both ascending
         self.base_index = base_index
-        _, self.last_index, self.last_term = self._entries[-1]
+        self.last_index = base_index + len(recovered.entries)
+        self.last_term = self.terms[-1]
         self.durable_index = self.last_index
         self.hard_state_lsn = 0  # a vote or confirmation leaves once this is durable
         self.appended_lsn = 0  # an acknowledgement of entries leaves once this is durable
-        self.held_bytes = sum(len(entry[0]) for entry in self._entries)
+        self.held_bytes = sum(map(len, self.commands))
 
     # ---- for the rest of the package ------------------------------------------------------------
 
@@ -118,21 +121,20 @@ class Journal:
     def term_at(self, index: int) -> int | None:
         """Term of the entry (or the base) at `index`; None if it is not in memory."""
         if self.base_index <= index <= self.last_index:
-            return self._entries[index - self.base_index][2]
+            return self.terms[index - self.base_index]
         return None
 
     def from_index(self, index: int, bytes_max: int, count_max: int) -> list[Entry]:
         """Entries from `index` (> base_index) within the bounds, but at least one if there is any."""
         offset = index - self.base_index
         assert offset > 0, f"entry {index} is not held: the base is {self.base_index}"
-        taken = self._entries[offset : offset + count_max]
-        if index < self.last_index and count_max > 1:
-            size = 0
-            for count, entry in enumerate(taken):
-                size += len(entry[0])
-                if count and size > bytes_max:
-                    return taken[:count]
-        return taken
+        count = size = 0
+        for command in self.commands[offset : offset + count_max]:
+            size += len(command)
+            if count and size > bytes_max:
+                break
+            count += 1
+        return self[offset : offset + count]
 
     def start_after(self, index: int, term: int) -> int:
         """A durable snapshot covers everything up to (index, term): the WAL may free those entries.
@@ -143,7 +145,7 @@ class Journal:
         keep_suffix = self.term_at(index) == term
         lsn = self._wal.set_base(self._group, index, term, keep_suffix=keep_suffix)
         if not keep_suffix:
-            self._entries = [(BASE_COMMAND, index, term)]
+            self.commands, self.terms = [BASE_COMMAND], [term]
             self.held_bytes = len(BASE_COMMAND)
             self._unsynced.clear()
             self.base_index = self.last_index = self.durable_index = index
@@ -156,18 +158,19 @@ class Journal:
         offset = index - self.base_index
         if offset <= 0:
             return
-        assert offset < len(self._entries), "the new base must be an entry of this log"
-        _, base_index, base_term = self._entries[offset]
-        self.held_bytes -= sum(len(entry[0]) for entry in self._entries[: offset + 1]) - len(BASE_COMMAND)
-        self._entries[: offset + 1] = [(BASE_COMMAND, base_index, base_term)]
-        self.base_index = base_index
+        assert index <= self.last_index, "the new base must be an entry of this log"
+        self.held_bytes -= sum(map(len, self.commands[: offset + 1])) - len(BASE_COMMAND)
+        self.commands[: offset + 1] = [BASE_COMMAND]
+        del self.terms[:offset]
+        self.base_index = index
 
     # ---- PySyncObj's Journal interface -----------------------------------------------------------
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         assert idx == self.last_index + 1, "entries are appended without gaps"
         lsn = self._wal.append_entry(self._group, idx, term, command)
-        self._entries.append((command, idx, term))
+        self.commands.append(command)
+        self.terms.append(term)
         self._unsynced.append((lsn, idx))
         self.last_index, self.last_term, self.appended_lsn = idx, term, lsn
         self.held_bytes += len(command)
@@ -177,9 +180,9 @@ class Journal:
         assert entryFrom > 0, "the base is never dropped"
         index = self.base_index + entryFrom
         self.appended_lsn = self._wal.truncate(self._group, index)
-        self.held_bytes -= sum(len(entry[0]) for entry in self._entries[entryFrom:])
-        _, self.last_index, self.last_term = self._entries[entryFrom - 1]
-        del self._entries[entryFrom:]
+        self.held_bytes -= sum(map(len, self.commands[entryFrom:]))
+        self.last_index, self.last_term = index - 1, self.terms[entryFrom - 1]
+        del self.commands[entryFrom:], self.terms[entryFrom:]
         while self._unsynced and self._unsynced[-1][1] >= index:
             self._unsynced.pop()
         self.durable_index = min(self.durable_index, index - 1)
@@ -195,10 +198,13 @@ class Journal:
     @overload
     def __getitem__(self, item: slice) -> list[Entry]: ...
     def __getitem__(self, item: int | slice) -> Entry | list[Entry]:
-        return self._entries[item]
+        indexes = range(self.base_index, self.last_index + 1)
+        if isinstance(item, slice):
+            return list(zip(self.commands[item], indexes[item], self.terms[item], strict=True))
+        return self.commands[item], indexes[item], self.terms[item]
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self.commands)
 
     def _destroy(self) -> None:
         """Keeps the entries: the WAL may still copy them to a newer segment."""

@@ -114,11 +114,8 @@ class MessageHandler:
         if group.stopped or not engine.take_next(sender, term, index, prev_term, commit_index, commands):
             return False
         self._election.heard_leader(now)
-        self._node.await_sync(group)
         behind = engine.commit_index - engine.applied_index
-        is_due = now < group.eager_until or commit_index > index or behind >= APPLY_TOGETHER
-        if behind and is_due:
-            self._node.mark_log(group)
+        group.took_entries(is_due=now < group.eager_until or commit_index > index or behind >= APPLY_TOGETHER)
         return True
 
     def take_row_reply(self, sender: int, term: int, index: int, is_patient: int, now: float) -> bool:
@@ -132,9 +129,10 @@ class MessageHandler:
             return False
         follower.heard_at, follower.is_patient = now, bool(is_patient) and now >= follower.hurried_until
         follower.confirmed(index)
-        may_commit = index > self._engine.commit_index
-        if may_commit or follower.next <= group.journal.last_index or self._transfer.under_way:
+        if index > self._engine.commit_index or self._transfer.under_way:
             self._node.mark_log(group)
+        if follower.next <= group.journal.last_index:
+            self._node.mark_unsent(group)
         return True
 
     # ---- the general path ----------------------------------------------------------------------------

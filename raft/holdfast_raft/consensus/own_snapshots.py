@@ -53,9 +53,10 @@ class OwnSnapshots:
         info = self._node.store.latest(self._group.id)
         return None if info is None or is_from_source(info, self._group.created) else info
 
-    def applied(self, size_bytes: int) -> None:
-        """Counts applied entries towards the next snapshot."""
+    def applied(self, size_bytes: int) -> bool:
+        """Counts applied entries towards the next snapshot. Returns whether that is due."""
         self._applied_bytes += size_bytes
+        return self._applied_bytes >= self._node.log_limits.snapshot_after_bytes
 
     def want(self) -> None:
         """Requests a snapshot. If one is being taken, that one serves."""
@@ -158,7 +159,7 @@ class OwnSnapshots:
         journal, limits = self._group.journal, self._node.log_limits
         keep, size = self.position.index, 0
         while keep > journal.base_index:
-            size += len(journal[keep - journal.base_index][0]) + limits.entry_bytes
+            size += len(journal.commands[keep - journal.base_index]) + limits.entry_bytes
             if size > (limits.copied_bytes if keep > self._keep_after else limits.trailing_bytes):
                 break
             keep -= 1

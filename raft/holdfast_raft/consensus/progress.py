@@ -50,7 +50,6 @@ class Progress:
         "bulk_until",
         "commit_sent",
         "confirmed_at",
-        "fed_at",
         "heard_at",
         "hurried_until",
         "is_patient",
@@ -72,7 +71,6 @@ class Progress:
         self.is_spare = False  # the majority is complete without it
         self.is_patient = False  # nobody waits for its state
         self.hurried_until = float("-inf")  # replies that say so are not believed before
-        self.fed_at = float("-inf")  # when it was last given entries
         self.commit_sent = 0  # the last commit index sent to it
         self._in_flight: deque[tuple[int, int]] = deque()  # (last index, bytes)
         self._in_flight_bytes = 0

@@ -1,6 +1,6 @@
 """Sends a leader's log to its followers, as entries or as a snapshot, and receives a snapshot as a follower.
 
-In each turn the leader sends every follower what its Progress allows. A follower whose next entry is no
+The leader sends every follower what its Progress allows. A follower whose next entry is no
 longer in the log receives the leader's latest snapshot in chunks and continues with the entries behind it.
 
 How a follower takes entries: `Engine.take_append`. How a replica takes its own snapshots: own_snapshots.py.
@@ -28,8 +28,6 @@ logger = logging.getLogger(__name__)
 APPEND_BYTES_MAX = 1024 * 1024
 BULK_QUEUED_MAX = 16 * 1024 * 1024
 """For all groups together, on the bulk lane to one peer. The transport ends a connection at 64 MiB."""
-SPARE_EVERY = 0.005
-"""Seconds. A follower that the majority does not need gets the entries of a busy group this often."""
 HELD_MAX = 64
 """Entries that may wait for a patient spare."""
 _PROBE, _REPLICATE, _SNAPSHOT = Phase.PROBE, Phase.REPLICATE, Phase.SNAPSHOT  # an enum is slow to look into
@@ -40,6 +38,7 @@ class Replication:
 
     def __init__(self, group: GroupView, node: GroupContext, snapshots: OwnSnapshots) -> None:
         self._group = group
+        self._journal, self._engine = group.journal, group.engine
         self._node = node
         self._is_connected = node.is_connected
         self._snapshots = snapshots
@@ -53,79 +52,58 @@ class Replication:
 
     # ---- leader: entries and commit index ------------------------------------------------------------
 
-    def send(self, leadership: Leadership, *, has_committed: bool) -> None:
-        """Sends every follower what it may receive now. What has to wait: node/commit_notices.py.
-
-        In the steady state all followers are patient, which they can be only while they replicate.
-        """
-        journal, commit_index = self._group.journal, self._group.engine.commit_index
-        last_index = journal.last_index
-        is_busy, has_eager, is_holding = has_committed, self._is_noticed, False
+    def send(self, leadership: Leadership) -> None:
+        """Sends the followers the entries that they lack. What has to wait: node/commit_notices.py."""
+        journal, commit_index = self._journal, self._engine.commit_index
+        last_index, is_holding = journal.last_index, False
         for peer, progress in leadership.followers.items():
-            if not progress.is_patient:
-                has_eager = True
-            elif progress.next > last_index:
+            if progress.next > last_index and progress.phase is _REPLICATE:
                 continue
-            # If the latest commit has passed the leader's own disk, the next one may need the spare too.
-            elif (
+            if (
                 progress.is_spare
+                and progress.is_patient
                 and progress.next > last_index - HELD_MAX
+                # If the latest commit has passed the leader's own disk, the next one may need the spare too.
                 and journal.durable_index >= commit_index
             ):
                 is_holding = True
             else:
-                first = progress.next
                 self._feed(peer, progress)
-                is_busy = is_busy or progress.next > first
-        if has_eager:
-            self._send_to_eager(leadership, is_busy=is_busy)
         self._append = None
-        if self._is_hedged and has_committed:
-            self._is_hedged = False
-            self._hedges.cancel(self._group.id)
         if is_holding:
-            self._plan_feeding(self._node.clock.monotonic(), is_urgent=commit_index < last_index)
-
-    def _send_to_eager(self, leadership: Leadership, *, is_busy: bool) -> None:
-        """For followers that are not patient. is_busy: the group has just committed or sent entries."""
-        group, now = self._group, self._node.clock.monotonic()
-        is_owing = False
-        for peer, progress in leadership.followers.items():
-            if progress.is_patient:
-                continue
-            if progress.phase is not _REPLICATE:
-                self._feed(peer, progress)
-            elif progress.next <= group.journal.last_index:
-                if progress.is_spare and now < progress.fed_at + SPARE_EVERY:
-                    is_busy = is_owing = True
-                else:
-                    first, progress.fed_at = progress.next, now
-                    self._feed(peer, progress)
-                    is_busy = is_busy or progress.next > first
-            if progress.commit_sent < group.engine.commit_index:
-                is_owing = True
-        if self._is_noticed or is_owing:
-            self._plan_notice(now, is_owing=is_owing, is_busy=is_busy)
-
-    def _plan_feeding(self, now: float, *, is_urgent: bool) -> None:
-        """is_urgent: a commit waits for another follower, which may have failed."""
-        self._patients.add(self._group.id, self._feed_spares, now)
-        if is_urgent:
-            self._is_hedged = True
-            self._hedges.add(self._group.id, self._feed_spares, now)
-
-    def _plan_notice(self, now: float, *, is_owing: bool, is_busy: bool) -> None:
-        """Schedules a commit notice, which is sent if no append follows."""
-        number = self._group.id
-        if self._is_noticed and (is_busy or not is_owing):
+            now = self._node.clock.monotonic()
+            self._patients.add(self._group.id, self._feed_spares, now)
+            if commit_index < last_index:  # a commit waits for another follower, which may have failed
+                self._is_hedged = True
+                self._hedges.add(self._group.id, self._feed_spares, now)
+        if self._is_noticed and not self._owes_notice(leadership):
             self._is_noticed = False
-            self._notices.cancel(number)
-        if is_owing and is_busy:
+            self._notices.cancel(self._group.id)
+
+    def committed(self, leadership: Leadership, now: float) -> None:
+        """The commit index has risen. Schedules a commit notice, which is sent if no append follows."""
+        number, journal, index = self._group.id, self._journal, self._engine.commit_index
+        if leadership.committed(index) or journal.durable_index < index:  # a spare is needed now
+            self._node.mark_unsent(self._group)
+        if self._is_hedged:
+            self._hedges.cancel(number)
+            self._is_hedged = index < journal.last_index
+            if self._is_hedged:
+                self._hedges.add(number, self._feed_spares, now)
+        if self._owes_notice(leadership):
             self._is_noticed = True
             self._notices.add(number, self._tell_eager, now)
 
+    def _owes_notice(self, leadership: Leadership) -> bool:
+        """Whether a follower for whose state somebody waits lacks the commit index."""
+        for peer, progress in leadership.followers.items():
+            is_owed = not progress.is_patient and progress.commit_sent < self._engine.commit_index
+            if is_owed and self._is_connected(peer):
+                return True
+        return False
+
     def _feed(self, peer: int, progress: Progress) -> None:
-        journal = self._group.journal
+        journal = self._journal
         if not self._is_connected(peer):
             return
         if progress.phase is _SNAPSHOT:
@@ -135,29 +113,38 @@ class Replication:
             if progress.next <= journal.base_index:
                 self._start_snapshot(peer, progress)
                 return
-            if not self._send_append(peer, progress):
+            if not (self._send_row(peer, progress) or self._send_append(peer, progress)):
                 return
 
+    def _send_row(self, peer: int, progress: Progress) -> bool:
+        """The steady state: small entries of this term, for a follower that replicates. False: not that."""
+        journal, engine, limits = self._journal, self._engine, self._node.log_limits
+        term, previous = engine.term, progress.next - 1
+        at = progress.next - journal.base_index
+        if progress.phase is _PROBE or progress.match < progress.bulk_until or journal.terms[at] != term:
+            return False
+        commands = journal.commands[at : at + limits.append_entries]
+        size = sum(map(len, commands))
+        if size >= limits.bulk_bytes:
+            return False
+        head = self._group.id, term, previous, journal.terms[at - 1], engine.commit_index, len(commands)
+        self._node.rows.add(peer, head, commands, size)
+        progress.sent(previous + len(commands), size)
+        progress.commit_sent = engine.commit_index
+        return True
+
     def _send_append(self, peer: int, progress: Progress) -> bool:
-        group, node, first = self._group, self._node, progress.next
-        journal, engine = group.journal, group.engine
-        entries = journal.from_index(first, APPEND_BYTES_MAX, node.log_limits.append_entries)
-        commands: list[bytes] = []
-        size, last, term = 0, first - 1, engine.term
-        for command, last, _ in entries:  # noqa: B007 - the last one stays
-            commands += (command,)
-            size += len(command)
+        """False: the connection takes nothing now, and `tick` tries again."""
+        journal, engine, node, previous = self._journal, self._engine, self._node, progress.next - 1
+        taken = journal.from_index(progress.next, APPEND_BYTES_MAX, node.log_limits.append_entries)
+        entries = tuple([(term, command) for command, _, term in taken])
+        size, last = sum([len(command) for _, command in entries]), previous + len(entries)
         bulk = size >= node.log_limits.bulk_bytes or progress.match < progress.bulk_until
-        prev_term = journal.term_at(first - 1) or 0
-        if progress.phase is _REPLICATE and not bulk and entries[0][2] == term:
-            head = group.id, term, first - 1, prev_term, engine.commit_index, last + 1 - first
-            node.rows.add(peer, head, commands, size)
-        elif (bulk and node.queued_bytes(peer) > BULK_QUEUED_MAX) or not self._post(
-            peer,
-            Append(first - 1, prev_term, engine.commit_index, tuple([(it[2], it[0]) for it in entries])),
-            bulk,
-        ):
-            return False  # `tick` tries again
+        if bulk and node.queued_bytes(peer) > BULK_QUEUED_MAX:
+            return False
+        append = Append(previous, journal.term_at(previous) or 0, engine.commit_index, entries)
+        if not self._post(peer, append, bulk):
+            return False
         if bulk:
             progress.bulk_until = max(progress.bulk_until, last)
         progress.sent(last, size)
@@ -183,8 +170,6 @@ class Replication:
         if (leadership := self._group.leadership) is not None:
             for peer, progress in leadership.followers.items():
                 if not progress.is_patient:
-                    if progress.is_spare and progress.phase is _REPLICATE:
-                        self._feed(peer, progress)  # first, because it acts on the index in a row
                     self._tell_commit(peer, progress)
 
     def hurry(self, peer: int) -> None:
@@ -209,9 +194,8 @@ class Replication:
     def _tell_commit(self, peer: int, progress: Progress) -> None:
         """Not while entries are on the bulk lane: the index would overtake them, and have no effect."""
         engine = self._group.engine
-        is_news = (
-            progress.commit_sent < engine.commit_index
-        )  # a patient follower does not act on that of a row
+        # Decided before the entries leave, because a patient follower does not act on the index in a row.
+        is_news = progress.commit_sent < engine.commit_index
         if progress.is_spare and progress.phase is _REPLICATE:
             self._feed(peer, progress)
             self._append = None

@@ -4,8 +4,9 @@ Appends carry the commit index too. So a notice waits COMMIT_DELAY for the group
 writes need no notices. One message to a peer has the notices of all groups. A follower handles a notice like
 the commit index in a heartbeat, but does not reply.
 
-A *patient* follower has nobody who waits for its state. It gets no notices. If the majority does not need it
-either, it gets the entries of all groups together, in a turn that happens anyway.
+A *patient* follower has nobody who waits for its state. It gets no notices. If it is also a *spare*, which
+the majority does not need, it gets the entries of all groups together, in a turn that happens anyway. All
+other followers get entries at once.
 """
 
 from __future__ import annotations
@@ -84,9 +85,12 @@ class CommitNotices:
 
     def run(self, now: float) -> None:
         """Makes the calls that are due."""
-        for delayed in (self.notices, self.hedges, self.patients):
-            if now >= delayed.due_at:
-                delayed.run(now)
+        if now >= self.notices.due_at:
+            self.notices.run(now)
+        if now >= self.hedges.due_at:
+            self.hedges.run(now)
+        if now >= self.patients.due_at:
+            self.patients.run(now)
 
     def send(self) -> None:
         """Sends the indexes added by `tell`."""

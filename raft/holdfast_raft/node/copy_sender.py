@@ -235,7 +235,7 @@ def _bytes_between(journal: Journal, index: int, commit_index: int) -> int:
     if count > COUNTED_MAX:
         return journal.held_bytes * count // len(journal)
     first = commit_index - count + 1 - journal.base_index
-    return sum(len(entry[0]) for entry in journal[first : first + count])
+    return sum(map(len, journal.commands[first : first + count]))
 
 
 def _nothing() -> None: ...

@@ -39,6 +39,8 @@ SEGMENTS_LEAST = 4
 """Two for the WAL. The states may grow by one before the next check, and are stored twice."""
 RELIEF_WITHIN = 10.0
 """A WAL that is short for this many seconds while no snapshot is written counts as a full disk."""
+FREED_WITHIN = 2.0
+"""Seconds for a round of retention, its snapshots, and the next round, which frees their segments."""
 RETRY_AFTER, RETRY_AFTER_MAX = 1.0, 30.0
 """Seconds until a failed snapshot is tried again. They double with each failure."""
 BUSY_MS = 50
@@ -97,6 +99,7 @@ class DiskRoom:
         self._failures: dict[int, _Failure] = {}
         self._lacking = 0  # bytes without which no snapshot can end the shortage
         self._relieved_at = node.clock.monotonic()
+        self._used_up_at: float | None = None  # when an entry first found no room in this segment
         self._is_measuring = self._owes_turns = False
         self._problem = ""  # of the last job
         self._is_roomy = False
@@ -125,6 +128,17 @@ class DiskRoom:
         if self.is_full:
             return DiskFull(f"node {self._node.me} refuses writes: {self.shortage}")
         self._owes_turns = True
+        return self._busy()
+
+    def refusal_of_all(self) -> RaftError | None:
+        """The rest of a short WAL is used up too. Snapshots may free it, so the first refusals are Busy."""
+        now = self._node.clock.monotonic()
+        if self._used_up_at is None:
+            self._used_up_at = now
+            self._retain_soon()
+        return self._busy() if now < self._used_up_at + FREED_WITHIN else self.refusal()
+
+    def _busy(self) -> Busy:
         return Busy(
             f"node {self._node.me} has little disk space, and is writing snapshots to free it", BUSY_MS
         )
@@ -186,6 +200,7 @@ class DiskRoom:
     # ---- the division --------------------------------------------------------------------------------
 
     def _segment_begun(self) -> None:
+        self._used_up_at = None
         self.update()
         if self.is_tight:
             self._retain_soon()

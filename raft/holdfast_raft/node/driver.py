@@ -69,6 +69,7 @@ STALL_AFTER = 0.01  # a tick reports a stall if it comes this many seconds too l
 PAUSED_AFTER = 0.5  # if a tick comes more seconds too late, the process has not run meanwhile
 RETENTION_EVERY = 1.0
 RETENTION_PAUSE = 0.01  # seconds between two slices while entries are copied to newer segments
+AGES_AFTER = 0.02  # seconds after the retention, so that one turn does not have the work of both
 DATA_BYTES_MAX = 4 * 1024 * 1024  # of one `Driver.send_data`
 
 
@@ -131,6 +132,7 @@ class Driver:
         self.when_durable = self._outbox.when_durable
         self._marked: dict[int, GroupView] = {}
         self._log_marked: dict[int, GroupView] = {}
+        self._unsent: dict[int, GroupView] = {}
         self._unsynced: dict[int, GroupView] = {}
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
@@ -310,6 +312,11 @@ class Driver:
         if not self._in_turn:
             self.wake_soon()
 
+    def mark_unsent(self, group: GroupView) -> None:
+        self._unsent[group.id] = group
+        if not self._in_turn:
+            self.wake_soon()
+
     def await_sync(self, group: GroupView) -> None:
         self._unsynced[group.id] = group
 
@@ -471,7 +478,7 @@ class Driver:
             heapq.heappop(timers)[2]()
         if now >= self._next_tick:
             self._tick(now)
-        if self._marked or self._log_marked:
+        if self._marked or self._log_marked or self._unsent:
             self._run_groups()
         self._copies.turn()
         self._send(now)
@@ -534,13 +541,15 @@ class Driver:
             self._replicas.answer_retired(peer, message)
 
     def _run_groups(self) -> None:
-        """Runs the groups with work once. Groups that are marked by this run in the next turn."""
+        """One loop for each kind of work. Entries leave last, so they carry the latest commit indexes."""
         marked, log_marked, self._marked, self._log_marked = self._marked, self._log_marked, {}, {}
         for group in marked.values():
             group.turn()
-        for number, group in log_marked.items():
-            if number not in marked:
-                group.advance()
+        for group in log_marked.values():
+            group.advance()
+        unsent, self._unsent = self._unsent, {}
+        for group in unsent.values():
+            group.replicate()
 
     def _tick(self, now: float) -> None:
         self.disk.tick(now, self.timing.heartbeat + min(now - self._next_tick, PAUSED_AFTER))
@@ -559,9 +568,12 @@ class Driver:
             self._next_retention = now + RETENTION_EVERY
             self._retain_log()
             self.room.measure()
-            for group in self.groups.values():
-                group.note_age()
-            self.committed.save(self.files)
+            self.call_later(AGES_AFTER, self._note_ages)
+
+    def _note_ages(self) -> None:
+        for group in self.groups.values():
+            group.note_age()
+        self.committed.save(self.files)
 
     def _tick_at(self, when: float) -> None:
         self._next_tick = when
@@ -573,7 +585,7 @@ class Driver:
         due = min(self._next_tick, self._wal_sync.mark_at, self.rounds.due_at, notices.due_at, hedges.due_at)
         if self._timers and self._timers[0][0] < due:
             due = self._timers[0][0]
-        if self._marked or self._log_marked or self._events or not self.rounds.due_at:
+        if self._marked or self._log_marked or self._unsent or self._events or not self.rounds.due_at:
             self.wake_soon()
             return
         if due >= self._timer_at and self._cancel_timer is not None:  # an empty turn is rarer than a change
@@ -599,7 +611,7 @@ class Driver:
             self._transport.flush()  # before the turn, which may apply entries
             self._copies.synced(durable)
             # A marked group may have appended entries since its last turn.
-            waiting, self._unsynced = self._unsynced | self._marked | self._log_marked, {}
+            waiting, self._unsynced = self._unsynced | self._marked | self._unsent, {}
             for number, group in waiting.items():
                 if group.synced(durable):
                     self._unsynced[number] = group

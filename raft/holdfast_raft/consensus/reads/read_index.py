@@ -59,7 +59,7 @@ class Replica(Protocol):
     @property
     def leader(self) -> int | None: ...
     def others(self) -> tuple[int, ...]: ...
-    def apply_now(self) -> None: ...
+    def advance(self) -> None: ...
     def round_confirmed(self, sent_at: float) -> None: ...
 
 
@@ -305,7 +305,7 @@ class ReadRounds:
             member = self._active.get(group)
             if member is not None and member.asking and nonce >= member.since:
                 if member.group.engine.applied_index < index:
-                    member.group.apply_now()
+                    member.group.advance()
                 self._end_attempt(member, index or NotLeader(member.group.leader))
 
     def _confirmed(self, member: Member, number: int) -> None:

@@ -433,7 +433,7 @@ def test_a_machine_that_a_full_disk_has_refused_gets_turns_until_there_is_room(i
     node.machines[2].turn = propose_first
     node.driver.wal_is_short = lambda: True
     node.driver.entries_fit = lambda _size, is_vital: False
-    node.group().refusal_of_growth = lambda: DiskFull("planted")
+    node.driver.room.refusal_of_all = lambda: DiskFull("planted")
     node.driver.mark(node.group())
     cluster.world.run_for(0.3)
     assert isinstance(outcomes[0], DiskFull)
@@ -454,6 +454,8 @@ def test_a_read_on_a_follower_waits_neither_for_its_disk_nor_for_a_tick() -> Non
     group.tick = lambda _now: None
     cluster.network.tamper = lambda _, __, message: None if isinstance(message, Heartbeats) else message
     cluster.write(b"v")
+    cluster.world.pause(cluster.others(leader, slow)[0].number)
+    cluster.propose(leader, b"carries the commit, and is not committed")
     cluster.world.run_for(0.1)
     assert group.commit_index > group.applied_index
     deadline, out = slow.monotonic() + 1, []

@@ -6,7 +6,7 @@ import pytest
 from holdfast_raft.node.commit_notices import COMMIT_DELAY, CommitNotices
 from holdfast_raft.simulation import SimClock, World
 from holdfast_raft.transport.codec import decode, encode
-from holdfast_raft.transport.messages import Append, Commits, Heartbeats, PeerMessage, RaftMessage
+from holdfast_raft.transport.messages import Append, Appends, Commits, Heartbeats, PeerMessage, RaftMessage
 from holdfast_raft.v1 import peer_pb2
 
 from tests.sim.cluster import Cluster, SimNode
@@ -133,17 +133,13 @@ def test_a_notice_that_is_taken_as_a_heartbeat_commits_and_proves_no_age() -> No
     assert min(node.group().staleness_ms() for node in (leader, follower)) > 140
 
 
-def test_entries_held_for_a_spare_follower_need_no_tick_when_the_other_is_gone() -> None:
-    """Nothing was sent or committed in their turn, and the write depends on them."""
+def test_a_spare_for_whose_state_somebody_waits_gets_each_entry_at_once() -> None:
     cluster, leader, _ = settled()
-    group = leader.group()
     cluster.write(b"first")
-    assert group.leadership is not None
-    needed = next(peer for peer, progress in group.leadership.followers.items() if not progress.is_spare)
-    group.tick = lambda _now: None
-    cluster.network.cut(leader.number, needed)
-    cluster.world.run_for(COMMIT_DELAY * 1.1)  # the notice of the first write has left
+    sent = watch(cluster)
 
-    outcome = cluster.propose(leader, b"second")
+    cluster.propose(leader, b"second")
+    leader.driver.turn()
 
-    assert cluster.world.run_until(lambda: bool(outcome), 1)
+    targets = sorted(target for _, target, message in sent if isinstance(message, Appends))
+    assert targets == [node.number for node in cluster.others(leader)]

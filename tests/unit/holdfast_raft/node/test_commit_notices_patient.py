@@ -66,7 +66,7 @@ def test_a_patient_spare_gets_entries_that_are_held_after_their_commit() -> None
     group, spare = cluster.head.group(), cluster.spare.number
     cluster.write(b"v")
     cluster.head.driver.commits.patients.cancel(2)  # as after a call that found the spare's window full
-    cluster.head.driver.mark_log(group)
+    cluster.head.driver.mark_unsent(group)
     cluster.world.run_for(PATIENT_DELAY + 0.001)
     assert group.leadership.followers[spare].match < group.commit_index
 

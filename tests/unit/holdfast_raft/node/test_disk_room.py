@@ -102,6 +102,36 @@ def test_deletes_free_a_full_disk(seed):
     assert cluster.does(REPLACE, 100)
 
 
+def test_a_delete_that_finds_the_wal_used_up_is_busy_until_snapshots_have_freed_it():
+    cluster = SmallDisks(12)
+    while isinstance(cluster.do(ADD), Applied):
+        pass
+    cluster.take_free_space()
+    while isinstance(outcome := cluster.write(REPLACE), Applied):
+        pass
+
+    assert isinstance(outcome, Busy)
+    assert cluster.does(DELETE, 1)
+
+
+def test_a_snapshot_that_a_crash_has_left_beside_its_successor_is_removed():
+    """Nothing counts it, so it could take the room that the next snapshot needs."""
+    cluster = SmallDisks(100)
+    node = cluster.first
+    node.driver.store.remove_older = lambda _group, _index: None
+    for _ in range(2):
+        assert cluster.does(ADD, 1)
+        node.group().want_snapshot()
+        cluster.world.run_for(1)
+    _older, latest = sorted(node.disk.names("snapshots/2"))
+
+    node.kill()
+    node.start()
+    cluster.world.run_for(1)
+
+    assert (node.disk.names("snapshots/2"), len(node.tape())) == ([latest], 2)
+
+
 def test_entries_that_add_nothing_never_use_up_a_full_disk():
     """Renewals of locks go on for as long as it is full, and deletes must work after them."""
     cluster = SmallDisks(12)

@@ -182,7 +182,7 @@ def test_a_group_learns_of_a_sync_that_ends_before_its_turn() -> None:
     journal = node.group.journal
     journal.add(BASE_COMMAND, 2, 1)
     node.driver.turn()
-    node.driver.mark_log(node.group)
+    node.driver.mark_unsent(node.group)
 
     node.loop.end_sync()
 

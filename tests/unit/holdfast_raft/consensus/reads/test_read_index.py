@@ -40,7 +40,7 @@ class Replica:
     def others(self) -> tuple[int, ...]:
         return self._others
 
-    def apply_now(self) -> None:
+    def advance(self) -> None:
         self.engine.applied_index = self.engine.commit_index
 
     def round_confirmed(self, sent_at: float) -> None:
