@@ -1,20 +1,82 @@
-"""Runs periodic work of the node in short slices, between which the event loop serves calls.
+"""Runs long work of the node in short slices, between which the event loop serves calls.
 
-A slice for which the loop was late may be longer. So on an overloaded node the work takes few turns.
-Where work takes no time, as in the simulator, all of it is done at once.
+The work is an iterator, and each item ends a step. Callback code uses `run_in_slices`, and coroutines use
+`collect_in_slices`. Snapshots have a pace of their own (holdfast_raft/snapshots/pace.py).
+
+Invariants:
+- A slice for which the loop was late may be longer. So however slow the loop's turns are, the work ends
+  within one turn and about seven times its own duration, unless it asks for longer rests.
+- Where work takes no time, as in the simulator, all of it is done at once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import partial
-from typing import Final
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, TypeVar
+
+from holdfast._shared import system
 
 SLICE_S: Final = 0.0005
 """A slice ends with the step that completes this much work."""
 PAUSE_S: Final = 0.001
 CATCH_UP_SHARE: Final = 0.25
 """A late slice may last for this share of its delay."""
+T = TypeVar("T")
+
+
+class Slices:
+    """Decides when work pauses, and for how long. Short works that follow each other share a slice.
+
+    Attributes:
+        worked_s: the seconds that all slices have taken together.
+    """
+
+    def __init__(
+        self, monotonic: Callable[[], float], *, slice_s: float = SLICE_S, rest_factor: float = 0
+    ) -> None:
+        """rest_factor: a pause is at least this many times as long as the slice before it."""
+        self.worked_s = 0.0
+        self._monotonic = monotonic
+        self._slice_s = slice_s
+        self._rest_factor = rest_factor
+        self._allowed_s = slice_s
+        self._used_s = 0.0  # of the present slice
+        self._due_at = 0.0  # the end of the last pause
+
+    def work(self, steps: Iterator[object]) -> float | None:
+        """Takes steps until the slice is used up. Returns the pause before `resume`. None: all are taken."""
+        began = self._monotonic()
+        ends_at = began + self._allowed_s - self._used_s
+        is_used_up = any(self._monotonic() >= ends_at for _ in steps)
+        ended = self._monotonic()
+        self._used_s += ended - began
+        self.worked_s += ended - began
+        if not is_used_up:
+            return None
+        pause_s = max(PAUSE_S, self._rest_factor * self._used_s)
+        self._due_at = ended + pause_s
+        return pause_s
+
+    def resume(self) -> None:
+        """Begins the next slice."""
+        late_s = self._monotonic() - self._due_at
+        self._allowed_s = max(self._slice_s, CATCH_UP_SHARE * late_s)
+        self._used_s = 0.0
+
+    async def collect(self, items: Iterable[T]) -> list[T]:
+        """Returns all items. Making one is a step."""
+        collected: list[T] = []
+        steps = map(collected.append, items)
+        while (pause_s := self.work(steps)) is not None:
+            await asyncio.sleep(pause_s)
+            self.resume()
+        return collected
+
+
+async def collect_in_slices(items: Iterable[T]) -> list[T]:
+    """Returns all items. Other tasks and callbacks may run between any two of them."""
+    return await Slices(system.monotonic).collect(items)
 
 
 def run_in_slices(
@@ -24,15 +86,21 @@ def run_in_slices(
     done: Callable[[float], None] = lambda _seconds: None,
 ) -> None:
     """Runs the first slice now. done: is given the seconds that all slices took together."""
+    _run_slice(Slices(monotonic), steps, call_later, done)
 
-    def run_slice(due_at: float, worked_s: float) -> None:
-        began = monotonic()
-        allowed_s = max(SLICE_S, CATCH_UP_SHARE * (began - due_at))
-        for _ in steps:
-            took_s = monotonic() - began
-            if took_s >= allowed_s:
-                call_later(PAUSE_S, partial(run_slice, began + took_s + PAUSE_S, worked_s + took_s))
-                return
-        done(worked_s + monotonic() - began)
 
-    run_slice(monotonic(), 0.0)
+def _run_slice(
+    slices: Slices,
+    steps: Iterator[None],
+    call_later: Callable[[float, Callable[[], None]], None],
+    done: Callable[[float], None],
+) -> None:
+    def resume() -> None:
+        slices.resume()
+        _run_slice(slices, steps, call_later, done)
+
+    pause_s = slices.work(steps)
+    if pause_s is None:
+        done(slices.worked_s)
+    else:
+        call_later(pause_s, resume)

@@ -24,6 +24,7 @@ from prometheus_client.registry import Collector
 
 from holdfast_node.monitoring.histogram import Histogram
 from holdfast_node.monitoring.namespace_traffic import Namespaces
+from holdfast_node.run_in_slices import collect_in_slices
 
 
 class Described(NamedTuple):
@@ -483,6 +484,10 @@ class Metrics:
     def __init__(self, traffic: Traffic, facts: Facts) -> None:
         self._traffic = traffic
         self._facts = facts
+
+    async def page(self) -> bytes:
+        """The page /metrics. The node serves calls while it is made."""
+        return b"".join(await collect_in_slices(self.exposition()))
 
     def exposition(self) -> Iterator[bytes]:
         """The page /metrics in parts, because all of it takes long. A step that only collects gives b''."""

@@ -640,7 +640,7 @@ class NodeParts:
     def _show_pages(self) -> None:
         self._http.replace(
             {
-                "/metrics": lambda: Page(200, METRICS_TYPE, self._metrics.exposition()),
+                "/metrics": lambda: Page(200, METRICS_TYPE, self._metrics.page()),
                 "/healthz": lambda: self._health_page(liveness=True),
                 "/readyz": lambda: self._health_page(liveness=False),
             }

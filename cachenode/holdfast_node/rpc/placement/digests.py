@@ -1,28 +1,29 @@
 """Computes digests of the replicas on this node, for `holdfast cluster check` and comparison.py.
 
 A digest covers all keys and values of a replica, so it takes 1 to 2 s of CPU for a million keys. It is
-computed on the event loop, one replica at a time, in short steps with pauses between them: reads, heartbeats
-and elections wait for at most one step. The state is frozen first, so later writes do not change the digest.
+computed on the event loop, one replica at a time, in short slices with pauses between them: reads, heartbeats
+and elections wait for at most one slice. The state is frozen first, so later writes do not change the digest.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from itertools import takewhile
 
 from holdfast._shared import system
 from holdfast.v1 import placement_pb2 as pb
 
 from holdfast_node.cache.encoding.snapshot import Image
 from holdfast_node.placement.image import Image as PlacementImage
+from holdfast_node.run_in_slices import Slices
 from holdfast_node.shard.planned_freezes import Frozen
 from holdfast_node.shard.shard import Shard
 
-STEP_S = 0.002
-"""Time between two pauses. A pause is as long as the work before it, so half of the loop's time is free."""
-BACKGROUND_STEP_S = 0.0005
-BACKGROUND_PAUSE = 9
-"""If no caller waits for the digest: shorter steps, and pauses this many times as long as the work."""
+SLICE_S = 0.002
+"""While a caller waits for the digest. A pause is as long, so half of the loop's time is free."""
+BACKGROUND_REST_FACTOR = 9
+"""If no caller waits: the usual short slices, and pauses this many times as long."""
 INDEX_WAIT_S = 1.0
 """How long a replica waits for the requested index before it uses the one that it has applied."""
 POLL_S = 1.0
@@ -32,10 +33,13 @@ POLLED_LAG_MAX = 1000
 
 
 class DigestComputer:
-    """See the module docstring."""
+    """Computes one digest at a time."""
 
     def __init__(self, *, background: bool = False) -> None:
-        self._step_s, self._pause = (BACKGROUND_STEP_S, BACKGROUND_PAUSE) if background else (STEP_S, 1)
+        if background:
+            self._slices = Slices(system.monotonic, rest_factor=BACKGROUND_REST_FACTOR)
+        else:
+            self._slices = Slices(system.monotonic, slice_s=SLICE_S, rest_factor=1)
         self._one_at_a_time = asyncio.Lock()
 
     async def compute(
@@ -44,16 +48,8 @@ class DigestComputer:
         """The digest of a frozen state, which is then released. Empty: `is_wanted` has become false."""
         try:
             async with self._one_at_a_time:
-                since = system.monotonic()
-                digest = ""
-                for digest in image.digest_steps():  # noqa: B007 -- the last one is the digest
-                    took = system.monotonic() - since
-                    if took >= self._step_s:
-                        await asyncio.sleep(took * self._pause)
-                        if not is_wanted():
-                            return ""
-                        since = system.monotonic()
-                return digest
+                steps = takewhile(lambda _: is_wanted(), image.digest_steps())
+                return "".join(await self._slices.collect(steps))  # all but the last item are empty
         finally:
             image.release()
 
@@ -142,7 +138,8 @@ class PolledDigests:
     async def _compute(self, frozen: Sequence[tuple[int, int, Image | PlacementImage]]) -> None:
         try:
             for group, index, image in frozen:
-                self._ready[group] = (index, await self._computer.compute(image, self._is_wanted))
+                if digest := await self._computer.compute(image, self._is_wanted):
+                    self._ready[group] = (index, digest)
         finally:
             for _, _, image in frozen:
                 image.release()

@@ -11,10 +11,9 @@ import contextlib
 import logging
 import socket
 import ssl
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, NamedTuple, TypeVar
 
-from holdfast._shared import system
 from holdfast._shared.http.headers import with_defaults
 from holdfast._shared.http.http1 import BadRequestError, Head, Http1
 
@@ -24,8 +23,6 @@ INPUT_BYTES_MAX: Final = 64 * 1024
 """For the head of a request, and again for its body."""
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 """The content type of /metrics. That of prometheus_client names 1.0.0, which older scrapers do not know."""
-CATCH_UP_SHARE: Final = 0.25
-"""After a pause, the parts of a page may take this share of its length. So a busy loop needs few turns."""
 _T = TypeVar("_T")
 
 
@@ -39,11 +36,11 @@ class Asked(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The response for a path. A body that takes long to make comes in parts, between which the loop runs."""
+    """The response for a path. A body that takes long to make is awaited, so that the loop can run."""
 
     status: int
     content_type: str
-    body: bytes | Iterator[bytes]
+    body: bytes | Awaitable[bytes]
 
 
 def text(status: int, body: str) -> Page:
@@ -156,16 +153,7 @@ class PageServer:
 async def _completed(page: Page) -> Page:
     if isinstance(page.body, bytes):
         return page
-    parts = []
-    pause_at = system.monotonic()
-    for part in page.body:
-        parts.append(part)
-        now = system.monotonic()
-        if now >= pause_at:
-            await asyncio.sleep(0)
-            resumed_at = system.monotonic()
-            pause_at = resumed_at + CATCH_UP_SHARE * (resumed_at - now)
-    return page._replace(body=b"".join(parts))
+    return page._replace(body=await page.body)
 
 
 def _send(http1: Http1, page: Page) -> None:

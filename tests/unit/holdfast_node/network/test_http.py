@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from typing import Any
 
 import pytest
-from holdfast._shared import system
 from holdfast._shared.http.pages import Page, text
 from holdfast_node.network.http import HEAD_BYTES_MAX, HttpServer
 from holdfast_node.network.listener import PortInUseError
@@ -18,23 +17,21 @@ def failing() -> Page:
     raise RuntimeError("on purpose")
 
 
-def parts() -> Iterator[bytes]:
-    between: list[bytes] = []
-    asyncio.get_running_loop().call_soon(between.append, b"the loop has run, ")
-    yield b"first, "
-    yield b"".join(between) + b"last"
+async def slow_body() -> bytes:
+    await asyncio.sleep(0)
+    return b"made slowly"
 
 
-def failing_parts() -> Iterator[bytes]:
-    yield b"first"
+async def failing_body() -> bytes:
+    await asyncio.sleep(0)
     raise RuntimeError("on purpose")
 
 
 PAGES: dict[str, Callable[[], Page]] = {
     "/a": lambda: text(200, "hello"),
     "/fails": failing,
-    "/parts": lambda: Page(200, "text/plain", parts()),
-    "/fails-later": lambda: Page(200, "text/plain", failing_parts()),
+    "/slow": lambda: Page(200, "text/plain", slow_body()),
+    "/fails-later": lambda: Page(200, "text/plain", failing_body()),
 }
 
 
@@ -65,33 +62,16 @@ def exchange(request: bytes) -> bytes:
     return serve(scenario)
 
 
-def test_the_loop_runs_between_the_parts_of_a_page() -> None:
-    answer = exchange(b"GET /parts HTTP/1.1\r\nHost: x\r\n\r\n")
+def test_a_body_that_takes_long_is_awaited() -> None:
+    answer = exchange(b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n")
 
-    assert answer.endswith(b"\r\n\r\nfirst, the loop has run, last")
-
-
-def test_a_page_of_many_parts_needs_few_turns_of_a_busy_loop(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise an overloaded node would not answer a scrape in time."""
-    slow_turns: list[None] = []
-
-    def many_parts() -> Iterator[bytes]:
-        for _ in range(100):
-            asyncio.get_running_loop().call_soon(slow_turns.append, None)
-            yield b""
-        yield b"delayed %d times" % len(slow_turns)
-
-    monkeypatch.setattr(system, "monotonic", lambda: float(len(slow_turns)))
-    monkeypatch.setitem(PAGES, "/many", lambda: Page(200, "text/plain", many_parts()))
-
-    assert exchange(b"GET /many HTTP/1.1\r\nHost: x\r\n\r\n").endswith(b"delayed 1 times")
+    assert answer.endswith(b"\r\n\r\nmade slowly")
 
 
-def test_a_page_that_fails_in_a_later_part_is_not_sent() -> None:
+def test_a_body_that_fails_is_answered_with_an_error() -> None:
     answer = exchange(b"GET /fails-later HTTP/1.1\r\nHost: x\r\n\r\n")
 
     assert answer.startswith(b"HTTP/1.1 500")
-    assert b"first" not in answer
 
 
 def test_a_page_is_served_with_its_length() -> None:
