@@ -31,7 +31,7 @@ class Sizes:
     def queues_memory_bytes(self) -> int:
         """The part of `memory_bytes` that the queues take. Values that they share with keys count again."""
         queues = self._space.queues.values()
-        return sum(_memory_bytes(part) for queue in queues for part in queue.parts)
+        return sum(_memory_bytes(part) for queue in queues for part in queue.parts) if queues else 0
 
     @property
     def disk_bytes(self) -> int:

@@ -24,6 +24,7 @@ from holdfast_node.node.hints import DISK_LIMITS, HintsByNode
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.node_messages import DiskReport
+from holdfast_node.process.footprints import ShardFootprints
 from holdfast_node.quotas import disk as division
 from holdfast_node.quotas.memory import Footprint, fair_bound
 from holdfast_node.shard.shard import Shard
@@ -35,7 +36,7 @@ TOLERANCE: Final = 0.1
 
 
 class DiskKeeper:
-    """See the module docstring. reports: of this node and those that share a shard with it."""
+    """Divides the disk of this node. reports: of this node and those that share a shard with it."""
 
     def __init__(self, core: NodeCore, store: HintsByNode, wal: WalOptions) -> None:
         self.reports: dict[int, DiskReport] = {}
@@ -74,14 +75,13 @@ class DiskKeeper:
             with contextlib.suppress(OSError):  # the disk may be full, and the older figure will do
                 self._store.write_by_node(DISK_LIMITS, self._stored)
 
-    def check(self, shards: Sequence[Shard], silent: set[int], elapsed_s: float) -> DiskReport:
+    def check(self, shards: Sequence[ShardFootprints], silent: set[int], elapsed_s: float) -> DiskReport:
         """Does one round, and returns this node's report. silent: the nodes that count as down."""
         me = self._core.node
         by_node: dict[int, list[Footprint]] = defaultdict(list)
         for shard in shards:
-            footprints = disk_footprints(shard.state)
-            for node in shard.group.members:
-                by_node[node] += footprints
+            for node in shard.members:
+                by_node[node] += shard.disk
         own = self._of_this_node(shards, by_node.pop(me, []), elapsed_s)
         if own.is_full and not self._was_full(me):
             log.warning("node.disk_limit: %s", own.shortage(me))
@@ -96,14 +96,14 @@ class DiskKeeper:
         return node in self.reports and self.reports[node].is_full
 
     def _of_this_node(
-        self, shards: Sequence[Shard], replicas: list[Footprint], elapsed_s: float
+        self, shards: Sequence[ShardFootprints], replicas: list[Footprint], elapsed_s: float
     ) -> DiskReport:
         me, limit, has_failed = self._core.node, self._room.limit_bytes, self._room.is_full
         replicas += (Footprint(self._image_bytes(n) or 0, False) for n in self._core.local_replicas.copies)
         keys_bytes, capacity = division.size(replicas), division.capacity(limit, self._wal)
         before = self._heard[me].keys_bytes_max if me in self._heard else 0
         ceiling = division.ceiling(before, capacity, elapsed_s, has_failed=has_failed)
-        histories = [shard.state.sizes.history_bytes for shard in shards]
+        histories = [shard.history_bytes for shard in shards]
         return DiskReport(
             limit_bytes=limit,
             needed_bytes=division.needed_bytes(keys_bytes, limit, self._wal),
@@ -135,14 +135,6 @@ class DiskKeeper:
         if (me := self._core.node) not in out:
             return self.reports[out[0]].shortage(out[0])
         return f"{self.reports[me].shortage(me)} ({describe_path(self._core.driver.store.disk, '')})"
-
-
-def disk_footprints(state: State) -> list[Footprint]:
-    """One for a shard. If it evicts, its queues have another: they are never evicted."""
-    evicts = state.policy.eviction.evicts
-    queued_bytes = state.sizes.queues_disk_bytes if evicts else 0
-    keys = Footprint(state.sizes.disk_bytes - queued_bytes, evicts)
-    return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
 
 
 def _of_silent(ceiling_bytes: int) -> DiskReport:

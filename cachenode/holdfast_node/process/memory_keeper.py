@@ -10,6 +10,8 @@ Invariants:
 - A node that is down still bounds its shards by its last limit, because it has to hold them when it returns.
   The limit is stored for the next process. A node that is down never makes writes wait.
 - A new shard has a bound before its first turn.
+- Slow turns of the loop do not add up between two reports, so they cannot make a node with many shards look
+  silent: the rest ends by the clock, and a round that is late catches up (run_in_slices.py).
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
@@ -32,9 +35,11 @@ from holdfast_node.node.hints import MEMORY_LIMITS, HintsByNode
 from holdfast_node.node.learner import LearnerStateMachine
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement.node_messages import DiskReport, MemoryReport
-from holdfast_node.process.disk_keeper import DiskKeeper, disk_footprints
+from holdfast_node.process.disk_keeper import DiskKeeper
+from holdfast_node.process.footprints import ShardFootprints, footprints_of
 from holdfast_node.quotas import memory as division
 from holdfast_node.quotas.memory import BUFFER_SHARE, HIGH_SHARE, Footprint
+from holdfast_node.run_in_slices import collect_in_slices
 from holdfast_node.shard.shard import Shard
 
 log = logging.getLogger(__name__)
@@ -43,8 +48,6 @@ GROWTH_BYTES_PER_S: Final = 800 * limits.MIB
 """More than a node can take in. Between two checks it must not fill the memory for logs."""
 CHECK_S_MIN, CHECK_S_MAX = 0.05, 1.0
 QUIET_GROWTH_BYTES: Final = limits.MIB
-SHARDS_A_STEP: Final = 16
-"""With more shards than this, the division of disk and memory takes several steps too."""
 SILENT_S: Final = 3.0
 """A node that has not reported for this long counts as down."""
 TRIM_SHARE: Final = 0.75
@@ -67,7 +70,7 @@ _Reports = list[tuple[int, MemoryReport | DiskReport]]
 
 
 class MemoryKeeper:
-    """See the module docstring."""
+    """Divides the memory of this node, and bounds its shards."""
 
     def __init__(
         self,
@@ -117,8 +120,7 @@ class MemoryKeeper:
         """Checks until it is cancelled."""
         trimmed_at = 0.0
         while True:
-            for _ in self.check():
-                await asyncio.sleep(0)
+            await collect_in_slices(self.check())
             own, now = self._core.agent.memory, self._driver.clock.monotonic()
             if own.used_bytes > TRIM_SHARE * own.limit_bytes and now - trimmed_at > TRIM_EVERY_S:
                 trimmed_at = now
@@ -129,16 +131,19 @@ class MemoryKeeper:
 
     async def _rest(self) -> None:
         """Waits for the next check: briefly on small nodes, unless nothing is written and nothing grows."""
-        reports: _Reports = [*self._reports.items(), *self._disk.reports.items()]
-        least = min(filter(None, (report.limit_bytes for _, report in reports)), default=float("inf"))
+        clock = self._driver.clock
+        least = min(filter(None, (report.limit_bytes for _, report in self._all_reports())), default=math.inf)
         pause_s = max(CHECK_S_MIN, min(CHECK_S_MAX, least * BUFFER_SHARE / GROWTH_BYTES_PER_S))
-        is_paused = any(report.paused_groups for report in self._reports.values())
-        before, applied = self._applied, self._applied_now()
-        self._applied, resident = applied, self._resident_bytes()
-        for _ in range(1 if is_paused or applied != before else int(CHECK_S_MAX / pause_s)):
-            await asyncio.sleep(pause_s)
-            if self._applied_now() != applied or self._resident_bytes() > resident + QUIET_GROWTH_BYTES:
+        applied = self._applied_now()
+        is_active = applied != self._applied or any(report.paused_groups for report in self._reports.values())
+        self._applied = applied
+        quiet_bytes_max = self._resident_bytes() + QUIET_GROWTH_BYTES
+        last_pause_at = clock.monotonic() + CHECK_S_MAX - pause_s  # by the clock: each pause may end late
+        await asyncio.sleep(pause_s)
+        while not is_active and clock.monotonic() < last_pause_at:
+            if self._applied_now() != applied or self._resident_bytes() > quiet_bytes_max:
                 return
+            await asyncio.sleep(pause_s)
 
     def _applied_now(self) -> int:
         return sum([group.applied_index for group in self._driver.groups.values()])
@@ -151,33 +156,43 @@ class MemoryKeeper:
 
     def check(self) -> Iterator[None]:
         """Does one round, in steps, because calls wait meanwhile."""
-        core, now = self._core, self._driver.clock.monotonic()
+        core = self._core
+        now = self._driver.clock.monotonic()
+        elapsed_s = now - self._checked_at
         shards = [shard for shard in core.local_replicas.shards.values() if shard.state.sealed is None]
-        elapsed_s, is_long = now - self._checked_at, len(shards) > SHARDS_A_STEP
-        peers = {node for shard in shards for node in shard.group.members} - {core.node}
-        self._silent = set(filter(self._is_silent, peers))
-        disk = self._disk.check(shards, self._silent, elapsed_s)
-        if is_long:
+        measured = []
+        for shard in shards:
+            measured.append(footprints_of(shard))
             yield
+        peers = {node for shard in measured for node in shard.members} - {core.node}
+        self._silent = set(filter(self._is_silent, peers))
+        disk = self._disk.check(measured, self._silent, elapsed_s)
+        yield
         own = core.agent.memory
         use = self._measure(division.least_limit(own.limit_bytes, own.keys_bytes, elapsed_s))
-        if is_long:
-            yield
-        self._divide_memory(shards, use, disk)
-        self._checked_at, self._shard_count = now, max(1, len(shards))
-        for number, shard in enumerate(shards):
-            if number % SHARDS_A_STEP == 0:
-                yield
+        yield
+        self._divide_memory(measured, use, disk)
+        self._checked_at = now
+        self._shard_count = max(1, len(shards))
+        yield
+        if _has_ample_room(self._all_reports(), measured):
+            shards = [shard for shard in shards if shard.memory_bound != UNBOUNDED]
+        for shard in shards:
             self._give_bound(shard)
+            yield
 
-    def _divide_memory(self, shards: Sequence[Shard], use: memory.Use | None, disk: DiskReport) -> None:
+    def _all_reports(self) -> _Reports:
+        return [*self._reports.items(), *self._disk.reports.items()]
+
+    def _divide_memory(
+        self, shards: Sequence[ShardFootprints], use: memory.Use | None, disk: DiskReport
+    ) -> None:
         """Renews the reports of all nodes of these shards, and publishes this node's."""
         me = self._core.node
         by_node: dict[int, list[Footprint]] = defaultdict(list)
         for shard in shards:
-            footprints = _footprints(shard)
-            for node in shard.group.members:
-                by_node[node] += footprints
+            for node in shard.members:
+                by_node[node] += shard.memory
         reports = {node: self._of_peer(node, by_node[node]) for node in by_node.keys() & self._heard.keys()}
         if use:
             reports[me] = self._of_this_node(use, shards, by_node[me])._replace(disk=disk)
@@ -207,7 +222,7 @@ class MemoryKeeper:
     # ---- this node -------------------------------------------------------------------------------------
 
     def _of_this_node(
-        self, use: memory.Use, shards: Sequence[Shard], replicas: Sequence[Footprint]
+        self, use: memory.Use, shards: Sequence[ShardFootprints], replicas: Sequence[Footprint]
     ) -> MemoryReport:
         copies = [copy.machine for copy in self._core.local_replicas.copies.values()]
         states = [machine.state for machine in copies if isinstance(machine, LearnerStateMachine)]
@@ -228,9 +243,7 @@ class MemoryKeeper:
             is_full=division.is_full(ceiling, replicas, was_full=self._was_full(self._core.node)),
             cache_bytes_max=division.cache_bytes_max(ceiling, replicas),
             cache_bounds=division.near_bounds(ceiling, replicas),
-            history_bytes_max=division.fair_bound(
-                buffer_bytes, [s.state.sizes.history_bytes for s in shards]
-            ),
+            history_bytes_max=division.fair_bound(buffer_bytes, [shard.history_bytes for shard in shards]),
             paused_groups=self._shorten_logs(buffer_bytes, hurries=is_high),
         )
 
@@ -317,14 +330,24 @@ class MemoryKeeper:
         )
 
 
-def _footprints(shard: Shard) -> list[Footprint]:
-    """Queued changes are never evicted."""
-    state = shard.state
-    queued_bytes = state.sizes.queues_memory_bytes
-    keys = Footprint(
-        state.sizes.memory_bytes - queued_bytes, state.policy.eviction.evicts, shard.entry.namespace
-    )
-    return [keys, Footprint(queued_bytes, False)] if queued_bytes else [keys]
+def _has_ample_room(reports: _Reports, shards: Sequence[ShardFootprints]) -> bool:
+    """Whether no node is short of anything, and each has room for more than twice the largest shard.
+
+    `_bound` then gives no shard a new bound. That is the usual case, and this check is much cheaper.
+    """
+    memory_bytes = max((shard.keys_memory_bytes for shard in shards), default=0)
+    disk_bytes = max((shard.keys_disk_bytes for shard in shards), default=0)
+    history_bytes = max((shard.history_bytes for shard in shards), default=0)
+
+    def is_ample(report: MemoryReport | DiskReport) -> bool:
+        if report.is_full or report.history_bytes_max // 2 <= history_bytes:
+            return False
+        if isinstance(report, DiskReport):
+            return not report.is_out and report.cache_bytes_max // 2 > disk_bytes
+        least_bound = min([report.cache_bytes_max, *report.cache_bounds.values()])
+        return not report.paused_groups and least_bound // 2 > memory_bytes
+
+    return all(is_ample(report) for _, report in reports)
 
 
 def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
@@ -358,7 +381,9 @@ def _bound(shard: Shard, reports: _Reports, shard_count: int) -> MemoryBound:
 def _cache_budgets(shard: Shard, reports: _Reports) -> list[int]:
     """The budget at which an evicting shard takes all the memory, or disk space, that each report allows."""
     counted, namespace = shard.state.byte_count + 1, shard.entry.namespace
-    in_memory, on_disk = _footprints(shard)[0].size_bytes + 1, disk_footprints(shard.state)[0].size_bytes
+    footprints = footprints_of(shard)
+    in_memory = footprints.keys_memory_bytes + 1
+    on_disk = footprints.keys_disk_bytes
     return [
         report.cache_bound(namespace) * counted // in_memory
         if isinstance(report, MemoryReport)

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import weakref
+from itertools import pairwise
 
+import pytest
+from holdfast._shared import system
 from holdfast.errors import Reason
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.policy import Consumer
+from holdfast_node.cache.policy import UNBOUNDED, Consumer
 from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.limits import MIB
+from holdfast_node.monitoring.memory import Use
 from holdfast_node.placement.commands import SetNamespace
+from holdfast_node.process.disk_keeper import DiskKeeper
+from holdfast_node.process.memory_keeper import SILENT_S, MemoryKeeper
 
 from tests.unit.holdfast_node.cores import LEFT, SOURCE, Cores, copy_of, moved_to
 from tests.unit.holdfast_node.kept_cores import VALUE, KeptCores
@@ -28,6 +35,45 @@ def test_a_node_that_is_down_bounds_its_shards_after_the_others_restart() -> Non
         node.restart()
 
     assert cluster.is_refused_within(20)
+
+
+def test_a_cache_is_bounded_only_while_a_node_is_short_of_memory() -> None:
+    cluster = KeptCores()
+    for number in range(8):
+        cluster.write(b"a%d" % number, value=VALUE)
+    shard = cluster.led().hosted(SOURCE)
+    assert shard.memory_bound == UNBOUNDED
+
+    cluster.limit(SMALL, 3)
+    assert shard.memory_bound.budget_bytes
+
+    cluster.limit(1 << 40, 3)
+    assert shard.memory_bound == UNBOUNDED
+
+
+def test_slow_turns_do_not_make_a_quiet_node_look_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A small node takes many short pauses between two rounds, and each of them ends late."""
+    cluster = KeptCores()
+    node = cluster.nodes[1]
+    rounds_at: list[float] = []
+
+    def measure(_least_bytes: int) -> Use:
+        rounds_at.append(node.monotonic())
+        return Use(0, SMALL)
+
+    async def sleep_late(seconds: float) -> None:
+        if len(rounds_at) == 5:
+            raise asyncio.CancelledError
+        cluster.world.run_for(seconds + 0.3)
+
+    disk = DiskKeeper(node.core, node, node.wal.options)
+    keeper = MemoryKeeper(node.core, node, measure, lambda _: True, lambda _: None, disk, lambda: 0)
+    monkeypatch.setattr(system, "monotonic", node.monotonic)
+    monkeypatch.setattr(asyncio, "sleep", sleep_late)
+    with pytest.raises(asyncio.CancelledError):
+        keeper.run().send(None)
+
+    assert max(later - earlier for earlier, later in pairwise(rounds_at)) < SILENT_S / 2
 
 
 def test_a_queue_stops_growing_on_a_full_node() -> None:

@@ -1,0 +1,47 @@
+"""What the state of a shard takes of memory and disk, in the form in which the keepers divide them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from holdfast_node.quotas.memory import Footprint
+from holdfast_node.shard.shard import Shard
+
+
+class ShardFootprints(NamedTuple):
+    """The sizes of one shard.
+
+    Attributes:
+        members: the nodes that hold it.
+        memory, disk: its keys, and then its queues if they count apart. Queues are never evicted.
+    """
+
+    members: Sequence[int]
+    memory: list[Footprint]
+    disk: list[Footprint]
+    history_bytes: int
+
+    @property
+    def keys_memory_bytes(self) -> int:
+        return self.memory[0].size_bytes
+
+    @property
+    def keys_disk_bytes(self) -> int:
+        return self.disk[0].size_bytes
+
+
+def footprints_of(shard: Shard) -> ShardFootprints:
+    """Measures the shard as it is now."""
+    state = shard.state
+    sizes = state.sizes
+    evicts = state.policy.eviction.evicts
+    queues_memory_bytes = sizes.queues_memory_bytes
+    queues_disk_bytes = sizes.queues_disk_bytes if evicts else 0
+    memory = [Footprint(sizes.memory_bytes - queues_memory_bytes, evicts, shard.entry.namespace)]
+    disk = [Footprint(sizes.disk_bytes - queues_disk_bytes, evicts)]
+    if queues_memory_bytes:
+        memory.append(Footprint(queues_memory_bytes, False))
+    if queues_disk_bytes:
+        disk.append(Footprint(queues_disk_bytes, False))
+    return ShardFootprints(shard.group.members, memory, disk, sizes.history_bytes)
