@@ -12,7 +12,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from holdfast._shared.documents.store import Store
@@ -38,6 +39,7 @@ from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.other_nodes import NodeReply, ask_nodes
 from holdfast_node.rpc.placement.convert import known_namespaces
 from holdfast_node.rpc.placement.service import PlacementService
+from holdfast_node.run_in_slices import collect_in_slices
 from holdfast_node.status import checks
 from holdfast_node.status.picture import Picture, Report
 
@@ -191,27 +193,28 @@ class Gatherer:
         picture.next_at = self._calm_until + refresh_ms / 1000
         if asks_stored:
             self._stored_until = began + is_calm * CALM_FACTOR * refresh_ms / 1000
-        found = self._problems(picture, shards, spaces, wall_ms)
-        problems = sorted(found, key=lambda each: (rank_of(each), each.kind))
+        found = await collect_in_slices(map(list, self._checks(picture, shards, spaces, wall_ms)))
+        problems = sorted(chain.from_iterable(found), key=lambda each: (rank_of(each), each.kind))
         why = self._why_not_led(picture)
         return Gathered(picture, problems, shards, spaces, self._stored, why, wall_ms, refresh_ms)
 
-    def _problems(
+    def _checks(
         self, picture: Picture, shards: ShardMap, spaces: list[pb.Namespace], now_ms: int
-    ) -> Iterable[Problem]:
-        yield from picture.problems
-        yield from checks.node_problems(picture.overview.nodes, picture.reports)
-        yield from checks.backup_problems(picture.reports.values(), now_ms)
-        yield from checks.spread_problems(picture.overview)
-        yield from checks.host_problems(picture.overview)
-        yield from checks.drain_problems(picture.overview)
+    ) -> Iterator[Iterable[Problem]]:
+        """The problems of each check."""
+        yield picture.problems
+        yield checks.node_problems(picture.overview.nodes, picture.reports)
+        yield checks.backup_problems(picture.reports.values(), now_ms)
+        yield checks.spread_problems(picture.overview)
+        yield checks.host_problems(picture.overview)
+        yield checks.drain_problems(picture.overview)
         if (group := picture.overview.placement) is not None:
-            yield from checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], picture)
+            yield checks.replica_problems(group.namespace, REPLICAS_USUAL, [group], picture)
         for space in spaces:
             own = shards.overlapping(space.name, KeyRange(b"", b""))
-            yield from checks.namespace_problems(space, own, picture)
-        yield from checks.mirror_problems(picture)
-        yield from self._stored_problems(spaces, now_ms)
+            yield checks.namespace_problems(space, own, picture)
+        yield checks.mirror_problems(picture)
+        yield self._stored_problems(spaces, now_ms)
 
     def _stored_problems(self, spaces: list[pb.Namespace], now_ms: int) -> Iterable[Problem]:
         """One late answer must not end a finding, and no answer must not look like good health."""
@@ -245,7 +248,9 @@ class Gatherer:
         reports = {node: answer for node, answer in answers.items() if isinstance(answer, Report)}
         overview, was_recovered = self._overview(shards, answers), bool(self._survivor.latest().incarnation)
         due = checks.due_replicas(self._core.namespaces.values(), overview.nodes, was_recovered=was_recovered)
-        return Picture(overview, reports, at, self._last, due), shards
+        picture = Picture(overview, reports, at, due)
+        await collect_in_slices(picture.fill(self._last))
+        return picture, shards
 
     def _overview(self, shards: ShardMap, answers: dict[int, Report | str]) -> Overview:
         nodes = self._placement.nodes_with(self._stored.nodes if self._stored else {})

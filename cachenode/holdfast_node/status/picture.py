@@ -6,7 +6,7 @@ A picture holds what an administrator may see. answer.py takes from it what a ca
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from holdfast._shared.status import problems
@@ -64,39 +64,51 @@ class Picture:
     """
 
     def __init__(
-        self,
-        overview: Overview,
-        reports: Mapping[int, Report],
-        at: float,
-        before: Picture | None,
-        due: DueReplicas = _NONE_DUE,
+        self, overview: Overview, reports: Mapping[int, Report], at: float, due: DueReplicas = _NONE_DUE
     ) -> None:
-        """Also completes the nodes of the overview. before: the picture from which rates are measured."""
-        self.due, self._members = due, {node.id for node in overview.nodes}
-        self.overview, self.reports, self.at = overview, reports, at
+        """The picture is empty until all steps of `fill` are taken."""
+        self.overview = overview
+        self.reports = reports
+        self.at = at
         self.next_at = at
-        self.problems = list(problems.node_problems(overview))
+        self.due = due
+        self.problems: list[Problem] = []
+        self.outages: set[tuple[int, int]] = set()
+        self.is_served = False
         self.shards: dict[int, pb.ShardStatus] = {}
         self.rates: defaultdict[str, Sums] = defaultdict(Sums)
-        self.hot_keys = _hot_keys(reports.values())
+        self.counting: set[int] = set()
+        self.hot_keys: dict[str, list[placement.HotKey]] = {}
+        self.mirror_ages_s: dict[str, float] = {}
+        self.fenced_sources = {name for each in reports.values() for name in each.answer.fenced_sources}
+        self._members = {node.id for node in overview.nodes}
         self._totals: dict[int, tuple[float, dict[str, Sums]]] = {}
         self._bad_disks = {node for node, each in reports.items() if each.disk in ("full", "fault")}
-        before = before if before is not None and before.at < at < before.next_at + RECENT_S else None
+
+    def fill(self, before: Picture | None) -> Iterator[None]:
+        """Also completes the nodes of the overview. before: the picture from which rates are measured."""
+        overview, reports = self.overview, self.reports
+        if before is not None and not before.at < self.at < before.next_at + RECENT_S:
+            before = None
+        self.problems += problems.node_problems(overview)
+        self.hot_keys = _hot_keys(reports.values())
+        yield
         for shard in overview.groups:
             found = list(problems.shard_problems(overview, shard))
             self.problems += found
             self.shards[shard.group] = self._shard_status(shard, found, before)
+            yield
         self.outages = {(each.node, each.group) for each in self.problems if each.kind in OUTAGES}
         self.is_served = all(row.leader in reports for row in self.shards.values())
-        self.mirror_ages_s: dict[str, float] = {}
-        self.fenced_sources = {name for each in reports.values() for name in each.answer.fenced_sources}
         for node, report in reports.items():
             if report.answer.HasField("figures"):
                 self._add_rates(node, report, before)
+                self.counting.add(node)
             for name, age_s in report.answer.mirror_ages_s.items():
                 self.mirror_ages_s[name] = max(age_s, self.mirror_ages_s.get(name, 0.0))
-        self.counting: set[int] = set(self._totals)
+            yield
         self._complete_nodes(reports)
+        yield
 
     def refusing_limits(self, namespace: str) -> list[str]:
         """The limits of a namespace by which operations were refused."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 from holdfast._shared.protocol.shard_messages import map_message, shard_message
@@ -33,7 +33,8 @@ from holdfast_node.rpc.placement.leader import LeaderCalls
 from holdfast_node.rpc.placement.node_view import NodeView
 from holdfast_node.rpc.placement.upgrade import UpgradeCalls
 from holdfast_node.rpc.placement.usage import UsageCalls
-from holdfast_node.shard.shard import ShardFigures
+from holdfast_node.run_in_slices import collect_in_slices
+from holdfast_node.shard.shard import Shard, ShardFigures
 
 HOT_KEYS_MAX = 1000
 STATUS_HOT_KEYS_MAX = 20  # of each namespace
@@ -175,10 +176,7 @@ class PlacementService:
         if any(space.mirror.role for space in self._core.namespaces.values()):
             answer.mirror_ages_s.update(cluster.mirror_ages())
             answer.fenced_sources.extend(cluster.fenced_sources())
-        groups = self._core.driver.groups
-        for shard in self._context.routing.local_shards():
-            message, state = _brief(answer.replicas.add(), groups[shard.entry.group]), shard.state
-            message.revision, message.keys, message.bytes = state.revision, state.key_count, state.byte_count
+        await collect_in_slices(self._add_brief_statuses(answer))
         for _, group in self._core.placement_here():
             _brief(answer.placement.add(), group)
         answer.figures.CopyFrom(self._usage.served())
@@ -189,14 +187,35 @@ class PlacementService:
                 answer.hot_keys.append(hot)
         return answer
 
+    def _add_brief_statuses(self, answer: pb.ListReplicasResponse) -> Iterator[None]:
+        for shard, group in self._shards_here():
+            message = _brief(answer.replicas.add(), group)
+            state = shard.state
+            message.revision = state.revision
+            message.keys = state.key_count
+            message.bytes = state.byte_count
+            yield
+
+    def _shards_here(self, groups: Collection[int] = ()) -> Iterator[tuple[Shard, Group]]:
+        """Those of these groups, or else all. A shard that is removed meanwhile is left out."""
+        for shard in self._core.routing.local_shards():
+            if (not groups or shard.entry.group in groups) and self._is_here(shard):
+                yield shard, self._core.driver.groups[shard.entry.group]
+
+    def _is_here(self, shard: Shard) -> bool:
+        return shard.entry.group in self._core.driver.groups
+
     async def replicas(self, request: pb.ListReplicasRequest) -> pb.ListReplicasResponse:
-        """The replicas on this node. Only digests take time; see digests.py."""
+        """The replicas on this node. Digests take long; see digests.py."""
         groups = set(request.groups)
-        shards = [
-            (_replica_message(shard.figures(), self._core.driver.groups[shard.entry.group]), shard)
-            for shard in self._context.routing.local_shards()
-            if not groups or shard.entry.group in groups
-        ]
+        statuses = (
+            (_replica_message(shard.figures(), group), shard) for shard, group in self._shards_here(groups)
+        )
+        if request.digests == pb.ListReplicasRequest.DIGESTS_UNSPECIFIED:
+            shards = list(statuses)  # at once, because a polled digest must be of the index in its status
+        else:
+            shards = await collect_in_slices(statuses)
+            shards = [(message, shard) for message, shard in shards if self._is_here(shard)]
         placement = [
             (_status_message(replica.entry._replace(leader=group.leader or 0), group.status()), replica)
             for replica, group in self._core.placement_here()

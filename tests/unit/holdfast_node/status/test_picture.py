@@ -17,6 +17,12 @@ NODES = (1, 2, 3)
 SHARD = Shard("shop", KeyRange(b"", b""), 2, 1, tuple(Replica(node, f"host:{node}") for node in NODES), 0)
 
 
+def filled(overview, reports, at, before, *due):
+    found = Picture(overview, reports, at, *due)
+    list(found.fill(before))
+    return found
+
+
 def picture(at, totals, before=None, size=0, marked=None):
     """totals: the counters of the nodes that answer. The first of them leads. marked: those 10 s ago."""
     reports, replicas = {}, []
@@ -28,7 +34,7 @@ def picture(at, totals, before=None, size=0, marked=None):
         replicas.append(NodeReplica(node, status))
     nodes = [pb.Node(id=node, state="STATE_UP") for node in NODES]
     unanswered = dict.fromkeys(set(NODES) - set(totals), "is down")
-    return Picture(Overview("test", 1, [SHARD], nodes, replicas, None, unanswered), reports, at, before)
+    return filled(Overview("test", 1, [SHARD], nodes, replicas, None, unanswered), reports, at, before)
 
 
 def reads(count):
@@ -91,7 +97,7 @@ def test_a_replica_on_a_full_disk_degrades_its_shard():
     well = picture(10, dict.fromkeys(NODES))
     assert well.shards[2].state == well.shards[2].STATE_HEALTHY
     well.reports[3].answer.own_problems["disk-full"] = "node 3 refuses writes"
-    found = Picture(well.overview, well.reports, 11, None)
+    found = filled(well.overview, well.reports, 11, None)
 
     assert found.shards[2].state == found.shards[2].STATE_DEGRADED
     problems = checks.node_problems(found.overview.nodes, found.reports)
@@ -203,7 +209,7 @@ def test_missing_replicas_are_a_problem_if_they_were_lost(members, holders, want
     nodes = [pb.Node(id=node, state="STATE_UP") for node in members]
     shard = SHARD._replace(replicas=tuple(Replica(node, "") for node in holders))
     due = checks.due_replicas([Namespace("shop", replicas=wanted)], nodes, was_recovered=was_recovered)
-    found = Picture(Overview("test", 1, [shard], nodes, [], None, {}), {}, 0, None, due)
+    found = filled(Overview("test", 1, [shard], nodes, [], None, {}), {}, 0, None, due)
 
     assert [problem.kind for problem in checks.replica_problems("shop", wanted, [shard], found)] == kinds
 
@@ -220,7 +226,7 @@ def test_missing_replicas_are_a_problem_if_they_were_lost(members, holders, want
 def test_only_a_current_replica_gives_the_size_of_its_shard(state, keys):
     """After a start it has the keys of its snapshot, and without a leader it may have missed any."""
     replica = NodeReplica(1, pb.ReplicaStatus(shard={"group": 2}, keys=7, **state))
-    row = Picture(Overview("test", 1, [SHARD], [], [replica], None, {}), {}, 0, None).shards[2]
+    row = filled(Overview("test", 1, [SHARD], [], [replica], None, {}), {}, 0, None).shards[2]
 
     assert (row.keys if row.HasField("keys") else None) == keys
 
@@ -244,3 +250,11 @@ def test_problems_of_queues_memory_and_backups():
 
     kinds = ["queue-full", "queue-stuck", "set-aside", "unchecked", "disk-full", "memory-high", "backup-old"]
     assert [problem.kind for problem in problems] == kinds
+
+
+def test_no_step_of_a_picture_covers_more_than_one_shard():
+    """All of them together would hold up the node's calls."""
+    shards = [SHARD._replace(group=group) for group in range(2, 7)]
+    found = Picture(Overview("test", 1, shards, [], [], None, {}), {}, 0)
+
+    assert {len(found.shards) for _ in found.fill(None)} == {0, 1, 2, 3, 4, 5}
