@@ -42,9 +42,10 @@ _FLAGS = {
 
 GC_OBJECTS = 10_000
 """Allocations minus deallocations that trigger a collection of the youngest generation."""
-GC_YOUNG, GC_MIDDLE = 0, 1200
+GC_YOUNG, GC_MIDDLE = 0, 2**31 - 1
 """How many collections of a generation trigger one of the next. A collection stops the node for up to
-0.5 us an object. So the middle generation stays small, and the oldest is scanned rarely."""
+0.5 us an object. So the middle generation stays small, and monitoring/young_garbage.py decides about the
+oldest."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

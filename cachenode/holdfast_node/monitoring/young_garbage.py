@@ -4,25 +4,37 @@ Python starts one when allocations exceed deallocations by a threshold. Under a 
 a history replaces an old one, so none starts, while every new object waits for its first scan. The collection
 that starts at last stops the node for about a microsecond for each of them.
 
-A collection resets Python's count. So the counts are added up here, and the older generations are collected
-after as many allocations as without this module.
+The middle generation holds what the young collections have left, so it takes at most as long as they took
+together. It is collected when that sum reaches MIDDLE_AFTER_S. On a quiet node, cycles thus have seconds to
+become garbage before they move to the oldest generation.
+
+A full collection cannot be divided, so it must be rare. Python would start one after a number of middle
+collections, which are frequent here. So __main__.py turns that off, and this module counts the objects.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+from collections.abc import Callable
 from typing import Final
 
 COLLECT_EVERY_S: Final = 0.25
+MIDDLE_AFTER_S: Final = 0.0005
+FULL_AFTER_OBJECTS: Final = 24_000_000
+"""Allocations less deallocations. A full collection takes about 80 ms for a million keys."""
 _YOUNG, _MIDDLE, _OLD = range(3)
 
 
 class YoungGarbage:
     """Collects the youngest generation regularly, and the others when they are due."""
 
-    def __init__(self) -> None:
-        self._allocated = 0  # less the deallocations, since it last collected an older generation
+    def __init__(self, cpu_seconds: Callable[[], float]) -> None:
+        """cpu_seconds: returns the CPU time of the calling thread."""
+        self._cpu_seconds = cpu_seconds
+        self._young_s = 0.0  # of the young collections since the last middle one
+        self._allocated = 0  # less the deallocations, since the last full collection
+        self._collections = _collections()
 
     async def run(self) -> None:
         """Collects until it is cancelled."""
@@ -34,12 +46,26 @@ class YoungGarbage:
         """Does nothing while the collector is disabled, as it is during the start."""
         if not gc.isenabled():
             return
-        allocated, _, middle_collections = gc.get_count()
-        objects_max, young_collections_max, middle_collections_max = gc.get_threshold()
-        self._allocated += allocated
-        # Python collects a generation in the collection after the one that has exceeded its threshold.
-        if self._allocated < objects_max * (young_collections_max + 2):
+        self._allocated += self._allocated_since_last()
+        if self._allocated >= FULL_AFTER_OBJECTS:
+            gc.collect(_OLD)
+            self._allocated = 0
+            self._young_s = 0.0
+        elif self._young_s >= MIDDLE_AFTER_S:
+            gc.collect(_MIDDLE)
+            self._young_s = 0.0
+        else:
+            began = self._cpu_seconds()
             gc.collect(_YOUNG)
-            return
-        self._allocated = 0
-        gc.collect(_OLD if middle_collections > middle_collections_max else _MIDDLE)
+            self._young_s += self._cpu_seconds() - began
+        self._collections = _collections()
+
+    def _allocated_since_last(self) -> int:
+        """Each collection that Python has started meanwhile has reset its count at the threshold."""
+        allocated, _, _ = gc.get_count()
+        threshold, _, _ = gc.get_threshold()
+        return allocated + threshold * (_collections() - self._collections)
+
+
+def _collections() -> int:
+    return sum(generation["collections"] for generation in gc.get_stats())

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from holdfast._shared import system
 from holdfast._shared.network.channel_pool import ChannelFactory
 from holdfast_raft.platform.job_thread import NewThread, SystemThread
 
@@ -20,7 +21,7 @@ Chores = list[Coroutine[Any, Any, None]]
 
 
 def _chores_of_a_process(data_dir: Path) -> Chores:
-    return [heap_trim.trim_heap(), YoungGarbage().run(), disk_watch.watch_loop(data_dir)]
+    return [heap_trim.trim_heap(), YoungGarbage(system.thread_cpu).run(), disk_watch.watch_loop(data_dir)]
 
 
 @dataclass(frozen=True)

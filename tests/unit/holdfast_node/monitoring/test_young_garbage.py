@@ -6,7 +6,9 @@ import gc
 from collections.abc import Iterator
 
 import pytest
-from holdfast_node.monitoring.young_garbage import YoungGarbage
+from holdfast_node.__main__ import GC_MIDDLE, GC_YOUNG
+from holdfast_node.monitoring import young_garbage
+from holdfast_node.monitoring.young_garbage import MIDDLE_AFTER_S, YoungGarbage
 
 THRESHOLD = 10_000
 
@@ -23,7 +25,7 @@ def generations() -> Iterator[list[int]]:
     thresholds, was_enabled = gc.get_threshold(), gc.isenabled()
     gc.freeze()
     gc.collect()
-    gc.set_threshold(THRESHOLD, 0, 1)
+    gc.set_threshold(THRESHOLD, GC_YOUNG, GC_MIDDLE)
     gc.enable()
     gc.callbacks.append(note)
     yield collected
@@ -37,26 +39,46 @@ def test_objects_that_replace_others_do_not_pile_up_for_one_collection(generatio
     history = [(number,) for number in range(100)]
     young = {id(event) for event in history}
 
-    YoungGarbage().collect()
+    YoungGarbage(lambda: 0).collect()
 
     assert generations == [0]
     assert not young & {id(each) for each in gc.get_objects(0)}
 
 
-def test_older_generations_are_still_collected_when_objects_accumulate(generations: list[int]) -> None:
-    """Otherwise cycles that outlive one collection would never be freed."""
-    garbage, kept = YoungGarbage(), []
+@pytest.mark.parametrize(("share", "expected"), [(0.4, [0, 0, 0, 1, 0, 0, 0, 1]), (2, [0, 1] * 4)])
+def test_the_middle_generation_is_collected_before_it_takes_long(
+    generations: list[int], share: float, expected: list[int]
+) -> None:
+    """share: of MIDDLE_AFTER_S, which a young collection takes."""
+    garbage = YoungGarbage(lambda: len(generations) * share * MIDDLE_AFTER_S)
 
-    for _ in range(9):
-        kept.append([[] for _ in range(THRESHOLD * 4 // 5)])
+    for _ in expected:
         garbage.collect()
 
-    assert generations == [0, 0, 1, 0, 0, 1, 0, 0, 2]
+    assert generations == expected
+
+
+@pytest.mark.parametrize("between_calls", [THRESHOLD * 4 // 5, THRESHOLD * 5 // 2])
+def test_all_generations_are_collected_when_objects_accumulate(
+    generations: list[int], monkeypatch: pytest.MonkeyPatch, between_calls: int
+) -> None:
+    """Otherwise old cycles would never be freed. Objects count even if Python collects between the calls."""
+    monkeypatch.setattr(young_garbage, "FULL_AFTER_OBJECTS", between_calls * 5 // 2)
+    garbage = YoungGarbage(lambda: 0)
+    kept = []
+    full_collections = []
+
+    for _ in range(6):
+        kept.append([[] for _ in range(between_calls)])
+        garbage.collect()
+        full_collections.append(generations.count(2))
+
+    assert full_collections == [0, 0, 1, 1, 1, 2]
 
 
 def test_nothing_is_collected_while_the_collector_is_disabled(generations: list[int]) -> None:
     gc.disable()
-    YoungGarbage().collect()
+    YoungGarbage(lambda: 0).collect()
     gc.enable()
 
     assert generations == []
