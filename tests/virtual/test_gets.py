@@ -22,7 +22,7 @@ from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_node import limits
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import row_count
-from holdfast_node.process.node_parts import NodeParts
+from holdfast_node.process.identity import IdentityRules
 from holdfast_node.rpc.cache.call_gets import CallGets
 from holdfast_node.rpc.cache.frame_gets import FrameGets, Sorted
 from holdfast_node.rpc.cache.service import CacheService
@@ -340,7 +340,7 @@ def contexts(monkeypatch):
 def _permissions_without_tls(monkeypatch):
     """The virtual network has none."""
     monkeypatch.setattr(AccessWriter, "check_nodes", lambda *_, **__: None)
-    monkeypatch.setattr(NodeParts, "_check_tls", lambda _: None)
+    monkeypatch.setattr(IdentityRules, "check_tls", lambda *_: None)
 
 
 async def reader_of(cluster, prefixes):

@@ -11,6 +11,7 @@ So that one shard cannot take the others down:
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Mapping
@@ -31,7 +32,7 @@ FIRST_CHECKS, FURTHER_CHECKS = 2, 5
 
 
 class StoppedReplicas:
-    """See the module docstring."""
+    """Decides when a node with a stopped replica ends."""
 
     def __init__(
         self, node: int, groups: Mapping[int, Group], is_connected: Callable[[int], bool], folder: Path
@@ -43,6 +44,15 @@ class StoppedReplicas:
         self._mark = folder / MARK
         self._staying: set[int] = set()
         self._safe_checks = 0
+
+    async def wait_for_restart(self, stopping: asyncio.Event) -> str:
+        """Returns why the process must end. '': it is stopping for another reason."""
+        while not stopping.is_set():
+            if why := self.check():
+                log.error("node.replica_stopped: %s", why)
+                return why
+            await asyncio.sleep(CHECK_S)
+        return ""
 
     def check(self) -> str:
         """Call it every CHECK_S. Returns why the process must end now; '': it continues."""

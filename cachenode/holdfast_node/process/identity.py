@@ -1,7 +1,7 @@
-"""Decides from what peers report whether this process may go on acting as its node.
+"""Introduces this process to its peers, and decides whether it may go on acting as its node.
 
 It may not if another process has its identity, if its data directory is an older copy, if it was removed or
-given up in a recovery, or if it would bootstrap a second cluster.
+given up in a recovery, if it would bootstrap a second cluster, or if it takes plaintext while rights are on.
 
 Invariant: no report of a peer replaces an earlier reason to stop, or stores anything after it.
 """
@@ -9,11 +9,16 @@ Invariant: no report of a peer replaces an earlier reason to stop, or stores any
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Callable
 
+from holdfast._shared import system
+from holdfast._shared.distribution import installed_version
 from holdfast_raft.transport.handshake_codec import Hello
 
-from holdfast_node.config import Config
+from holdfast_node.access.gate import Gate
+from holdfast_node.config import Config, peer_address
+from holdfast_node.feature_levels import LEVEL_MAX
 from holdfast_node.monitoring.other_cluster import OtherCluster
 from holdfast_node.node import outdated_copy, removal
 from holdfast_node.node.data_directory import (
@@ -25,6 +30,27 @@ from holdfast_node.node.data_directory import (
 )
 from holdfast_node.node.node import NodeCore
 from holdfast_node.recovery.survivor import Survivor
+
+
+def own_hello(config: Config, directory: DataDirectory, wall_ms: int, call_proof: bytes) -> Hello:
+    """How this process introduces itself to its peers. wall_ms: the time of its start."""
+    return Hello(
+        cluster_id=config.cluster_id,
+        node=config.node,
+        incarnation=directory.identity.incarnation,
+        http=config.advertised_http,
+        version=installed_version(),
+        pid=system.process_id(),
+        zone=config.zone,
+        boot=wall_ms << 20 | random.getrandbits(20),
+        address=config.advertise,
+        peer_address=peer_address(config.advertise, config.advertised_peer_port),
+        program_level=LEVEL_MAX,
+        tls=config.tls_mode,
+        call_proof=call_proof,
+        insecure=bool(config.exposed()),
+        admits_strangers=config.admits_strangers,
+    )
 
 
 class IdentityRules:
@@ -58,6 +84,15 @@ class IdentityRules:
         """Stops this process."""
         self.displaced = why
         self._stopping.set()
+
+    def check_tls(self, gate: Gate) -> None:
+        """Stops this process if rights are on and it takes plaintext, in which anybody could be a node."""
+        if gate.enabled and self._config.tls_mode != "require":
+            refusal = DirectoryRefusedError(
+                'the cluster has rights, which need TLS with tls.mode "require" on every node: set it, or run'
+                " `holdfast auth disable` while this node runs with it"
+            )
+            self.displace(refusal)
 
     def peer_moved(self, node: int, address: str, peer_address: str) -> None:
         self._peer_moved(node, address, peer_address)

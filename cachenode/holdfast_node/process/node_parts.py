@@ -6,13 +6,11 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any
 
 from holdfast._shared import system
 from holdfast._shared.distribution import installed_version
-from holdfast._shared.http.pages import METRICS_TYPE, Page
 from holdfast._shared.job_keys import JOBS_NAMESPACE
 from holdfast.shardmap import Shard as MapEntry
 from holdfast.token import FIRST_INCARNATION
@@ -22,7 +20,6 @@ from holdfast_raft.node.driver import Driver
 from holdfast_raft.platform.asyncio_runner import AsyncioRunner
 from holdfast_raft.platform.disk import Disk
 from holdfast_raft.snapshots.files import SnapshotStore
-from holdfast_raft.transport.handshake_codec import Hello
 from holdfast_raft.transport.tcp import TcpTransport
 from holdfast_raft.wal.committed_index import CommittedIndexes
 from holdfast_raft.wal.wal import Wal
@@ -36,13 +33,12 @@ from holdfast_node.cache.state import State
 from holdfast_node.config import Config, peer_address, split_address
 from holdfast_node.devices.reads import searched_page
 from holdfast_node.devices.service import DevicesService
-from holdfast_node.feature_levels import LEVEL_MAX, MEMORY_REPORTS_LEVEL
 from holdfast_node.jobs.guards import JobGuards, check_range
 from holdfast_node.mirror.service import MirrorsService
-from holdfast_node.monitoring import disk_watch, health, memory, stopped_replicas
+from holdfast_node.monitoring import disk_watch, health
 from holdfast_node.monitoring.metrics import Metrics, Traffic
-from holdfast_node.monitoring.namespace_traffic import MARK_S
 from holdfast_node.monitoring.spare_cpu import SpareCpu, machine_id
+from holdfast_node.monitoring.stopped_replicas import StoppedReplicas
 from holdfast_node.network.certificates import NodeCertificates
 from holdfast_node.network.http import HttpServer
 from holdfast_node.network.listener import PortInUseError
@@ -57,17 +53,22 @@ from holdfast_node.node.data_directory import (
     RemovedError,
     SecondProcessError,
 )
-from holdfast_node.node.hints import CONFIGURED, METADATA
 from holdfast_node.node.load_figures import LoadFigures
 from holdfast_node.node.moved_nodes import AddressUpdates
 from holdfast_node.node.node import NodeCore
 from holdfast_node.placement import node_messages
+from holdfast_node.process.background import keep_running
+from holdfast_node.process.buffer_shares import fit_buffers
 from holdfast_node.process.caller_review import CallerReview
 from holdfast_node.process.disk_keeper import DiskKeeper
-from holdfast_node.process.identity import IdentityRules
+from holdfast_node.process.identity import IdentityRules, own_hello
 from holdfast_node.process.machine import Machine
+from holdfast_node.process.memory_gauges import MemoryGauges
 from holdfast_node.process.memory_keeper import MemoryKeeper
+from holdfast_node.process.metadata_store import MetadataStore
+from holdfast_node.process.namespace_updates import NamespaceUpdates
 from holdfast_node.process.node_stats import NodeStats
+from holdfast_node.process.probe_pages import probe_pages
 from holdfast_node.queues.queues import Queues
 from holdfast_node.queues.service import ChangesService
 from holdfast_node.recovery.service import RecoveryService
@@ -109,8 +110,6 @@ TRANSFER_S = 1.0
 class NodeParts:
     """The parts of one node. `stack` closes them in reverse order."""
 
-    _copied_nodes: object = None  # those of the metadata that was last stored durably
-
     def __init__(
         self,
         config: Config,
@@ -150,6 +149,7 @@ class NodeParts:
         self._identity = IdentityRules(config, directory, stopping, self._peer_moved)
         self._transport = self._make_transport(directory)
         self._driver = self._make_driver(disk, committed)
+        self._metadata_store = MetadataStore(config, directory, self._driver)
         self._figures = LoadFigures(self._clock.monotonic, SpareCpu(machine.root).percent, system.process_cpu)
         self._budget = WatchBudget()
         saved_metadata, moves = address_book.load_metadata(directory, config)
@@ -167,10 +167,8 @@ class NodeParts:
         self._server = Server(config, self._context, tls)
         self._cache = CacheService(self._context, self._gateway, self._forwarder)
         self._follow_callers()
-        self._connect_tenants()
-        self._core.metadata_listeners.add(self._follow_consumers)
+        self._follow_namespaces()
         self._gate.listeners.add(self._cache.tell_stored)
-        self._follow_consumers()
 
     @property
     def displaced(self) -> DirectoryRefusedError | None:
@@ -202,40 +200,17 @@ class NodeParts:
             strangers=self._transport.strangers,
         )
 
-    def _follow_consumers(self) -> None:
-        spaces = self._core.namespaces.values()
-        stored = [(space.name, each.prefix) for space in spaces for each in space.consumers if each.stores]
-        self._cache.follow_consumers(tuple(stored))
-
-    def _connect_tenants(self) -> None:
-        """Keeps their counters and limits up to date, and lets them report their use."""
+    def _follow_namespaces(self) -> None:
+        """Keeps their counters, limits and consumers up to date, and lets tenants report their use."""
         tenants = self._context.tenants
         agent = self._core.agent
         agent.usage = tenants.usage
         agent.take_slices = tenants.take_slices
         tenants.report_soon = agent.changed
-        self._core.metadata_listeners.add(self._follow_namespaces)
-        self._follow_namespaces()
-
-    def _follow_namespaces(self) -> None:
-        """Gives new namespaces their counters and limits. A replica may be here before the news of it."""
-        namespaces = self._traffic.namespaces
-        settings = {
-            name: (
-                space.budget_bytes,
-                space.eviction,
-                space.eviction_policy,
-                space.limits.bytes,
-                space.limits.keys,
-            )
-            for name, space in self._core.namespaces.items()
-        }
-        namespaces.forget_replaced(self._core.metadata.map)
-        namespaces.follow(settings, self._clock.monotonic())
-        for shard in self._core.local_replicas.shards.values():
-            shard.traffic = namespaces.of(shard.entry.namespace)
-        limits = {name: space.limits for name, space in self._core.namespaces.items()}
-        self._context.tenants.follow(limits, len(self._core.metadata.nodes))
+        self._namespaces = NamespaceUpdates(self._core, self._context, self._cache)
+        for follow in (self._namespaces.follow_namespaces, self._namespaces.follow_consumers):
+            self._core.metadata_listeners.add(follow)
+            follow()
 
     def _make_stats(self) -> NodeStats:
         return NodeStats(
@@ -275,21 +250,12 @@ class NodeParts:
         self._stack.callback(audit.close)
         self._gate = Gate(stored_table(self._directory), audit)
         self._access_sync = AccessSync(self._core, self._gate, self._directory, has_tls=self._tls is not None)
-        self._gate.listeners.add(self._check_tls)
-        self._check_tls()
+        self._gate.listeners.add(partial(self._identity.check_tls, self._gate))
+        self._identity.check_tls(self._gate)
         if self.displaced is not None:
             raise self.displaced
         if not self.config.open_metrics:
             self._http.refusal = partial(pages.refusal, self._gate)
-
-    def _check_tls(self) -> None:
-        """Ends this process if rights are on and it takes plaintext, in which anybody could be a node."""
-        if self._gate.enabled and self.config.tls_mode != "require":
-            refusal = DirectoryRefusedError(
-                'the cluster has rights, which need TLS with tls.mode "require" on every node: set it, or run'
-                " `holdfast auth disable` while this node runs with it"
-            )
-            self._identity.displace(refusal)
 
     def _follow_callers(self) -> None:
         self._callers = CallerReview(
@@ -361,24 +327,7 @@ class NodeParts:
             self._fatal(TimeoutError(fault or f"a write has not ended within {STALLED_AFTER:g} s"))
 
     def _make_transport(self, directory: DataDirectory) -> TcpTransport:
-        config = self.config
-        hello = Hello(
-            cluster_id=config.cluster_id,
-            node=config.node,
-            incarnation=directory.identity.incarnation,
-            http=config.advertised_http,
-            version=installed_version(),
-            pid=system.process_id(),
-            zone=config.zone,
-            boot=self._clock.wall_ms() << 20 | random.getrandbits(20),
-            address=config.advertise,
-            peer_address=peer_address(config.advertise, config.advertised_peer_port),
-            program_level=LEVEL_MAX,
-            tls=config.tls_mode,
-            call_proof=self._forwarder.proof,
-            insecure=bool(config.exposed()),
-            admits_strangers=config.admits_strangers,
-        )
+        hello = own_hello(self.config, directory, self._clock.wall_ms(), self._forwarder.proof)
         resolve = self._forwarder.lookups.addresses
         return TcpTransport(
             hello,
@@ -446,26 +395,8 @@ class NodeParts:
         )
 
     def save_metadata(self, metadata: node_messages.ClusterMetadata) -> None:
-        """Stores the metadata, and which configured addresses the cluster knows."""
-        directory = self._directory
-        incarnation = metadata.incarnation or FIRST_INCARNATION
-        self._context.set_cluster(self._core.level, incarnation)
-        try:
-            if incarnation != directory.cluster_incarnation:
-                directory.record_cluster(metadata.level, incarnation)
-            elif metadata.level > directory.active_level:  # not on the loop: all nodes would stall together
-                store = partial(directory.store_level, metadata.level, is_active=True)
-                self._driver.files(store, lambda _: None)
-            encoded = node_messages.encode(metadata)
-            directory.hints.write(METADATA, encoded)
-            if self.config.seeds and metadata.nodes != self._copied_nodes:
-                self._copied_nodes = metadata.nodes
-                self._driver.files(partial(directory.copy_metadata, encoded), lambda _: None)
-            known = {n.id: n.address for n in self.config.nodes if not self._core.addresses.has_moved(n.id)}
-            if known != directory.hints.read_by_node(CONFIGURED, str):
-                directory.hints.write_by_node(CONFIGURED, known)
-        except OSError as problem:  # not needed: the next start asks the cluster
-            log.warning("node.news_not_kept: %s", problem)
+        self._context.set_cluster(self._core.level, metadata.incarnation or FIRST_INCARNATION)
+        self._metadata_store.save(metadata, self._core.addresses)
 
     def _switch(self, incarnation: int) -> None:
         """Serves under the incarnation of a recovery. Clients connect again, and so learn of it."""
@@ -483,80 +414,39 @@ class NodeParts:
         if holder:
             raise SecondProcessError(holder, self.config.advertise, self.config.data_dir)
         await self._open_peer_port()
-        self._show_pages()
+        self._http.replace(probe_pages(self._metrics, self._node.health, lambda: self._is_open))
         self._health = health.HealthReporter(self._node.health)
         background = [self._health.run(), self._address_updates.run()]
         background += [self._access_sync.run(), self._access_sync.keep_stored(), self._watch_replicas()]
-        disk = DiskKeeper(self._core, self._directory.hints, self._wal.options)
-        keeper = MemoryKeeper(
-            self._core,
-            self._directory.hints,
-            self._measure_memory,
-            self._reads_memory_reports,
-            self._fit_buffers,
-            disk,
-            partial(memory.resident_bytes, self._machine.root),
-        )
-        background.append(keeper.run())
-        background += [self._mark_namespaces(), *self._machine.chores(self.config.data_dir)]
+        background += [self._make_keeper().run(), self._namespaces.mark_counters()]
+        background += self._machine.chores(self.config.data_dir)
         background.append(disk_watch.watch_directory(self._directory_check, self._driver.disk, self._fatal))
         if self._tls is not None:
             background.append(self._tls.follow_files(self._transport.renew_links))
         self._recorder = Recorder(self._diary, self._core, self._node.nodes, self._traffic.namespaces)
-        self._keep_running(*background, self._recorder.run(self._stopping))
+        keep_running(self._stack, *background, self._recorder.run(self._stopping))
         self._transport.start()
         self._core.start()
         self._driver.wake_soon()
 
-    def _keep_running(self, *works: Coroutine[Any, Any, None]) -> None:
-        for work in works:
-            task = self._loop.create_task(work)
-            task.add_done_callback(_log_failure)
-            self._stack.push_async_callback(_cancelled, task)
-
-    def _measure_memory(self, least_bytes: int) -> memory.Use | None:
-        hosts = [node.address.rpartition(":")[0] for node in self._core.addresses.nodes()]
-        nodes = max(1, hosts.count(self.config.advertise.rpartition(":")[0]))
-        return memory.own_limit(
-            self._machine.root,
-            setting_bytes=self.config.memory_limit_bytes,
-            nodes=nodes,
-            least_bytes=least_bytes,
+    def _make_keeper(self) -> MemoryKeeper:
+        gauges = MemoryGauges(self.config, self._machine.root, self._core.addresses, self._transport)
+        return MemoryKeeper(
+            self._core,
+            self._directory.hints,
+            gauges.measure,
+            gauges.is_read_by,
+            partial(fit_buffers, self._context, self._server, self._budget),
+            DiskKeeper(self._core, self._directory.hints, self._wal.options),
+            gauges.resident_bytes,
         )
-
-    def _reads_memory_reports(self, node: int) -> bool:
-        hello = self._transport.last_hello(node)
-        return hello is not None and hello.program_level >= MEMORY_REPORTS_LEVEL
-
-    def _fit_buffers(self, free_bytes: int) -> None:
-        """Lowers the limits on requests, responses and watches while little memory is free."""
-        streams_share = min(1.0, free_bytes / limits.ROOM_FOR_STREAMS_BYTES)
-        bytes_share = max(limits.LEAST_BUFFERS_SHARE, min(1.0, free_bytes / limits.ROOM_FOR_BUFFERS_BYTES))
-        if (streams_share, bytes_share) == (self._server.calls.share, self._context.buffers_share):
-            return
-        self._budget.fit(streams_share, bytes_share)
-        self._server.calls.share = streams_share
-        self._server.received.share = bytes_share
-        self._server.untaken.share = bytes_share
-        self._context.buffers_share = bytes_share
-        self._context.outboxes.share = bytes_share
-        self._context.unsent.bytes_max = int(limits.NODE_UNSENT_BYTES_MAX * bytes_share)
-
-    async def _mark_namespaces(self) -> None:
-        while True:
-            await asyncio.sleep(MARK_S)
-            self._traffic.namespaces.mark(self._clock.monotonic())
 
     async def _watch_replicas(self) -> None:
-        replicas = stopped_replicas.StoppedReplicas(
+        replicas = StoppedReplicas(
             self.config.node, self._driver.groups, self._driver.is_connected, self.config.data_dir
         )
-        while not self._stopping.is_set():
-            if why := replicas.check():
-                log.error("node.replica_stopped: %s", why)
-                self.restart_reason = why
-                self._stopping.set()
-            await asyncio.sleep(stopped_replicas.CHECK_S)
+        self.restart_reason = await replicas.wait_for_restart(self._stopping)
+        self._stopping.set()
 
     async def serve(self) -> None:
         """Opens the ports for clients. This is the last step, so every client that connects is served."""
@@ -609,7 +499,7 @@ class NodeParts:
         self._stack.push_async_callback(self._transport.close)
         self._is_open = True
         self._diary.serving()
-        self._keep_running(self._recorder.watch_findings(Gatherer(*sources).once, self._stopping))
+        keep_running(self._stack, self._recorder.watch_findings(Gatherer(*sources).once, self._stopping))
         if interval_s := config.compare_interval_ms / 1000:
             comparison = Comparison(
                 self._core,
@@ -619,7 +509,7 @@ class NodeParts:
                 self._node.differences,
                 interval_s,
             )
-            self._stack.push_async_callback(_cancelled, self._loop.create_task(comparison.run()))
+            keep_running(self._stack, comparison.run())
 
     def _is_own_name(self, name: str) -> bool:
         config = self.config
@@ -636,21 +526,6 @@ class NodeParts:
                 f"cannot listen on {address} for other nodes: {problem}. The default of `peer_port` is the"
                 f" gRPC port + {limits.PEER_PORT_ABOVE}"
             ) from None
-
-    def _show_pages(self) -> None:
-        self._http.replace(
-            {
-                "/metrics": lambda: Page(200, METRICS_TYPE, self._metrics.page()),
-                "/healthz": lambda: self._health_page(liveness=True),
-                "/readyz": lambda: self._health_page(liveness=False),
-            }
-        )
-
-    def _health_page(self, *, liveness: bool) -> Page:
-        if not (self._is_open or liveness):
-            return health.starting_pages()["/readyz"]()
-        found = health.assess(self._node.health())
-        return health.page(found, found.alive if liveness else found.ready)
 
     # ---- shutdown -----------------------------------------------------------------
 
@@ -672,13 +547,3 @@ class NodeParts:
         self._context.closing = True
         # Waiting calls fail now; their responses are sent while the gRPC server stops.
         self._driver.close()
-
-
-def _log_failure(task: asyncio.Task[None]) -> None:
-    if not task.cancelled() and task.exception() is not None:
-        log.error("node.task_failed: please report it, and restart the node", exc_info=task.exception())
-
-
-async def _cancelled(task: asyncio.Task[None]) -> None:
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)

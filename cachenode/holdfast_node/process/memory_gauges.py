@@ -1,0 +1,39 @@
+"""Measures the memory of a real node for memory_keeper.py, and knows which peers read its reports."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from holdfast_raft.transport.tcp import TcpTransport
+
+from holdfast_node.config import Config
+from holdfast_node.feature_levels import MEMORY_REPORTS_LEVEL
+from holdfast_node.monitoring import memory
+from holdfast_node.node.addresses import AddressBook
+
+
+class MemoryGauges:
+    """What a `MemoryKeeper` asks of its process."""
+
+    def __init__(self, config: Config, root: Path, addresses: AddressBook, transport: TcpTransport) -> None:
+        """root: see `Machine`."""
+        self._config = config
+        self._root = root
+        self._addresses = addresses
+        self._transport = transport
+
+    def measure(self, least_bytes: int) -> memory.Use | None:
+        """As `memory.own_limit`. The nodes of one host share its free memory."""
+        hosts = [node.address.rpartition(":")[0] for node in self._addresses.nodes()]
+        nodes = max(1, hosts.count(self._config.advertise.rpartition(":")[0]))
+        return memory.own_limit(
+            self._root, setting_bytes=self._config.memory_limit_bytes, nodes=nodes, least_bytes=least_bytes
+        )
+
+    def resident_bytes(self) -> int:
+        return memory.resident_bytes(self._root)
+
+    def is_read_by(self, node: int) -> bool:
+        """Whether the node's program knows reports of memory."""
+        hello = self._transport.last_hello(node)
+        return hello is not None and hello.program_level >= MEMORY_REPORTS_LEVEL

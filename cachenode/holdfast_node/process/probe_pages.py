@@ -1,0 +1,32 @@
+"""The pages of the HTTP port, once the node has opened its replicas."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from holdfast._shared.http.pages import METRICS_TYPE, Page
+
+from holdfast_node.monitoring import health
+from holdfast_node.monitoring.metrics import Metrics
+
+
+def probe_pages(
+    metrics: Metrics, facts: Callable[[], health.NodeFacts], is_open: Callable[[], bool]
+) -> dict[str, Callable[[], Page]]:
+    """By path. is_open: whether the main port is open. The node is not ready before that."""
+
+    def liveness() -> Page:
+        found = health.assess(facts())
+        return health.page(found, found.alive)
+
+    def readiness() -> Page:
+        if not is_open():
+            return health.starting_pages()["/readyz"]()
+        found = health.assess(facts())
+        return health.page(found, found.ready)
+
+    return {
+        "/metrics": lambda: Page(200, METRICS_TYPE, metrics.page()),
+        "/healthz": liveness,
+        "/readyz": readiness,
+    }
