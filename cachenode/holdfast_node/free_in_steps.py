@@ -9,12 +9,13 @@ A state may share keys with another one. Each gives up only its own references.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
-STEP_ITEMS = 4000
-"""Takes about 1 ms."""
-STEP_EVERY_S = 0.01
+from holdfast_node.run_in_slices import run_in_slices
+
+STEP_ITEMS = 1000
+"""Takes about 0.25 ms."""
 
 
 class Freeable(Protocol):
@@ -25,7 +26,13 @@ class Freeable(Protocol):
         ...
 
 
-def free_in_steps(state: Freeable, call_later: Callable[[float, Callable[[], None]], object]) -> None:
-    """Empties a state: the first step runs now, the others by timer."""
-    if state.free(STEP_ITEMS):
-        call_later(STEP_EVERY_S, lambda: free_in_steps(state, call_later))
+def free_in_steps(
+    state: Freeable, monotonic: Callable[[], float], call_later: Callable[[float, Callable[[], None]], None]
+) -> None:
+    """Empties a state: the first slice runs now, the others by timer."""
+    run_in_slices(_steps(state), monotonic, call_later)
+
+
+def _steps(state: Freeable) -> Iterator[None]:
+    while state.free(STEP_ITEMS):
+        yield

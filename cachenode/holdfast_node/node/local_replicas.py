@@ -222,7 +222,7 @@ class LocalReplicas:
             self._driver.drop_copy(group)
             self._owner.replicas_changed()
         if copy is not None and isinstance(copy.machine, LearnerStateMachine):
-            free_in_steps(copy.machine.state, self._driver.call_later)
+            free_in_steps(copy.machine.state, self._driver.clock.monotonic, self._driver.call_later)
 
     def _copy_advanced(self, order: node_messages.CopyOrder, learner: LearnerStateMachine) -> None:
         """Turns the copy into a replica once it has applied the deciding Seal of its source."""
@@ -329,7 +329,7 @@ class LocalReplicas:
         del self.replicas[group]
         self._owner.replica_removed(replica)
         self._driver.retire_group(group)
-        free_in_steps(replica.state, self._driver.call_later)
+        free_in_steps(replica.state, self._driver.clock.monotonic, self._driver.call_later)
         self._owner.replicas_changed()
         return ""
 

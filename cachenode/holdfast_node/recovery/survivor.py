@@ -280,7 +280,7 @@ class Survivor:
             await asyncio.sleep(0)
         await self._create(entry, state)
         if source and self._closed[source].replica.entry.range == entry.range:  # no attempt needs it again
-            free_in_steps(old, self._driver.call_later)
+            free_in_steps(old, self._driver.clock.monotonic, self._driver.call_later)
         log.warning("recovery.rebuilt group=%d from=%d keys=%d", entry.group, source, state.key_count)
 
     async def _whole_state(self, source: int) -> State:
@@ -326,7 +326,9 @@ class Survivor:
     def _retire_closed(self) -> None:
         for group in sorted(self._closed, reverse=True):  # a target cannot be opened without its source
             self._driver.retire_group(group)
-            free_in_steps(self._closed.pop(group).replica.state, self._driver.call_later)
+            free_in_steps(
+                self._closed.pop(group).replica.state, self._driver.clock.monotonic, self._driver.call_later
+            )
         for group in self._driver.store.groups():  # of an attempt that ended before the creation record
             if self._driver.creation_record(group) is None and group not in self._driver.unfinished_copies():
                 self._driver.files(partial(self._driver.store.remove_group, group), lambda _: None)

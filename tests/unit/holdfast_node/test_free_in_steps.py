@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import count
 
 from holdfast_node.cache.encoding.commands import encode_seal
 from holdfast_node.cache.seal import Seal, Target
@@ -33,9 +34,9 @@ def left_of(state: State) -> tuple[int, int, int]:
 
 
 def steps_of(state: State) -> list[tuple[int, int, int]]:
-    """The remaining items after each step."""
+    """The remaining items after each step, on a clock by which every step fills a slice."""
     later: list[Callable[[], None]] = []
-    free_in_steps(state, lambda _, act: later.append(act))
+    free_in_steps(state, count().__next__, lambda _, act: later.append(act))
     left = [left_of(state)]
     while later:
         later.pop()()
