@@ -26,7 +26,7 @@ from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.rpcs import rpc_of
 from holdfast._shared.retry import may_pass
 from holdfast.errors import HoldfastError, Reason
-from holdfast.types import Outcome
+from holdfast.types import EventKind, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_chaos.workloads.unary_calls import request_of, result_of
@@ -83,7 +83,7 @@ class Generator:
         self._named: list[Asked] = []
 
     def round(self, size: int) -> list[list[Asked]]:
-        """The operations of each call. Some rounds are mostly plain gets or puts, which become columns."""
+        """The operations of each call. Some rounds are mostly plain gets or puts, for the short paths."""
         rng = self._rng
         crowd, timeout_s = rng.choice([None, "get", "put", "put", "put"]), rng.choice(TIMEOUTS_S)
         shard, has_names = rng.randrange(2), rng.random() < 0.25
@@ -227,8 +227,11 @@ def comparable(ending: pb.Result | HoldfastError) -> Any:
     return ending
 
 
-def changes_of(events: Any) -> list[tuple[int, bytes]]:
-    return sorted((event.revision, event.key) for event in events)
+def changes_of(events: Any) -> list[tuple[int, bytes, bytes]]:
+    """With the values. Otherwise the search would try the unknown puts of a key in every order."""
+    return sorted(
+        (each.revision, each.key, each.value if each.kind == EventKind.PUT else b"") for each in events
+    )
 
 
 def models_after(models: list[Model], calls: list[Asked], state: Any) -> list[Model]:
