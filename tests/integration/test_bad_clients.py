@@ -34,7 +34,7 @@ from holdfast_node.network.grpc_call import GrpcCall
 from holdfast_node.network.grpc_connection import GrpcConnection
 from holdfast_node.node.forwarder import FORWARDED_KEY
 from holdfast_node.requests.call import Code
-from holdfast_node.requests.gateway import Gateway
+from holdfast_node.rpc.cache.call_writes import CallWrites
 
 from bench import raw_http2 as h2
 from bench.raw_http2 import call_block, frame, get_of, message
@@ -405,13 +405,34 @@ async def test_repeated_headers_mean_the_same_as_the_first_time(node, more):
     assert [call.timeout_s for call in calls] == [1, 2, 3, 4]
 
 
+@beside_another_caller
+async def test_calls_of_several_methods_keep_their_own_idempotency_keys(node, monkeypatch):
+    """Only the first call of each method is checked in full."""
+    checked, accept = [], GrpcConnection._accept_new
+    client = await node.connect()
+
+    def accepting(connection, number, *more):
+        checked.append((connection, number))
+        accept(connection, number, *more)
+
+    monkeypatch.setattr(GrpcConnection, "_accept_new", accepting)
+    sent = [(PUT, "one"), (GET, None), (PUT, "two"), (GET, None), (PUT, None), (GET, "three")]
+    numbers = [client.start(call_block(path, {"idempotency-key": key} if key else {})) for path, key in sent]
+    await client.settle()
+
+    own = node.connection_of(client).grpc
+    calls = [own.h2.streams[number] for number in numbers]
+    assert [call.idempotency_key for call in calls] == ["one", "", "two", "", "", "three"]
+    assert [number for connection, number in checked if connection is own] == numbers[:2]
+
+
 @pytest.mark.parametrize("more", [{f"h{n}": "" for n in range(200)}, {"h" * 4000: ""}, {"h": "v" * 4000}])
 @beside_another_caller
 async def test_a_connection_keeps_no_large_headers_in_case_they_are_repeated(node, more):
     """No budget counts them, and a node has many idle connections."""
     client = await node.connect()
     assert (await client.response(client.start(call_block(GET, more), GET_SMALL))).status == 0
-    assert node.connection_of(client).grpc._repeated is None
+    assert not node.connection_of(client).grpc._repeated
 
 
 @beside_another_caller
@@ -532,9 +553,9 @@ async def test_requests_share_a_budget_and_old_ones_give_way(node, monkeypatch, 
 @beside_another_caller
 async def test_a_request_is_counted_as_long_as_its_handler_has_it(node, monkeypatch):
     """A reset does not free it earlier, and a response that is not taken does not keep it longer."""
-    counted, flush = [], Gateway._flush
+    counted, flush = [], CallWrites._admit_all
     monkeypatch.setattr(
-        Gateway, "_flush", lambda self: (counted.append(node.port.received.bytes), flush(self))
+        CallWrites, "_admit_all", lambda self: (counted.append(node.port.received.bytes), flush(self))
     )
     client, body = await node.connect(h2.preface(window=0)), put_of(8000)
     client.send(h2.headers(1, call_block(PUT)), h2.data(1, body), h2.reset(1))

@@ -16,9 +16,11 @@ FINDINGS = {
     "batch-loses-identity": "no order explains the calls",
     "batch-forgets-doubt": "no order explains the calls",
     "batch-mixes-callers": "denied in spite of its rights",
-    "row-loses-identity": "no order explains the calls",
-    "row-forgets-doubt": "no order explains the calls",
-    "rows-mix-callers": "not denied",
+    "hand-over-loses-identity": "no order explains the calls",
+    "short-write-counts-as-unsent": "no order explains the calls",
+    "short-write-has-no-deadline": "no answer in time",
+    "short-write-ignores-error": "another's token",
+    "writes-mix-callers": "not denied",
 }
 
 

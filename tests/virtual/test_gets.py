@@ -22,11 +22,8 @@ from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_node import limits
 from holdfast_node.cache.encoding.operations import decode_each
 from holdfast_node.cache.op import row_count
-from holdfast_node.process.node_parts import NodeParts
 from holdfast_node.rpc.cache.call_gets import CallGets
 from holdfast_node.rpc.cache.frame_gets import FrameGets, Sorted
-from holdfast_node.rpc.cache.service import CacheService
-from holdfast_node.rpc.placement.access_service import AccessWriter
 from holdfast_node.shard.gets import Gets, Miss
 from holdfast_node.shard.reads import PATIENCE_S_MAX
 from holdfast_node.shard.shard import Shard
@@ -321,26 +318,6 @@ class Comparison:
 
 async def _unary(send, request, metadata):
     return await outcome_of(send(request, metadata=metadata))
-
-
-@pytest.fixture
-def contexts(monkeypatch):
-    """Those of the nodes that start in this test."""
-    found, create = [], CacheService.__init__
-
-    def creating(service, context, *more):
-        found.append(context)
-        create(service, context, *more)
-
-    monkeypatch.setattr(CacheService, "__init__", creating)
-    return found
-
-
-@pytest.fixture
-def _permissions_without_tls(monkeypatch):
-    """The virtual network has none."""
-    monkeypatch.setattr(AccessWriter, "check_nodes", lambda *_, **__: None)
-    monkeypatch.setattr(NodeParts, "_check_tls", lambda _: None)
 
 
 async def reader_of(cluster, prefixes):

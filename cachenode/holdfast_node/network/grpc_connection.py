@@ -28,6 +28,8 @@ ENCODING_BYTES_MAX: Final = 32
 """Of the name of a compression. The rest is not kept."""
 REPEATED_BYTES_MAX: Final = 2 * limits.KIB
 """Of the headers that a connection keeps, to recognize them in the next call. Names count too."""
+REPEATED_METHODS_MAX: Final = 4
+"""It keeps the latest headers of so many methods."""
 FIELD_BYTES: Final = 100
 """What a header takes in memory, besides its name and value."""
 PONG_S: Final = 0.005
@@ -37,13 +39,12 @@ _TO_JOIN: Final = ("/holdfast.v1.Placement/GetMap", "/holdfast.v1.Placement/Join
 _NODE, _FOR, _FORWARDED = NODE_KEY.encode(), FOR_KEY.encode(), FORWARDED_KEY.encode()
 _WITH, _IDEMPOTENCY, _NAMESPACE = WITH_KEY.encode(), IDEMPOTENCY_KEY.encode(), NAMESPACE_KEY.encode()
 _OF_ONE_CALL: Final = frozenset((
-    _NODE, _FORWARDED, _IDEMPOTENCY, _NAMESPACE, b"traceparent", b"grpc-encoding",
-    b"grpc-previous-rpc-attempts",
+    _NODE, _FORWARDED, _NAMESPACE, b"traceparent", b"grpc-encoding", b"grpc-previous-rpc-attempts",
 ))  # fmt: skip
 
 
 class _Checked(NamedTuple):
-    """The headers of a unary call, without its timeout, and what they were found to mean."""
+    """The headers of a unary call, without timeout and idempotency key, and what they were found to mean."""
 
     fields: dict[bytes, bytes]
     method: Method
@@ -86,7 +87,7 @@ class GrpcConnection:
         # The latest caller. Only who it is is kept: its rights are looked up for each call.
         self._authorization: bytes | None = None
         self._caller = port.caller_of(socket.credentials)
-        self._repeated: _Checked | None = None
+        self._repeated: dict[bytes | None, _Checked] = {}  # by path
         self.flush_soon()
 
     @property
@@ -122,25 +123,33 @@ class GrpcConnection:
         self.flush_soon()
 
     def _accept(self, number: int, headers: Headers, is_last: bool) -> None:
-        """A client sends the same headers with most calls, apart from the timeout. They are checked once."""
-        fields, port, known = dict(headers), self.port, self._repeated
+        """Most calls of a method differ only in timeout and idempotency key. The rest is checked once."""
+        fields, port = dict(headers), self.port
+        known = self._repeated.get(fields.get(b":path"))
         timeout = fields.pop(b"grpc-timeout", None)
+        key = fields.pop(_IDEMPOTENCY, None)
         timeout_s = timeout_of(timeout) if timeout else None
         if (
             known is None
             or known.fields != fields
             or (timeout and timeout_s is None)
+            or (key is not None and not _is_only_key(key, headers))
             or is_last
             or port.calls.open >= limits.NODE_CALLS_MAX
             or self._socket.credentials.holder.is_shut_out
         ):
             self._accept_new(number, headers, is_last)
             return
-        self.h2.streams[number] = GrpcCall(self, number, known.method, known.caller, port.now(), timeout_s)
+        call = GrpcCall(self, number, known.method, known.caller, port.now(), timeout_s)
+        if key is not None:
+            call.metadata = Metadata(
+                key.decode("latin-1"), None, call.began, self._socket.may_have_old_requests
+            )
+        self.h2.streams[number] = call
         port.calls.open += 1
 
     def _accept_new(self, number: int, headers: Headers, is_last: bool) -> None:
-        fields, port, self._repeated = dict(headers), self.port, None
+        fields, port = dict(headers), self.port
         kind = fields.get(b"content-type", b"")
         is_grpc = kind in _GRPC or kind.partition(b";")[0].strip() in _GRPC
         if not is_grpc and port.serves_web:
@@ -155,7 +164,7 @@ class GrpcConnection:
         caller = self._caller if is_known else self._caller_of(fields)
         call = GrpcCall(self, number, method, caller, port.now(), timeout_of(timeout) if timeout else None)
         is_plain = _OF_ONE_CALL.isdisjoint(fields)
-        if not is_plain:
+        if not is_plain or _IDEMPOTENCY in fields:
             self._describe(call, fields, headers)
         self.h2.streams[number] = call
         port.calls.open += 1
@@ -169,11 +178,19 @@ class GrpcConnection:
             call.refuse(caller.refused_certificate({"act": method.path}))
         elif method.takes_stream:
             call.start()
-        elif method.is_quick and is_plain and _memory_bytes(fields) <= REPEATED_BYTES_MAX:
-            fields.pop(b"grpc-timeout", None)
-            self._repeated = _Checked(fields, method, caller)
+        elif method.is_quick and is_plain:
+            self._remember(_Checked(fields, method, caller))
         if is_last:
             call.on_data(b"", True)
+
+    def _remember(self, checked: _Checked) -> None:
+        fields, repeated = checked.fields, self._repeated
+        fields.pop(b"grpc-timeout", None)
+        fields.pop(_IDEMPOTENCY, None)
+        if _memory_bytes(fields) <= REPEATED_BYTES_MAX:
+            repeated[fields[b":path"]] = checked
+            if len(repeated) > REPEATED_METHODS_MAX:
+                del repeated[next(iter(repeated))]
 
     def _describe(self, call: GrpcCall, fields: dict[bytes, bytes], headers: Headers) -> None:
         """Takes the headers that only some calls have."""
@@ -326,6 +343,11 @@ class GrpcConnection:
         self.port.untaken.hold(self, 0)
         calls, self.h2.streams = list(self.h2.streams.values()), {}
         in_steps(calls, methodcaller("on_close"))
+
+
+def _is_only_key(key: bytes, headers: Headers) -> bool:
+    """Whether an idempotency key is short, and no header is sent twice."""
+    return len(key) <= limits.IDEMPOTENCY_KEY_BYTES_MAX and len(dict(headers)) == len(headers)
 
 
 def _memory_bytes(fields: dict[bytes, bytes]) -> int:

@@ -94,8 +94,7 @@ class Call:
         is_forwarded: another node has forwarded it, so it is not forwarded again.
         is_repeated: the gRPC client has sent it before. The outcome of that attempt is unknown.
         stream: of a streaming method.
-        in_doubt: this node has made an attempt as a row of columns, and its outcome is unknown.
-        was_tried: such an attempt has failed, with any outcome, or one on the short path of gets.
+        was_tried: an attempt has failed on the short path of gets, or as a row of columns.
         waits_since: `began`, or earlier if it is a step of a call that has waited before.
         traceparent, tracestate: the headers, unchecked.
         spans: of the traced calls that it serves; most have none.
@@ -109,7 +108,6 @@ class Call:
         "caller",
         "clearance",
         "deadline",
-        "in_doubt",
         "is_forwarded",
         "is_over",
         "is_repeated",
@@ -132,7 +130,7 @@ class Call:
         if allowed_s > _MAX_S:  # noqa: PLR1730 - min() costs more, and this is a hot path
             allowed_s = _MAX_S
         self.deadline = now + allowed_s - (MARGIN_S if allowed_s > _SHORT_S else MARGIN_SHARE * allowed_s)
-        self.is_forwarded = self.is_repeated = self.in_doubt = self.was_tried = self.is_over = False
+        self.is_forwarded = self.is_repeated = self.was_tried = self.is_over = False
         self.traceparent = self.tracestate = b""
         self.metadata: Metadata | None = None
         self.clearance: Clearance | None = None

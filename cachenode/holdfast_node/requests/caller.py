@@ -303,16 +303,20 @@ class Caller:
         return KeyRights() if grants is None else grants.to_keys(namespace)
 
     def readable(self, namespace: str) -> tuple[bytes, ...]:
-        """The prefixes that it may read now; none if `check` must decide. Records nothing."""
+        """The prefixes that it may read now. See `usable`."""
+        return self.usable(namespace).read
+
+    def usable(self, namespace: str) -> KeyRights:
+        """The prefixes that it may read and write now; none if `check` must decide. Records nothing."""
         gate = self._gate
         try:
             grants = gate.identify(self.claim).grants
         except HoldfastError:  # it has the secret of no known node
-            return ()
+            return KeyRights()
         is_outdated = self._clearance is not None and self._clearance.version != gate.table.version
         if grants is None or is_outdated or gate.closed(namespace, self.claim.name):
-            return ()
-        return (EVERYTHING if self._is_cleared else grants).to_keys(namespace).read
+            return KeyRights()
+        return (EVERYTHING if self._is_cleared else grants).to_keys(namespace)
 
     def visible(self, shards: ShardMap) -> ShardMap:
         """The map without the namespaces that it must not know of."""

@@ -1,4 +1,4 @@
-"""Rules for unary calls that travel together, as the rows of one GetMany or PutMany."""
+"""Rules for gets that travel together, as the rows of one GetMany."""
 
 from __future__ import annotations
 
@@ -55,8 +55,8 @@ def call_for(calls: Sequence[Call]) -> Call:
 def may_go_on(call: Call, problem: HoldfastError, now: float) -> bool:
     """Whether a row whose part has failed takes the general path. Otherwise it ends with this error.
 
-    An attempt that gets no answer would hide the cause, and leave a refused put in doubt. A row that a rate
-    limit has refused has already waited in the tenant's queue.
+    An attempt that gets no answer would hide the cause. A row that a rate limit has refused has already
+    waited in the tenant's queue.
     """
     if not retry.may_pass(problem.reason):
         return True

@@ -124,6 +124,10 @@ class NodeContext:
         tenant.held_operations += operations
         tenant.held_bytes += size_bytes
 
+    def call_at(self, when: float, act: Callable[[], None]) -> None:
+        """Sets a timer by the clock `now`."""
+        asyncio.get_running_loop().call_later(when - self.now(), act)
+
     def caller(self, credentials: Credentials) -> Caller:
         """The caller that has shown these credentials."""
         return Caller(self.gate, credentials, self.is_node_proof)

@@ -1,18 +1,17 @@
-"""Carries out the operations of unary calls, here or on another node, and retries them until their deadline.
+"""Takes the operations of unary calls through their attempts, here or on other nodes, until their deadline.
 
-Any node accepts any call. The operations of one turn of the event loop are collected into batches. A batch
-goes to the executor, or over a link to the executor of another node, which replica_choice.py chooses. What
-follows a failed attempt is decided by the retry table that the SDK uses too.
+Any node accepts any call. For each attempt, replica_choice.py chooses the node, and batches.py carries the
+operation there. What follows a failed attempt is decided by the retry table that the SDK uses too. A write
+can be retried because it has an identity (identities.py).
 
-Every write has an identity (session, sequence): the caller's request id, or one from this node's own
-session. A shard applies each identity once, so a write can be retried after an unknown outcome.
+Most writes make their first attempt on a short path (rpc/cache/call_writes.py). The gateway adopts those that
+do not simply succeed there.
 
 Invariants:
 - A request ends once, by its own deadline. A shorter one in its batch does not affect it.
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
   unknown outcome, unless it has an idempotency key.
 - A node that is cut off makes only one attempt, at its own replica, and only for reads that need no leader.
-- Only operations of the same caller share a batch.
 - A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
   this node, wherever it is carried out.
 """
@@ -20,49 +19,42 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import itertools
 import math
 import random
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from holdfast._shared import retry, system
+from holdfast._shared import retry
 from holdfast._shared.network.channels import Channels
 from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
+from holdfast.shardmap import Shard as MapEntry
 from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_operations, restamped
-from holdfast_node.cache.estimates import answers_values
 from holdfast_node.cache.op import INT64_MAX, QUEUE_KINDS, Op
-from holdfast_node.cache.sessions import IDEMPOTENT, is_below_mark
+from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.feature_levels import QUEUES_LEVEL
-from holdfast_node.requests import admission, messages
-from holdfast_node.requests.answers import Answers
-from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
+from holdfast_node.requests import admission, identities, messages
+from holdfast_node.requests.attempt_times import AttemptTimes
+from holdfast_node.requests.batches import Batches
+from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.executor import Executor, Reply
 from holdfast_node.requests.parts import divided
-from holdfast_node.requests.peer_links import PeerLinks
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.requests.replica_choice import LOCAL, ReplicaChoice
 from holdfast_node.requests.request import Answered, Asked, Part, QueuedRequest, Request, RequestBatch
-from holdfast_node.requests.stages import ANSWER, START
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.shard import Shard
-from holdfast_node.tracing import slow
 
 POLICY: Final = retry.Policy(waits_out_busy=False, lagging_patience_ms=0, silence_patience_ms=2000)
 _SESSION_POLICY: Final = retry.Policy(waits_out_busy=False, silence_patience_ms=2000)
 """Every replica catches up with a token. A bound may stay out of reach."""
-BATCH_OPERATIONS_MAX: Final = 256
-BATCH_BYTES: Final = limits.MIB
-TURN_RESPONSES: Final = 8
-"""Of up to 1 MiB each. A turn must answer more calls than it reads, or everybody waits behind a flood."""
 RESTAMPS_MAX: Final = 2
 REFUSAL_S: Final = 100e-6
 """About what a refused call costs the node, from its first byte to its status."""
@@ -72,34 +64,28 @@ _READS: Final = frozenset(("get", "scan", "get_many", "take"))
 
 
 class Gateway:
-    """Takes requests through their attempts, in batches. Create it in the node's event loop."""
+    """Takes requests through their attempts. Create it in the node's event loop."""
 
     def __init__(self, context: NodeContext, channels: Channels) -> None:
+        self.session = identities.OwnSession()
+        self.batches = Batches(context, channels, self.session, self)
+        self.choice = ReplicaChoice(context, self.batches.links.is_unresponsive)
+        self.probe = self.batches.links.probe
+        self.has_contact = self.batches.links.has_contact
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._executor = Executor(context)
-        self.session = system.random_bytes(limits.SESSION_ID_BYTES)
-        self._links = PeerLinks(channels, self.session, self, context.now, context.wall_ms())
-        self.probe = self._links.probe
-        self.has_contact = self._links.has_contact
-        self._choice = ReplicaChoice(context, self._links.is_unresponsive)
-        self._answers = Answers(context, self._take_answers_soon, for_gateway=True)
-        self._deadlines: Deadlines[Request] = Deadlines(context.now, self._call_at)
-        self._sequence = 0
-        self._tags = itertools.count(1)
-        self._under_way: dict[int, None] = {}  # sequences of the writes in this node's session, ascending
-        self._open: dict[tuple[object, ...], RequestBatch] = {}  # those that still take requests
-        self._collected: list[RequestBatch] = []
-        self._has_answers = False
+        self._times = AttemptTimes(context)
+        self._deadlines: Deadlines[Request] = Deadlines(context.now, context.call_at)
 
     @property
     def delays_large(self) -> bool:
         """See `Answers.delays_large`."""
-        return self._answers.delays_large
+        return self.batches.answers.delays_large
 
     async def close(self) -> None:
         """Ends the links to other nodes."""
-        await self._links.close()
+        await self.batches.links.close()
 
     async def ask(self, asked: Asked, call: Call) -> Answered:
         """Returns the first success. Raises HoldfastError; its outcome covers all attempts."""
@@ -126,7 +112,7 @@ class Gateway:
             raise
 
     def submit_parts(self, asked: Asked, parts: Sequence[Part]) -> None:
-        """Starts a GetMany or PutMany whose rows are sorted into parts, each within one shard.
+        """Starts a GetMany whose rows are sorted into parts, each within one shard.
 
         It is decoded, checked and admitted once. Then each part is a request with one attempt, and ends by
         itself. Raises HoldfastError, and then none has started.
@@ -135,7 +121,7 @@ class Gateway:
         context, namespace = self._context, asked.namespace
         _, call, done = parts[0]
         whole = self._admitted(asked, call, done)
-        self._sequence += len(parts)
+        self.session.take(len(parts))
         self._executor.check(call.caller, namespace, whole.op)
         tenant, who = whole.tenant, call.caller.batch_key(namespace)
         (starts, shards), is_cut_off = context.routing.row(namespace), context.is_cut_off()
@@ -146,7 +132,7 @@ class Gateway:
             request = Request(asked, call, done, self._expire)
             request.data, request.op, request.units, request.tenant = data, op, whole.units, tenant
             request.size_bytes, request.rows = len(data), len(op.many.keys)
-            request.is_write = whole.is_write
+            request.is_write = False
             self._begin(request)
             shard = shards[bisect_right(starts, op.many.keys[0]) - 1]
             if tenant.queue.is_needed:
@@ -155,7 +141,30 @@ class Gateway:
                 self._attempt_first(request)
             else:
                 request.entry = shard.entry
-                self._join(request, self._choice.next_address(request, shard), who)
+                self._join(request, self.choice.next_address(request, shard), who)
+
+    def adopt(
+        self,
+        asked: Asked,
+        call: Call,
+        done: Callable[[Answered | HoldfastError], None],
+        batch: RequestBatch,
+        entry: MapEntry,
+    ) -> None:
+        """Takes over a valid write during its first attempt, as if it had been submitted here.
+
+        asked: with the sequence and not_after of that attempt. entry: of the shard that it is meant for.
+        """
+        request = Request(asked, call, done, self._expire)
+        self._decode(request)
+        request.size_bytes = len(request.data)
+        request.rows = 1
+        request.tenant = self._context.tenants.of(asked.namespace)
+        request.entry = entry
+        request.batch = batch
+        request.attempt_count = 1
+        batch.requests[request.op.sequence] = request
+        self._begin(request)
 
     def checked(self, asked: Asked, call: Call) -> Op:
         """Decodes a write that will be submitted in parts, and checks the right. Raises HoldfastError."""
@@ -195,7 +204,7 @@ class Gateway:
         if context.gate.is_active:
             call.caller.enter(asked.namespace)
         if not asked.session:
-            self._sequence = operation.sequence = self._sequence + 1
+            operation.sequence = self.session.take()
         is_stamped_here = not asked.session or asked.session.startswith(IDEMPOTENT)
         if is_stamped_here and operation.WhichOneof("kind") not in _READS:
             operation.not_after_ms = INT64_MAX  # until its shard is known; no later value is longer
@@ -220,7 +229,7 @@ class Gateway:
         """Counts it as unanswered, until `cancel`."""
         self._context.hold(request.tenant, request.rows, request.size_bytes)
         if request.is_write and not request.asked.session:
-            self._under_way[request.op.sequence] = None
+            self.session.keep(request.op.sequence)
         request.deadline = (math.floor(request.call.deadline / TIMER_S) + 1.2) * TIMER_S
         self._deadlines.add(request)
 
@@ -262,22 +271,7 @@ class Gateway:
             if request.piece is not None:
                 request.tenant.queue.end(request.piece)
             if not request.asked.session:
-                self._under_way.pop(request.op.sequence, None)
-
-    def reserve(self, count: int) -> range:
-        """Sequences of this node's session, for writes that are sent with it as if it were a caller's.
-
-        Shards keep their records until they are passed to `release`.
-        """
-        sequences = range(self._sequence + 1, self._sequence + 1 + count)
-        self._sequence += count
-        self._under_way.update(dict.fromkeys(sequences))
-        return sequences
-
-    def release(self, sequences: Iterable[int]) -> None:
-        """These writes will not be sent again."""
-        for sequence in sequences:
-            del self._under_way[sequence]
+                self.session.release(request.op.sequence)
 
     def stamp_ms(self, group: int) -> int:
         """The time of a group, by its local replica or by the answers of other nodes."""
@@ -285,7 +279,7 @@ class Gateway:
         return self._remote_stamp_ms(group) if shard is None else self._context.stamp_ms(shard)
 
     def _remote_stamp_ms(self, group: int) -> int:
-        return int(self._links.clocks.stamp_at(group, 1000 * self._context.now()))
+        return int(self.batches.links.clocks.stamp_at(group, 1000 * self._context.now()))
 
     def _decode(self, request: Request) -> None:
         """Raises HoldfastError."""
@@ -309,58 +303,20 @@ class Gateway:
         shard = self._locate(request)
         if context.is_cut_off():
             self._check_alone(request, shard)
-        address = self._choice.next_address(request, shard)
+        address = self.choice.next_address(request, shard)
         if self._may_stamp(request):
-            left_ms = _left_ms(request.call, context.now())
+            left_ms = request.left_ms(context.now())
             not_after_ms = self._stamp_ms(request, shard, address) + left_ms
             request.data, request.op = restamped(asked.operation, request.op, not_after_ms)
             if asked.session:  # after the clock was read: a pause can begin at any moment
-                _check_recent(request.call, context.now())
+                identities.check_recent(request.call, context.now())
         self._join(request, address, caller.batch_key(asked.namespace))
 
     def _join(self, request: Request, address: str, who: tuple[str, str, str]) -> None:
-        """Adds the request to an open batch, or to a new one. who: the `batch_key` of its caller."""
-        context, op, call = self._context, request.op, request.call
-        asked = request.asked
-        # Writes that return values are apart, because a lack of memory for one refuses the later ones.
-        # So are hurried ones: the batch's deadline decides how long a write or a read with a token may wait.
-        # And so are the rows of a PutMany: the shard may slow them down, but not a single write with them.
-        kind = None
-        if request.is_write or asked.token:
-            hurry = _left_ms(call, context.now()).bit_length()
-            kind = answers_values(op), op.many is None, hurry, asked.is_row
-        consumer = op.consumer if op.feature else 0
-        key = address, asked.namespace, asked.session, asked.token, kind, consumer, who
-        batch = self._open.get(key)
-        if (
-            batch is None
-            or op.sequence in batch.requests
-            or len(batch.requests) >= BATCH_OPERATIONS_MAX
-            or batch.size_bytes >= BATCH_BYTES
-        ):
-            vouched, _, _ = who
-            batch = self._open[key] = RequestBatch(
-                address,
-                vouched,
-                call.caller,
-                asked.namespace,
-                asked.session or self.session,
-                self._answers.add,
-                began=context.now(),
-                token=asked.token,
-                tag=next(self._tags),
-            )
-            if not self._collected:
-                context.stages.soon(START, self._flush)
-            self._collected.append(batch)
-        batch.requests[op.sequence] = request
-        batch.size_bytes += len(request.data)
-        if asked.answered_below:
-            batch.answered_below = max(batch.answered_below, asked.answered_below)
-        request.batch = batch
+        request.batch = batch = self.batches.join(request, address, who)
         request.attempt_count += 1
         if request.call.spans:
-            self._start_spans(request, batch)
+            self._times.start_spans(request, batch)
 
     def _check_alone(self, request: Request, shard: Shard | None) -> None:
         """Raises NO_QUORUM if the request needs another node."""
@@ -397,51 +353,7 @@ class Gateway:
             return self._context.stamp_ms(shard)
         return self._remote_stamp_ms(request.entry.group)
 
-    def _flush(self) -> None:
-        """Starts the batches of this turn."""
-        batches, self._collected, self._open = self._collected, [], {}
-        for batch in batches:
-            if batch.session == self.session:
-                batch.answered_below = next(iter(self._under_way), 0)
-            if batch.address != LOCAL:
-                self._context.traffic.forwarded += sum([request.rows for request in batch.requests.values()])
-                self._links.send(batch)
-            elif requests := batch.start():
-                self._run(batch, requests)
-
-    def _run(self, batch: RequestBatch, requests: list[Request]) -> None:
-        ops = [request.op for request in requests]
-        units = self._context.routing.hashed_by(batch.namespace)
-        if stopped := admission.stopped(self._context):
-            batch.refuse(ops, stopped)
-        elif any(request.units != units for request in requests):
-            batch.refuse(ops, error(Reason.WRONG_SHARD, "the namespace was created again"))
-        else:
-            self._executor.run(batch, [request.data for request in requests], ops)
-
     # ---- answers ----
-
-    def _take_answers_soon(self) -> None:
-        """Deferred: the shard is in the middle of its turn."""
-        if not self._has_answers:
-            self._has_answers = True
-            self._context.stages.soon(ANSWER, self._take_answers)
-
-    def _take_answers(self) -> None:
-        self._has_answers = False
-        for _ in range(TURN_RESPONSES):
-            response, answered, size_bytes = self._answers.take()
-            if not answered:
-                return
-            self._answers.hold(size_bytes)
-            for answers, (reply, _) in zip(response.answers, answered, strict=True):
-                self.on_answers(
-                    reply.batch, answers, is_large=size_bytes > limits.UNARY_FREE_BYTES, reply=reply
-                )
-            self._answers.release()
-            if self._answers.is_empty:
-                return
-        self._take_answers_soon()
 
     def on_answers(
         self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool, reply: Reply | None = None
@@ -456,7 +368,7 @@ class Gateway:
             if request is None:
                 continue
             if now - request.call.waits_since >= slow_s or batch.spans:
-                self._note_answer(request, batch, reply, result)
+                self._times.note_answer(request, batch, reply, result)
             if request.is_over:
                 continue
             if result.HasField("error"):
@@ -488,7 +400,7 @@ class Gateway:
         for request in requests.values():
             if not request.is_over:
                 lost = retry.connection_lost(f"{batch.address}: {why}", batch.is_started, request.is_write)
-                self._note_attempt(request, batch, None, lost.reason.name, self._context.now())
+                self._times.note_attempt(request, batch, None, lost.reason.name, self._context.now())
                 self._failed(request, batch, lost)
 
     # ---- failures ----
@@ -512,7 +424,7 @@ class Gateway:
             self._retry(request)
             return
         shard = self._context.routing.group(request.entry.group)
-        has_hint = self._choice.learn_from_failure(request, batch.address, failure)
+        has_hint = self.choice.learn_from_failure(request, batch.address, failure)
         # A new shard takes the cluster's level with its first entries, and so does each after an upgrade.
         is_early = failure.field == retry.EARLY and self._context.feature_level >= QUEUES_LEVEL
         decision = attempts.failed(
@@ -520,7 +432,7 @@ class Gateway:
             now=self._context.now(),
             jitter=random.random(),
             has_hint=has_hint,
-            has_untried=has_hint or bool(self._choice.untried(request, shard)),
+            has_untried=has_hint or bool(self.choice.untried(request, shard)),
             is_changing=is_early or bool(failure.shards) or (shard is not None and shard.moved is not None),
         )
         # A node of release 0.1.0 has forwarded the call. It follows redirects itself, but waits for nothing.
@@ -549,7 +461,7 @@ class Gateway:
         batch, call = request.batch, request.call
         is_started = batch is not None and batch.is_started
         if batch is not None and batch.address != LOCAL:
-            self._note_attempt(request, batch, None, Reason.DEADLINE.name, self._context.now())
+            self._times.note_attempt(request, batch, None, Reason.DEADLINE.name, self._context.now())
         where = f" from the node at {batch.address}" if batch is not None and batch.address else ""
         message = f"no answer{where} within {call.deadline - call.began:.3g} s"
         outcome = Outcome.UNKNOWN if is_started else Outcome.REFUSED
@@ -557,111 +469,9 @@ class Gateway:
         self._give_up(request)
 
     def _give_up(self, request: Request) -> None:
-        failure = self._attempts_of(request).error()
-        if request.asked.session.startswith(IDEMPOTENT):
-            failure = _under_idempotency_key(failure)
-        elif request.asked.session:
-            failure = _under_request_id(failure)
-        self._note_failure(request, failure)
+        failure = identities.explained(self._attempts_of(request).error(), request.asked.session)
+        self._times.note_failure(request, failure)
         self.cancel(request)
         request.attempts = None
         self._count_refusal(request.asked, failure)
         request.done(failure)
-
-    def _call_at(self, when: float, act: Callable[[], None]) -> None:
-        self._loop.call_later(when - self._context.now(), act)
-
-    # ---- spans and slow operations ----
-
-    def _start_spans(self, request: Request, batch: RequestBatch) -> None:
-        tracer, call = self._context.tracer, request.call
-        assert tracer is not None, "it has started the call's spans"
-        began = self._context.now() if request.is_retried else call.waits_since
-        spans = [tracer.start_attempt(parent, began) for parent in call.spans]
-        batch.spans = batch.spans or {}
-        batch.spans[request.op.sequence] = [span for span in spans if span is not None]
-
-    def _note_answer(
-        self, request: Request, batch: RequestBatch, reply: Reply | None, result: pb.Result
-    ) -> None:
-        now = self._context.now()
-        if not request.is_over:
-            reason = wire.failure(result.error).reason.name if result.HasField("error") else ""
-            self._note_attempt(request, batch, reply, reason, now)
-        elif reply is not None and now >= request.call.deadline:
-            # It has expired before its batch. Only this reply shows what it was waiting for.
-            self._note_attempt(request, batch, reply, Reason.DEADLINE.name, request.call.deadline)
-
-    def _note_attempt(
-        self, request: Request, batch: RequestBatch, reply: Reply | None, reason: str, ended: float
-    ) -> None:
-        """Ends the spans of an attempt, and lists it if it was slow. A success includes earlier attempts."""
-        context, call = self._context, request.call
-        began = batch.began if reason and request.is_retried else call.waits_since
-        spans = batch.spans.pop(request.op.sequence, []) if batch.spans else []
-        if request.asked.is_once and not reason:
-            for span in call.spans:  # rows of columns are answered without `Handlers`
-                span.ended = ended
-        is_listed = context.slow.admits(batch.namespace, began, ended)
-        if not (is_listed or spans):
-            return
-        parts = reply.parts(ended) if reply else [(slow.QUEUE, batch.began), (slow.FORWARD, ended)]
-        timed = request.timed(reason, began, slow.within(parts, batch.began, ended))
-        if context.tracer is not None:
-            for span in spans:
-                context.tracer.end(span, timed)
-        if is_listed:
-            earlier = [(slow.RETRY, batch.began)] if request.is_retried and not reason else []
-            nodes = (replica.node for replica in request.entry.replicas)
-            asked = next((node for node in nodes if context.address_of(node) == batch.address), 0)
-            context.slow.add(timed._replace(parts=earlier + timed.parts, forwarded_to=0 if reply else asked))
-
-    def _note_failure(self, request: Request, failure: HoldfastError) -> None:
-        """Lists a slow request that ends after no attempt or several. A single one has been listed."""
-        began, now = request.call.waits_since, self._context.now()
-        if request.attempt_count == 1 and not request.call.was_tried:
-            return
-        if self._context.slow.admits(request.asked.namespace, began, now):
-            parts = [(slow.RETRY if request.attempt_count else slow.QUEUE, now)]
-            self._context.slow.add(request.timed(failure.reason.name, began, parts))
-
-
-def _left_ms(call: Call, now: float) -> int:
-    return max(0, int(1000 * (call.deadline - now)))
-
-
-def _check_recent(call: Call, now: float) -> None:
-    """Refuses a write if the record of an earlier attempt under its idempotency key may have expired."""
-    if call.metadata is not None and call.metadata.may_be_old():
-        message = "the node was paused and cannot tell how old this request is: repeat it, at any node"
-        raise error(Reason.STOPPED, message, retry_after_ms=1000)
-    if now > call.deadline:
-        raise error(Reason.DEADLINE, "the time of this attempt is over: repeat it")
-
-
-def _under_idempotency_key(failure: HoldfastError) -> HoldfastError:
-    """The caller knows nothing of sequences and not_after."""
-    if failure.reason is Reason.SEQUENCE_REUSED:
-        message = f"{IDEMPOTENCY_KEY} was used for another write of this key: make a new one for each write"
-        return error(failure.reason, message, outcome=failure.outcome, field=IDEMPOTENCY_KEY)
-    if retry.has_wrong_time(failure):
-        return error(
-            Reason.DEADLINE, "the write came too late to its shard: repeat it", outcome=failure.outcome
-        )
-    return failure
-
-
-def _under_request_id(failure: HoldfastError) -> HoldfastError:
-    """The failure of a write whose identity the caller has chosen. It names the rule that was missed."""
-    doubt = "an earlier attempt under this request id may have taken effect"
-    outcome: Outcome | None = Outcome.UNKNOWN
-    if failure.reason is Reason.TOO_LATE:
-        advice = f"{doubt}. not_after_ms is a time in ms since 1970, like header.stamp_ms"
-    elif is_below_mark(failure.reason, failure.message):
-        advice = f"{doubt}. answered_below must not pass a sequence that you still wait for"
-    elif failure.reason is Reason.SEQUENCE_REUSED:
-        advice = "repeat a write unchanged, and count one sequence for each write and each row of a PutMany"
-        outcome = failure.outcome
-    else:
-        return failure
-    return error(failure.reason, f"{failure.message}; {advice}", outcome=outcome, field=failure.field)

@@ -3,17 +3,18 @@
 A frame names its session and a tag, so the writes of all callers share the link. A node of an earlier release
 knows neither field. For each request id's session it gets a further link, which carries one frame at a time.
 
-Invariant: every request of a frame is passed to `Sender.on_answers` or `Sender.on_lost` once, unless it has
+Invariant: every operation of a frame is passed to `Sender.on_answers` or `Sender.on_lost` once, unless it has
 ended before its frame was sent. replica_choice.py chooses the nodes, and gateway.py retries.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from holdfast._shared.link.direct_dial import DirectDialer
 from holdfast._shared.link.group_clocks import GroupClocks
@@ -24,7 +25,6 @@ from holdfast._shared.protocol import wire
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
-from holdfast_node.cache.op import PUT_MANY, QUEUE_KINDS
 from holdfast_node.requests.request import RequestBatch
 from holdfast_node.v1 import frame_pb2 as private
 
@@ -33,16 +33,6 @@ BACKLOG_S: Final = 0.3
 UNRESPONSIVE_S: Final = 1.0
 """How long a node counts as unresponsive after it did not answer."""
 CONTACT_S: Final = 1.5
-
-
-class Sender(Protocol):
-    """Receives the outcomes of frames: the gateway."""
-
-    def on_answers(self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool) -> None:
-        """Removes the requests with these results from the batch."""
-
-    def on_lost(self, batch: RequestBatch, why: str) -> None:
-        """The requests that are left in the batch get no answer."""
 
 
 def _traces_of(batch: RequestBatch) -> list[bytes]:
@@ -58,13 +48,10 @@ def _traces_of(batch: RequestBatch) -> list[bytes]:
 class PeerLinks:
     """The links to the other nodes."""
 
-    def __init__(
-        self, channels: Channels, session: bytes, sender: Sender, now: Callable[[], float], wall_ms: int
-    ) -> None:
+    def __init__(self, channels: Channels, session: bytes, now: Callable[[], float], wall_ms: int) -> None:
         """session: this node's own. wall_ms: used as the clocks of groups until one has answered."""
         self.channels = channels
         self.session = session
-        self.sender = sender
         self.now = now
         self.dialer = DirectDialer(channels)
         self.clocks = GroupClocks(wall_ms - 1000 * now())
@@ -80,7 +67,7 @@ class PeerLinks:
         key = batch.address, session or self.session
         link = self._links.get(key)
         if link is None and self._is_closed:
-            self.sender.on_lost(batch, "this node is shutting down")
+            batch.sender.on_lost(batch, "this node is shutting down")
         else:
             (link or self._open(*key)).push(batch)
 
@@ -136,13 +123,11 @@ class PeerLink(Link):
         self._takes_traces = False
         self._waiting: deque[RequestBatch] = deque()
         self._sent: dict[int, RequestBatch] = {}  # by tag
+        self._tags = itertools.count(1)
 
     def push(self, batch: RequestBatch) -> None:
         """Queues a frame."""
-        if not self._takes_tags and any(request.op.kind == PUT_MANY for request in batch.requests.values()):
-            # Such a node may answer each row alone. The rows continue as operations of their own.
-            self._owner.sender.on_lost(batch, "it runs an earlier release")
-        elif batch.session != self.session and not self._takes_tags:
+        if batch.session != self.session and not self._takes_tags:
             self._owner.send(batch, batch.session)
         else:
             self._waiting.append(batch)
@@ -157,15 +142,16 @@ class PeerLink(Link):
         if not self._has_frame():
             return b""
         batch = self._waiting.popleft()
-        requests = batch.start()
-        if not requests:
+        operations = batch.start()
+        if not operations:
             self._close_if_unused()
             return b""
+        batch.tag = next(self._tags)
         self._sent[batch.tag] = batch
         self._frame_sent(self._loop.time())
         return private.RawStreamRequest(
             namespace=batch.namespace,
-            operations=[request.data for request in requests],
+            operations=operations,
             token=batch.token,
             answered_below=batch.answered_below,
             timeout_ms=max(1, int(1000 * (batch.deadline - self._owner.now()))),
@@ -173,7 +159,7 @@ class PeerLink(Link):
             forwarded_with=batch.forwarded_with,
             tag=batch.tag,
             session=b"" if batch.session == self.session else batch.session,
-            for_consumers=requests[0].op.kind in QUEUE_KINDS,
+            for_consumers=batch.is_for_consumers,
             traces=_traces_of(batch) if batch.spans and self._takes_traces else None,
         ).SerializeToString()
 
@@ -194,14 +180,16 @@ class PeerLink(Link):
     def _on_response(self, response: wire.StreamResponse, size_bytes: int) -> None:
         owner = self._owner
         owner.heard_at = owner.now()
+        now_ms = 1000 * owner.heard_at
+        is_large = size_bytes > limits.UNARY_FREE_BYTES
         for answers in response.answers:
-            batch = self._sent.get(answers.tag) if answers.tag else self._untagged(answers)
+            batch = self._sent.get(tag) if (tag := answers.tag) else self._untagged(answers)
             if batch is None:
                 continue
-            if answers.stamp_ms and answers.token.group:
-                owner.clocks.learn(answers.token.group, answers.stamp_ms, 1000 * owner.now())
-            owner.sender.on_answers(batch, answers, is_large=size_bytes > limits.UNARY_FREE_BYTES)
-            if not batch.requests:
+            if (stamp_ms := answers.stamp_ms) and (group := answers.token.group):
+                owner.clocks.learn(group, stamp_ms, now_ms)
+            batch.sender.on_answers(batch, answers, is_large=is_large)
+            if batch.is_answered():
                 del self._sent[batch.tag]
                 self._frame_answered(more_wait=bool(self._waiting))
         self._close_if_unused()
@@ -209,7 +197,7 @@ class PeerLink(Link):
     def _untagged(self, answers: pb.Answers) -> RequestBatch | None:
         """The frame that a node of an earlier release has answered."""
         sequence = answers.results[0].sequence if answers.results else 0
-        return next((batch for batch in self._sent.values() if sequence in batch.requests), None)
+        return next((batch for batch in self._sent.values() if batch.awaits(sequence)), None)
 
     def _close_if_unused(self) -> None:
         if self.session != self._owner.session and not (self._sent or self._waiting):
@@ -237,4 +225,4 @@ class PeerLink(Link):
 
     def _lose(self, batches: list[RequestBatch] | deque[RequestBatch], why: str) -> None:
         for batch in batches:
-            self._owner.sender.on_lost(batch, why)
+            batch.sender.on_lost(batch, why)

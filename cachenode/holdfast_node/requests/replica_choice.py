@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from holdfast.errors import HoldfastError, Reason
+from holdfast.shardmap import Shard as MapEntry
 from holdfast.types import Level
 
 from holdfast_node.cache.op import Op
@@ -53,27 +54,34 @@ class ReplicaChoice:
         if request.attempts is None and shard is not None:
             # The short path has just found that the local replica cannot prove a linearizable read.
             is_behind = request.call.was_tried and request.op.level == Level.LINEARIZABLE
-            return self._leader_of(shard) if request.is_write or is_behind else LOCAL
+            needs_leader = request.is_write or is_behind
+            return self.address_of_leader(shard.leader) if needs_leader and not shard.moved else LOCAL
         untried = self.untried(request, shard)
         if not untried:
             request.tried = ()
             untried = self.untried(request, shard)
         return next(iter(untried), LOCAL)
 
-    def _leader_of(self, shard: Shard) -> str:
+    def address_of_leader(self, leader: int | None) -> str:
         """The address that the local replica would name in its refusal, if that node seems alive."""
         context = self._context
-        leader = shard.leader
-        if not leader or leader == context.node or shard.moved or not context.is_connected(leader):
+        if not leader or leader == context.node or not context.is_connected(leader):
             return LOCAL
         address = context.address_of(leader)
         return LOCAL if self._is_unresponsive(address) else address
 
+    def best_replica(self, entry: MapEntry) -> str:
+        """The address for a first attempt at a shard that has no replica here."""
+        return next(iter(self._addresses(entry, None, hint="")), LOCAL)
+
     def untried(self, request: Request, shard: Shard | None) -> list[str]:
         """The addresses that were not asked in this round, the best first."""
+        addresses = self._addresses(request.entry, shard, request.hint)
+        return [address for address in addresses if address not in request.tried]
+
+    def _addresses(self, entry: MapEntry, shard: Shard | None, hint: str) -> Iterable[str]:
         context = self._context
-        entry = request.entry
-        known = [request.hint] if request.hint else []
+        known = [hint] if hint else []
         if shard is not None:
             known.append(LOCAL)
         leader = entry.leader if shard is None else shard.leader
@@ -81,7 +89,7 @@ class ReplicaChoice:
         addresses = [context.address_of(n) or entry.address_of(n) for n in ranked(context, others, leader)]
         known += filter(None, addresses)
         alive = [address for address in known if not self._is_unresponsive(address)]
-        return [address for address in dict.fromkeys(alive or known) if address not in request.tried]
+        return dict.fromkeys(alive or known)
 
     def learn_from_failure(self, request: Request, address: str, failure: HoldfastError) -> bool:
         """Notes that the attempt at `address` has failed.

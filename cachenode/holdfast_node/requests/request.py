@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple, Protocol
 
 from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError
@@ -16,7 +16,8 @@ from holdfast_node.quotas.tenants.queue import CALL_COST, Piece, Work
 from holdfast_node.quotas.tenants.rates import Upkeep
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests.call import Call
-from holdfast_node.requests.executor import Batch
+from holdfast_node.requests.caller import Caller
+from holdfast_node.requests.executor import Batch, Reply
 from holdfast_node.requests.queued import upkeep_of
 from holdfast_node.tracing import slow
 
@@ -124,6 +125,10 @@ class Request:
         """Whether an attempt has failed before the latest one."""
         return self.attempt_count > 1 or self.call.was_tried
 
+    def left_ms(self, now: float) -> int:
+        """Until the deadline of its call."""
+        return max(0, int(1000 * (self.call.deadline - now)))
+
     def timed(self, reason: str, began: float, parts: slow.Parts) -> slow.Timed:
         group, spans = self.entry.group if self.attempt_count else 0, self.call.spans
         kind, level, trace_id = slow.kind_of((self.op,)), self.op.level, spans[0].trace_id if spans else 0
@@ -167,6 +172,18 @@ class QueuedRequest(Work):
         return CALL_COST * self.calls
 
 
+class Sender(Protocol):
+    """Receives the outcomes of its batches."""
+
+    def on_answers(
+        self, batch: RequestBatch, answers: pb.Answers, *, is_large: bool, reply: Reply | None = None
+    ) -> None:
+        """Removes the operations with these results from the batch."""
+
+    def on_lost(self, batch: RequestBatch, why: str) -> None:
+        """The operations that are left in the batch get no answer."""
+
+
 class RequestBatch(Batch):
     """Requests of one turn of the event loop that share caller, session and node.
 
@@ -176,23 +193,43 @@ class RequestBatch(Batch):
         is_started: its operations may have taken effect.
     """
 
-    __slots__ = ("address", "forwarded_for", "forwarded_with", "is_started", "requests", "size_bytes")
+    __slots__ = (
+        "address", "forwarded_for", "forwarded_with", "is_for_consumers", "is_started", "requests", "sender",
+        "size_bytes",
+    )  # fmt: skip
 
-    def __init__(self, address: str, forwarded_for: str, *arguments: Any, **named: Any) -> None:
-        """The other arguments are those of Batch."""
-        super().__init__(*arguments, **named)
+    def __init__(
+        self,
+        sender: Sender,
+        address: str,
+        caller: Caller,
+        namespace: str,
+        session: bytes,
+        reply: Callable[[Reply], None],
+        began: float,
+    ) -> None:
+        super().__init__(caller, namespace, session, reply, began=began)
+        self.sender = sender
         self.address = address
-        self.forwarded_for = forwarded_for
-        self.forwarded_with = self.caller.evidence() if address else ""
+        self.forwarded_for = caller.vouched() if address else ""
+        self.forwarded_with = caller.evidence() if address else ""
         self.requests: dict[int, Request] = {}
         self.size_bytes = 0
-        self.is_started = False
+        self.is_started = self.is_for_consumers = False
 
-    def start(self) -> list[Request]:
-        """Returns the requests to carry out now. The latest of their deadlines becomes that of the batch."""
+    def start(self) -> list[bytes]:
+        """Returns the operations to carry out now. Their latest deadline becomes the batch's."""
         self.is_started = True
         live = [request for request in self.requests.values() if not request.is_over]
         if len(live) < len(self.requests):
             self.requests = {request.op.sequence: request for request in live}
         self.deadline = max([request.call.deadline for request in live], default=0.0)
-        return live
+        return [request.data for request in live]
+
+    def awaits(self, sequence: int) -> bool:
+        """Whether it has this operation, and no result for it."""
+        return sequence in self.requests
+
+    def is_answered(self) -> bool:
+        """Whether it awaits no result."""
+        return not self.requests

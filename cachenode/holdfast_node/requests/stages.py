@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import Final
 
 COLLECT: Final = 0
-"""Gets are sorted by shard, and plain puts become operations."""
+"""The short paths sort their gets by shard, and their writes by node."""
 START: Final = 1
 """Batches go to the executor, or to a link."""
 REPLICATE: Final = 2

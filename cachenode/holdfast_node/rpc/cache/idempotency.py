@@ -8,7 +8,9 @@ See docs/design/state-machine.md#idempotency-keys.
 
 from __future__ import annotations
 
+from functools import partial
 from hashlib import blake2b
+from typing import Final
 
 from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
@@ -17,14 +19,17 @@ from holdfast_node import limits
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 from holdfast_node.requests.call import IDEMPOTENCY_KEY, Call
+from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.request import Asked
 
+_ATTEMPT_S_MAX: Final = limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000
+_hasher = partial(blake2b, digest_size=8)
+
 
 def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
     """The write under the call's idempotency key. Shortens the call's deadline. Raises HoldfastError."""
-    assert call.metadata is not None, "it has the key"
     if asked.session:
         raise invalid(IDEMPOTENCY_KEY, "excludes a request id: send one of them")
     if context.feature_level < IDEMPOTENCY_LEVEL:
@@ -32,14 +37,24 @@ def identified(asked: Asked, call: Call, context: NodeContext) -> Asked:
         problem = invalid(IDEMPOTENCY_KEY, f"needs feature level {IDEMPOTENCY_LEVEL}: {advice}")
         # An older node ignores the key, and another one may have reached the level already.
         raise problem.under(Outcome.UNKNOWN) if call.is_repeated else problem
-    call.deadline = min(call.deadline, call.metadata.arrived + limits.IDEMPOTENCY_ATTEMPT_MS_MAX / 1000)
-    scope = call.idempotency_key.encode() + b"\0" + _written_key(asked.operation)
-    asked.operation.sequence = int.from_bytes(_hash(scope)) >> 1 or 1
-    return asked._replace(session=IDEMPOTENT + _hash(f"{call.caller.name}/{call.caller.device}".encode()))
+    asked.operation.sequence = begin(call, _written_key(asked.operation))
+    return asked._replace(session=session_of(call.caller))
 
 
-def _hash(data: bytes) -> bytes:
-    return blake2b(data, digest_size=8).digest()
+def begin(call: Call, written_key: bytes) -> int:
+    """Shortens the deadline of a call with an idempotency key. Returns the sequence of its write."""
+    metadata = call.metadata
+    assert metadata is not None, "it has the key"
+    assert metadata.idempotency_key is not None, "it has the key"
+    if call.deadline > metadata.arrived + _ATTEMPT_S_MAX:  # noqa: PLR1730 - min() costs more
+        call.deadline = metadata.arrived + _ATTEMPT_S_MAX
+    scope = metadata.idempotency_key.encode() + b"\0" + written_key
+    return int.from_bytes(_hasher(scope).digest()) >> 1 or 1
+
+
+def session_of(caller: Caller) -> bytes:
+    """The session of all its writes with idempotency keys."""
+    return IDEMPOTENT + _hasher(f"{caller.name}/{caller.device}".encode()).digest()
 
 
 def _written_key(operation: pb.Operation) -> bytes:

@@ -2,7 +2,8 @@
 
 Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
 another one, and this module builds the response. many.py runs the rows of GetMany and PutMany, and ranges.py
-the calls that go from shard to shard. Gets first try the short path (unary_gets.py, docs/design/gets.md).
+the calls that go from shard to shard. Gets and the writes of single keys first try their short paths
+(unary_gets.py, unary_writes.py).
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import idempotency, many, ranges, unary
 from holdfast_node.rpc.cache.history import HistoryCalls
-from holdfast_node.rpc.cache.plain_calls import PlainPuts
 from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.rpc.cache.unary_gets import UnaryGets
+from holdfast_node.rpc.cache.unary_writes import WRITE_METHODS, UnaryWrites
 from holdfast_node.rpc.text import add_text
 
 # Reasons that stay true after a retry: the first attempt was refused too, or the outcome is known.
@@ -60,8 +61,10 @@ class CacheService:
         quick |= {"GetMany": self._get_many, "PutMany": self._put_many}
         others: dict[str, Handler] = {"History": self.history, "GetTime": self._time, "Stream": self.stream}
         found = methods_of(pb, "Cache", others, quick)
-        parts = self._context, self._gateway, self._header
-        shortcuts = {pb.GetRequest: UnaryGets(*parts).take, pb.PutRequest: PlainPuts(*parts).take}
+        context, gateway = self._context, self._gateway
+        shortcuts = {pb.GetRequest: UnaryGets(context, gateway, self._header).take}
+        for write in WRITE_METHODS:
+            shortcuts[write.request] = UnaryWrites(context, gateway, write, _status_of_write).take
         return [
             method._replace(
                 shortcut=shortcuts.get(method.request),
@@ -152,8 +155,6 @@ class CacheService:
         """earlier: of the shards that the call has passed."""
         if isinstance(found, HoldfastError):
             problem = unary.as_given(found, request)
-            if call.in_doubt and problem.outcome is not None:
-                problem = problem.under(Outcome.UNKNOWN)
             done(problem if shape in (_get, _scan) else _status_of_write(request, call, problem))
             return
         answers, result = found

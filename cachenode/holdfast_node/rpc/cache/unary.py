@@ -52,30 +52,33 @@ def _named(namespace: str, operation: pb.Operation, request: Any) -> Asked:
     if not request.HasField("request_id"):
         return Asked(namespace, operation)
     name: pb.RequestId = request.request_id
-    _check_name(name)
+    check_request_id(name.session, name.sequence, name.not_after_ms, name.answered_below)
     operation.sequence, operation.not_after_ms = name.sequence, name.not_after_ms
     return Asked(namespace, operation, name.session, answered_below=name.answered_below)
 
 
-def _check_name(name: pb.RequestId, rows: int = 1) -> None:
-    if len(name.session) != limits.SESSION_ID_BYTES:
-        found = len(name.session)
+def check_request_id(
+    session: bytes, sequence: int, not_after_ms: int, answered_below: int, rows: int = 1
+) -> None:
+    """Raises INVALID. rows: how many sequences it stands for."""
+    if len(session) != limits.SESSION_ID_BYTES:
+        found = len(session)
         raise messages.invalid(
             "request_id.session", f"must have {limits.SESSION_ID_BYTES} bytes, but has {found}"
         )
-    if name.session.startswith(IDEMPOTENT):
+    if session.startswith(IDEMPOTENT):
         raise messages.invalid("request_id.session", "is reserved: use 16 random bytes")
-    if not 1 <= name.sequence <= limits.SEQUENCE_MAX - (rows - 1):
+    if not 1 <= sequence <= limits.SEQUENCE_MAX - (rows - 1):
         raise messages.invalid("request_id.sequence", "is required, at least 1 and below 2^63")
-    if not 1 <= name.not_after_ms < 2**63:
+    if not 1 <= not_after_ms < 2**63:
         raise messages.invalid(
             "request_id.not_after_ms",
             "is required: stamp_ms of GetTime or of an earlier answer, plus the time for retries",
         )
-    if name.answered_below > name.sequence:
+    if answered_below > sequence:
         raise messages.invalid(
             "request_id.answered_below",
-            f"is {name.answered_below}, but this write with sequence {name.sequence} has no answer yet:"
+            f"is {answered_below}, but this write with sequence {sequence} has no answer yet:"
             " send the lowest sequence that you wait for",
         )
 
@@ -281,7 +284,8 @@ def rows_of_put(request: pb.PutManyRequest) -> Rows:
     total, namespace = len(request.rows), request.namespace or DEFAULT_NAMESPACE
     size_bytes = _checked_size(request, "rows", total)
     if request.HasField("request_id"):
-        _check_name(request.request_id, total)
+        name = request.request_id
+        check_request_id(name.session, name.sequence, name.not_after_ms, name.answered_below, total)
     # Each row is retried by itself, so two puts of one key could take effect in either order.
     first_with: dict[bytes, int] = {}
     for at, row in enumerate(request.rows):

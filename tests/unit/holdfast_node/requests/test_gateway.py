@@ -63,28 +63,30 @@ class Peers:
 
     def serve(self, entry: Shard, replica: Replica1 | None = None) -> Node:
         node = Node(entry, replica)
-        self.gateway, node.gateway._links = node.gateway, self
+        node.gateway.batches.links = self
         return node
 
     def send(self, batch: RequestBatch) -> None:
-        requests = batch.start()
+        operations = batch.start()
         self.asked.append(batch.address)
-        self.frames.append((batch, len(requests)))
-        self.sent += [(batch.session, request.data) for request in requests]
+        self.frames.append((batch, len(operations)))
+        self.sent += [(batch.session, data) for data in operations]
         script = self.outcomes[batch.address]
         if (outcome := script.pop(0) if len(script) > 1 else script[0]) is not None:
-            asyncio.get_running_loop().call_later(self.after_s, self._answer, batch, outcome)
+            asyncio.get_running_loop().call_later(self.after_s, self._answer, batch, operations, outcome)
 
-    def _answer(self, batch: RequestBatch, outcome: pb.Result | HoldfastError) -> None:
+    def _answer(
+        self, batch: RequestBatch, operations: list[bytes], outcome: pb.Result | HoldfastError
+    ) -> None:
         if outcome is LOST:
-            self.gateway.on_lost(batch, "reset")
+            batch.sender.on_lost(batch, "reset")
             return
         if isinstance(outcome, HoldfastError):
             outcome = pb.Result(error=messages.error_message(outcome), revision=outcome.revision)
         answers = pb.Answers(node=int(batch.address.removeprefix("node:")))
-        for sequence in batch.requests:
-            answers.results.add(sequence=sequence).MergeFrom(outcome)
-        self.gateway.on_answers(batch, answers, is_large=answers.ByteSize() > limits.UNARY_FREE_BYTES)
+        for data in operations:
+            answers.results.add(sequence=pb.Operation.FromString(data).sequence).MergeFrom(outcome)
+        batch.sender.on_answers(batch, answers, is_large=answers.ByteSize() > limits.UNARY_FREE_BYTES)
 
 
 def ask(

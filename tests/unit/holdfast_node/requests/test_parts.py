@@ -11,12 +11,6 @@ from holdfast_node.cache.encoding.operations import decode_operation
 from holdfast_node.requests.parts import divided
 
 KEYS = [b"a", b"b/1", b"b/2", b"c"]
-PUTS = {
-    "keys": KEYS,
-    "values": [b"", b"1", b"2", b"3"],
-    "sequences": [7, 3, 9, 4],
-    "not_after_ms": [5, 6, 8, 2],
-}
 
 
 @pytest.mark.parametrize("units", [None, Units(hashed=True)])
@@ -25,12 +19,10 @@ PUTS = {
     [
         ({"get_many": {"keys": KEYS}}, [7, 8, 9]),
         ({"get_many": {"keys": KEYS, "get": {"level": "LEVEL_BOUNDED", "bound_ms": 5}}}, [7, 8, 9]),
-        ({"put_many": PUTS}, [7, 3, 4]),
-        ({"put_many": PUTS | {"ttl_ms": [0, 1000, 0, 2000]}}, [7, 3, 4]),
     ],
 )
 def test_the_bytes_of_a_part_decode_to_its_operation(kind: Any, sequences: list[int], units: Any) -> None:
-    """The leader applies the operation, and followers decode the bytes."""
+    """This node reads by the operation, and another one by the bytes."""
     whole = pb.Operation(sequence=7, **kind)
     op = decode_operation(whole.SerializeToString(), units)
 

@@ -241,7 +241,9 @@ async def first_loss(node: Node) -> tuple[list[bool], bool]:
     batches = [await lost.get() for _ in calls]
     for call in calls:
         call.cancel()
-    return [batch.is_started for batch in batches], node.gateway._links.is_unresponsive(batches[0].address)
+    return [batch.is_started for batch in batches], node.gateway.batches.links.is_unresponsive(
+        batches[0].address
+    )
 
 
 @pytest.mark.parametrize("welcomes", [True, False])

@@ -66,7 +66,8 @@ def serve(
     async def main() -> Any:
         context = formed_context(traffic)
         service = CacheService(context, SimpleNamespace(submit=submit), None)
-        handlers, call = Handlers(context, CONFIG, service.methods()), AwaitedCall(context)
+        methods = [method._replace(shortcut=None) for method in service.methods()]
+        handlers, call = Handlers(context, CONFIG, methods), AwaitedCall(context)
         call.is_repeated = is_repeated
         handlers.start(handlers.find(f"/holdfast.v1.Cache/{method}".encode()), data, call)
         return await call.outcome

@@ -18,7 +18,7 @@ from tests import counted_time
 from tests.one_node import config_of
 from tests.unit.holdfast_node.requests.gateways import outcome_of
 from tests.unit.holdfast_node.requests.test_gateway import DONE, GET, PUT, Peers, shard
-from tests.unit.holdfast_node.rpc.cache.test_plain_calls import together
+from tests.unit.holdfast_node.rpc.cache.test_call_writes import together
 
 
 def listed(peers, act):
@@ -38,7 +38,7 @@ def store_of(node, call):
     return ClusterStore(Shared(node.context, node.gateway, None, {}, None, set()), "default", call, Home(0))
 
 
-def test_a_row_counts_the_failed_attempt_of_its_columns_as_a_retry(tmp_path):
+def test_a_write_counts_its_failed_attempt_on_the_short_path_as_a_retry(tmp_path):
     """Each attempt alone is not slow."""
 
     async def act(node):
@@ -51,6 +51,14 @@ def test_a_row_counts_the_failed_attempt_of_its_columns_as_a_retry(tmp_path):
 
     peers = Peers({2: [error(Reason.NO_QUORUM, "m"), DONE]}, after_s=0.08)
     assert listed(peers, act) == [("put", "", "retry")] * 3
+
+
+def test_a_slow_success_on_the_short_path_is_listed(tmp_path):
+    async def act(node):
+        methods = CacheService(node.context, node.gateway, node.channels).methods()
+        await together(Handlers(node.context, config_of(tmp_path), methods), "Put", [PUT.SerializeToString()])
+
+    assert listed(Peers({2: [DONE]}, after_s=0.2), act) == [("put", "", "forward")]
 
 
 def test_the_wait_for_a_limit_of_the_namespace_is_queue():

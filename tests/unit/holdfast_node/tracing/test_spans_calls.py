@@ -17,7 +17,7 @@ from tests.unit.holdfast_node.requests.test_gateway import PUT, Peers, shard
 
 @pytest.mark.parametrize("calls", [1, 3])
 def test_a_call_that_is_cancelled_after_a_failed_attempt_lasts_until_then(tmp_path, calls):
-    """Its span must not end with that attempt. Three calls first share an operation."""
+    """Its span must not end with that attempt."""
     ended = []
 
     def export(span, _name, _attributes):

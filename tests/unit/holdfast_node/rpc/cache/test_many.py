@@ -63,8 +63,8 @@ class Others:
         return [data for _, operations in self.frames for data in operations]
 
     def send(self, batch: RequestBatch) -> None:
-        requests = batch.start()
-        self.frames.append((batch, [request.data for request in requests]))
+        self.frames.append((batch, batch.start()))
+        requests = list(batch.requests.values())
         asyncio.get_running_loop().call_later(0.001, self._answer, batch, requests)
 
     def _answer(self, batch: RequestBatch, requests: list[Request]) -> None:
@@ -88,7 +88,7 @@ class Others:
 
         async def main() -> Any:
             node = self.node = Node(ENTRY)
-            node.gateway._links = self
+            node.gateway.batches.links = self
             methods = CacheService(node.context, node.gateway, node.channels).methods()
             method = next(method for method in methods if method.path.endswith(name))
             call, answered = node.call(1.0), asyncio.get_running_loop().create_future()

@@ -1,0 +1,73 @@
+"""Records where the gateway's attempts spend their time: as spans, and in the list of slow operations."""
+
+from __future__ import annotations
+
+from holdfast._shared.protocol import wire
+from holdfast.errors import HoldfastError, Reason
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.requests.executor import Reply
+from holdfast_node.requests.request import Request, RequestBatch
+from holdfast_node.tracing import slow
+
+
+class AttemptTimes:
+    """Receives the beginnings and ends of attempts."""
+
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+
+    def start_spans(self, request: Request, batch: RequestBatch) -> None:
+        """For the attempt of a traced call."""
+        tracer, call = self._context.tracer, request.call
+        assert tracer is not None, "it has started the call's spans"
+        began = self._context.now() if request.is_retried else call.waits_since
+        spans = [tracer.start_attempt(parent, began) for parent in call.spans]
+        batch.spans = batch.spans or {}
+        batch.spans[request.op.sequence] = [span for span in spans if span is not None]
+
+    def note_answer(
+        self, request: Request, batch: RequestBatch, reply: Reply | None, result: pb.Result
+    ) -> None:
+        """reply: of this node's executor; None: the batch was forwarded."""
+        now = self._context.now()
+        if not request.is_over:
+            reason = wire.failure(result.error).reason.name if result.HasField("error") else ""
+            self.note_attempt(request, batch, reply, reason, now)
+        elif reply is not None and now >= request.call.deadline:
+            # It has expired before its batch. Only this reply shows what it was waiting for.
+            self.note_attempt(request, batch, reply, Reason.DEADLINE.name, request.call.deadline)
+
+    def note_attempt(
+        self, request: Request, batch: RequestBatch, reply: Reply | None, reason: str, ended: float
+    ) -> None:
+        """Ends the spans of an attempt, and lists it if it was slow. A success includes earlier attempts."""
+        context, call = self._context, request.call
+        began = batch.began if reason and request.is_retried else call.waits_since
+        spans = batch.spans.pop(request.op.sequence, []) if batch.spans else []
+        if request.asked.is_once and not reason:
+            for span in call.spans:  # rows of columns are answered without `Handlers`
+                span.ended = ended
+        is_listed = context.slow.admits(batch.namespace, began, ended)
+        if not (is_listed or spans):
+            return
+        parts = reply.parts(ended) if reply else [(slow.QUEUE, batch.began), (slow.FORWARD, ended)]
+        timed = request.timed(reason, began, slow.within(parts, batch.began, ended))
+        if context.tracer is not None:
+            for span in spans:
+                context.tracer.end(span, timed)
+        if is_listed:
+            earlier = [(slow.RETRY, batch.began)] if request.is_retried and not reason else []
+            nodes = (replica.node for replica in request.entry.replicas)
+            asked = next((node for node in nodes if context.address_of(node) == batch.address), 0)
+            context.slow.add(timed._replace(parts=earlier + timed.parts, forwarded_to=0 if reply else asked))
+
+    def note_failure(self, request: Request, failure: HoldfastError) -> None:
+        """Lists a slow request that ends after no attempt or several. A single one has been listed."""
+        began, now = request.call.waits_since, self._context.now()
+        if request.attempt_count == 1 and not request.call.was_tried:
+            return
+        if self._context.slow.admits(request.asked.namespace, began, now):
+            parts = [(slow.RETRY if request.attempt_count else slow.QUEUE, now)]
+            self._context.slow.add(request.timed(failure.reason.name, began, parts))
