@@ -1,4 +1,4 @@
-"""How long operations are collected while shards work on earlier ones. For the SDK, and for unary puts.
+"""How long operations are collected while shards work on earlier ones. For the SDK.
 
 Operations that are sent together cost the nodes a log entry or an answer for each of their shards. If they
 left whenever an answer arrives, each entry would hold about one of them.
