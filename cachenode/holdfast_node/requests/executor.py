@@ -1,8 +1,8 @@
 """Runs a batch of operations on this node: rights, routing, memory, shard, reply.
 
-This is the general path, for frames of a stream and for unary calls. Most gets take the short one instead
-(shard/gets.py). The operations are grouped by shard into one write and one read for each level. So all work
-except decoding and encoding is done once for each batch (docs/decisions/0005-raw-frames.md).
+Every write of a client passes here, and every read that the short path (shard/gets.py) does not serve.
+The operations are grouped by shard into one write and one read for each level. So all work except decoding
+and encoding is done once for each batch (docs/decisions/0005-raw-frames.md).
 
 Invariants:
 - Every operation is in exactly one reply, by the batch's deadline.

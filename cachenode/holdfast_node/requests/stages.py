@@ -1,4 +1,4 @@
-"""Runs the stages of unary calls in their order, within one pass of the event loop.
+"""Runs unary calls, Raft's turn and gRPC's output in order, within one pass of the event loop.
 
 Each stage collects work, so it must not run at once. With a callback of its own, each would take a pass.
 
@@ -16,7 +16,7 @@ from typing import Final
 COLLECT: Final = 0
 """The short paths sort their gets by shard, and their writes by node."""
 START: Final = 1
-"""Batches go to the executor, or to a link."""
+"""The gateway's batches go to the executor, or to a link. Those of the short path have left in COLLECT."""
 REPLICATE: Final = 2
 """Raft has its turn."""
 ANSWER: Final = 3

@@ -5,6 +5,7 @@ defect. It is logged with its stack and answered with INTERNAL and an unknown ou
 have done part of its work.
 
 A handler runs in a task, which is cancelled when the call ends. Quick methods start without one.
+A method with a shortcut gets the unparsed request first; its argument `general` leads back here.
 """
 
 from __future__ import annotations

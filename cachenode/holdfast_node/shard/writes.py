@@ -3,7 +3,8 @@
 1. `write` queues the writes of a frame, or refuses them: the shard is sealed, this replica is not the leader,
    or the queue is full.
 2. `turn` packs the waiting frames into entries, stamps them with the group's clock and proposes them. A
-   frame that is larger than an entry may be is spread over several.
+   frame that is larger than an entry may be is spread over several. The driver calls it through
+   `_propose_queued`, or through `Shard.turn` while the leader's own tasks are not settled.
 3. The group replicates the entry, and every replica applies it to its state (`shard.Shard.apply`).
 4. `_proposed` receives the result on the leader and settles each frame: `done` is called, and then the reads
    of the frame that waited for it.

@@ -708,6 +708,9 @@ class TouchResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
+    """Of the shard, for this change. 0: the key does not exist, so nothing was renewed. The key keeps its own
+    revision, so do not use this one in a condition.
+    """
     @_builtins.property
     def header(self) -> Global___Header: ...
     def __init__(

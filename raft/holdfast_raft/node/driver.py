@@ -5,6 +5,8 @@ runs the groups that have work, starts one WAL sync for all of them, and sends t
 durable. Appends depend on no record, so they leave while the sync runs. A `Runner` decides when the next turn
 comes and runs the sync on its thread. The simulator runs the same code with a virtual clock.
 
+Read rounds are sent and answered between turns, unless a turn is due or earlier messages wait for one.
+
 Invariants:
 - A turn takes the received messages before it checks any timeout. So after a stall the node does not mistake
   its own silence for the leader's (D17).

@@ -144,7 +144,8 @@ class Replicas:
         assert not self.is_retired(group), f"group {group} is retired"
         info = self._node.store.latest(group)
         applied_index, base_lsn = found.base[0], 0
-        if group in self._replayed:
+        is_replayed = group in self._replayed
+        if is_replayed:
             self._replayed.discard(group)
             applied_index = created.base_index
         elif info is not None:
@@ -159,7 +160,7 @@ class Replicas:
         opened = self._add(created, journal, machine, applied_index)
         # A replica is created only from committed state, so the log is committed up to its base.
         opened.recover(max(committed, created.base_index))
-        if info is not None and info.index == journal.base_index and self._node.store.has_older(group):
+        if not is_replayed and applied_index == journal.base_index and self._node.store.has_older(group):
             opened.snapshots.remove_older(base_lsn)  # left by a crash; disk_room.py does not count them
         return opened
 

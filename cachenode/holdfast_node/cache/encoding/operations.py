@@ -119,7 +119,7 @@ def decode_operations(
 
 
 def decode_each(operations: Iterable[bytes], units: Units | None = None) -> list[Op | DecodeError]:
-    """As `decode_operations`, for operations that cannot be parsed together because one is damaged."""
+    """Parses and decodes each operation by itself. An invalid one becomes its DecodeError."""
     decoded: list[Op | DecodeError] = []
     for data in operations:
         try:

@@ -1,6 +1,6 @@
 """The short path for the writes of single keys that any node may receive: collects and admits them.
 
-1. `add` collects the writes of one turn of the event loop into groups, by caller and session.
+1. `add` collects the writes of one pass of the event loop into groups, by caller and session.
 2. `_admit` pays what a group shares: permissions, admission and the queue of its tenant.
 3. write_attempts.py sends it to the leaders.
 
@@ -33,7 +33,7 @@ from holdfast_node.requests.batches import BATCH_OPERATIONS_MAX
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import REFUSAL_S, Gateway
 from holdfast_node.requests.stages import COLLECT
-from holdfast_node.rpc.cache.write_attempts import Group, KeyWrite, Responder, WriteAttempts
+from holdfast_node.rpc.cache.write_attempts import CallGroup, KeyWrite, Responder, WriteAttempts
 
 log = logging.getLogger(__name__)
 
@@ -53,10 +53,10 @@ class CallWrites:
         self._responder = responder
         self._attempts = WriteAttempts(context, gateway, responder)
         self._open: dict[tuple[object, ...], list[KeyWrite]] = {}  # the writes of groups that take more
-        self._collected: list[Group] = []
+        self._collected: list[CallGroup] = []
 
     def add(self, namespace: str, session: bytes, write: KeyWrite) -> None:
-        """Serves a valid write that returns no value. session: as in `Group`."""
+        """Serves a valid write that returns no value. session: as in `CallGroup`."""
         call = write.call
         # A hurried write stays apart: the shard decides by a batch's deadline whether it would wait too long.
         hurry = int(1000 * (call.deadline - call.began)).bit_length()
@@ -68,7 +68,7 @@ class CallWrites:
         if not self._collected:
             self._context.stages.soon(COLLECT, self._admit_all)
         writes = self._open[shared] = [write]
-        self._collected.append(Group(namespace, session, writes))
+        self._collected.append(CallGroup(namespace, session, writes))
 
     def _admit_all(self) -> None:
         collected, self._collected, self._open = self._collected, [], {}
@@ -81,7 +81,7 @@ class CallWrites:
                 for write in group.writes:
                     self._responder.fail(write, error(Reason.INTERNAL, message, outcome=Outcome.UNKNOWN))
 
-    def _admit(self, group: Group) -> None:
+    def _admit(self, group: CallGroup) -> None:
         context, writes = self._context, group.writes
         self._keep_permitted(group)
         if not writes:
@@ -97,7 +97,7 @@ class CallWrites:
         else:
             tenant.queue.enter(_QueuedWrites(self, group, tenant), may_go_first=False)
 
-    def _keep_permitted(self, group: Group) -> None:
+    def _keep_permitted(self, group: CallGroup) -> None:
         """Removes the writes that may have to be refused from the group, and passes them on."""
         context, gate, writes = self._context, self._context.gate, group.writes
         is_early = group.session == IDEMPOTENT and context.feature_level < IDEMPOTENCY_LEVEL
@@ -121,7 +121,7 @@ class CallWrites:
 class _QueuedWrites(Work):
     """A group that waits in the queue of its tenant while other tenants are active. It starts in pieces."""
 
-    def __init__(self, owner: CallWrites, group: Group, tenant: Tenant) -> None:
+    def __init__(self, owner: CallWrites, group: CallGroup, tenant: Tenant) -> None:
         writes, context = group.writes, owner._context
         deadline = min([write.call.deadline for write in writes])
         super().__init__(len(writes), _size_bytes(writes), context.now(), deadline)

@@ -1,6 +1,7 @@
 """The short path for the gets of a stream's frames: sorts them by shard, and encodes their answers.
 
-A get that shard/gets.py cannot serve continues in the executor, as do all other operations.
+A get that shard/gets.py cannot serve continues in the executor, as do all other operations. `sort`
+decodes those too, puts included, so that a frame is read in one loop.
 
 Invariants:
 - A get that follows a write to its key in the same frame is left to the executor, which orders the two.

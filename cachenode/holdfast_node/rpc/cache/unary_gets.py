@@ -87,6 +87,7 @@ class UnaryGets(CallGets):
         """Serves a call."""
         asking, key = None, b""
         if _SHORTEST_BYTES <= len(data) <= _PLAIN_BYTES_MAX:
+            # The field `key`: tag, size, [tag, size, namespace], tag, size, key.
             end = 2 + data[1]
             at = 6 + data[3] if data[2] == _FIRST else 4
             if at < end <= len(data):

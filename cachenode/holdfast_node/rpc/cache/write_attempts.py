@@ -94,7 +94,7 @@ class Responder(Protocol):
     def fail(self, write: KeyWrite, problem: HoldfastError) -> None: ...
 
 
-class Group(NamedTuple):
+class CallGroup(NamedTuple):
     """Writes of one caller that are admitted and sent together.
 
     session: of their request ids. IDEMPOTENT alone: they have idempotency keys. Empty: they have neither.
@@ -173,7 +173,7 @@ class WriteAttempts:
 
     # ---- writes out ----
 
-    def start(self, group: Group, tenant: Tenant, piece: Piece | None) -> None:
+    def start(self, group: CallGroup, tenant: Tenant, piece: Piece | None) -> None:
         """Sends at least one write. Each ends by the deadline of its call."""
         writes = group.writes
         began, deadline = min(map(_began_of, writes)), min(map(_deadline_of, writes))
@@ -198,8 +198,8 @@ class WriteAttempts:
         for batch in batches:
             self._send(batch)
 
-    def _sort(self, group: Group) -> dict[str | None, list[KeyWrite]]:
-        """The writes for each address. None: no node is known for them."""
+    def _sort(self, group: CallGroup) -> dict[str | None, list[KeyWrite]]:
+        """The writes for each address; None: no node is known. Gives them `entry` and `not_after_ms`."""
         context, namespace = self._context, group.namespace
         units = context.routing.hashed_by(namespace)
         starts, shards = context.routing.row(namespace)
@@ -237,7 +237,9 @@ class WriteAttempts:
             return None
         return _Route(entry, gateway.stamp_ms(entry.group), by_node[gateway.choice.best_replica(entry)])
 
-    def _batch_of(self, attempt: _Attempt, group: Group, address: str, writes: list[KeyWrite]) -> _WriteBatch:
+    def _batch_of(
+        self, attempt: _Attempt, group: CallGroup, address: str, writes: list[KeyWrite]
+    ) -> _WriteBatch:
         context, caller, own = self._context, writes[0].call.caller, self._gateway.session
         if group.session == IDEMPOTENT:
             session, answered_below = idempotency.session_of(caller), 0
