@@ -16,7 +16,7 @@ from tests.planted.get_bugs import GET_BUGS
 from tests.planted.idempotency_bugs import IDEMPOTENCY_BUGS
 from tests.planted.job_bugs import MIRROR_BUGS, MQTT_BUGS, WRITE_BEHIND_BUGS
 from tests.planted.lease_bugs import LEASE_BUGS
-from tests.planted.put_bugs import PUT_BUGS
+from tests.planted.put_bugs import PUT_BUGS, PUT_QUEUE_BUGS
 from tests.planted.queue_bugs import QUEUE_BUGS, READER_BUGS
 from tests.planted.race_bugs import RACE_BUGS
 from tests.planted.raft_bugs import RAFT_BUGS
@@ -40,6 +40,7 @@ EVERY_BUG = BUGS | {
         *UNARY_WRITE_BUGS,
         *GET_BUGS,
         *PUT_BUGS,
+        *PUT_QUEUE_BUGS,
         *MIRROR_BUGS,
         *WRITE_BEHIND_BUGS,
         *ROLLOUT_BUGS,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from unittest import mock
 
 import pytest
 from google.protobuf.message import DecodeError as WireError
@@ -14,7 +13,7 @@ from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding import operations as decoding
 from holdfast_node.cache.encoding.operations import decode_operation, decode_operations
-from holdfast_node.cache.encoding.plain import decode_put
+from holdfast_node.cache.encoding.plain import decode_put, op_of
 from holdfast_node.cache.op import Op
 from holdfast_node.v1 import command_pb2 as stored
 from hypothesis import example, given
@@ -170,18 +169,31 @@ def test_a_batch_has_the_bytes_that_protobuf_gives_it_and_is_read_back(runs, uni
     assert commands.decode_entry(entry) == commands.Entry(commands.BATCH, 7, runs, units, victims)
 
 
-def test_a_damaged_batch_is_read_or_refused_as_by_protobuf_alone() -> None:
-    def read(entry: bytes) -> commands.Entry | None:
-        try:
-            return commands.decode_entry(entry)
-        except commands.UnknownEntryError:
-            return None
+@pytest.mark.parametrize("units", [None, Units(0, b"/", hashed=True), Units(1, b"\x12", hashed=True)])
+def test_a_damaged_entry_of_puts_is_read_as_by_protobuf_or_left_to_it(units: Units | None) -> None:
+    def generally(entry: bytes) -> tuple[int, list[object]]:
+        batch = commands.decode_entry(entry)
+        assert (batch.kind, batch.victims) == (commands.BATCH, None)
+        return batch.stamp_ms, [
+            (
+                run.session,
+                run.answered_below,
+                run.author,
+                [outcome(data, batch.units) for data in run.operations],
+            )
+            for run in batch.runs
+        ]
 
-    run = commands.Run(b"s" * 16, 300, [b"\x1a\x01x", b"second"])
-    entries = list(
-        damaged(commands.encode_batch(7, [run, run], Units(1, b"/", hashed=True), has_columns=True))
-    )
-    with mock.patch.object(commands, "leading_runs", return_value=([], 0)):
-        expected = list(map(read, entries))
+    puts = [
+        pb.Operation(sequence=300, key=b"key", not_after_ms=9, put=put).SerializeToString()
+        for put in ({"value": b"\x1a\x01x", "ttl_ms": 10}, {"value": b"v" * 130})
+    ]
+    runs = [commands.Run(b"s" * 16, 300, puts), commands.Run(b"\n" * 16, 0, puts[:1])]
+    whole = commands.encode_batch(7, runs, units)
 
-    assert list(map(read, entries)) == expected
+    read = {entry: batch for entry in (whole, *damaged(whole)) if (batch := commands.decode_puts(entry))}
+
+    assert whole in read
+    for entry, batch in read.items():
+        found = [(session, below, "", list(map(op_of, rows))) for session, below, rows in batch.runs]
+        assert (batch.stamp_ms, found) == generally(entry)

@@ -1,10 +1,11 @@
-"""The short paths of a state for puts (runs.py, column_puts.py) give the same as its general path."""
+"""The short paths of a state (short_puts.py, runs.py, column_puts.py) give the same as its general path."""
 
 from __future__ import annotations
 
 import random
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from unittest import mock
 
@@ -14,6 +15,7 @@ from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.content import Content
+from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Run, encode_batch, encode_expire, encode_level
 from holdfast_node.cache.policy import Consumer, Eviction, Policy
 from holdfast_node.cache.results import Successes
@@ -26,7 +28,7 @@ from tests.planted.put_bugs import PUT_BUGS
 
 SESSIONS = (b"a" * 16, b"b" * 16, IDEMPOTENT + b"user-one", b"")
 DATABASE = Consumer(1, "db", stores=True, copies=False)
-SEEDS, ENTRIES = 24, 120
+SEEDS, ENTRIES = 24, 200
 
 
 class Entries:
@@ -55,10 +57,15 @@ class Entries:
             run = rng.choice(self._sent[-5:])
         else:
             answered_below = max(0, self._sequence - rng.choice([0, 5, 1000]))
-            operations = [self._write(revision).SerializeToString() for _ in range(rng.choice([1, 1, 4]))]
+            make = rng.choice([self._plain_put, partial(self._write, revision)])
+            operations = [make().SerializeToString() for _ in range(rng.choice([1, 1, 4]))]
             run = Run(rng.choice(SESSIONS), answered_below, operations, rng.choice(["", "", "", "ann"]))
         self._sent.append(run)
-        return encode_batch(self.stamp_ms, [run], self.units, has_columns=True)
+        runs = [run] if rng.random() < 0.8 else [rng.choice(self._sent[-3:]), run]
+        has_columns = any(
+            pb.Operation.FromString(data).HasField("put_many") for run in runs for data in run.operations
+        )
+        return encode_batch(self.stamp_ms, runs, self.units, has_columns=has_columns)
 
     def _key(self):
         return b"k/%d" % self.rng.randrange(12)
@@ -101,6 +108,12 @@ class Entries:
             **rng.choice(kinds),
         )
 
+    def _plain_put(self):
+        put = {"value": self._value(), "ttl_ms": self.rng.choice([0, 0, 0, 10, 5000])}
+        return pb.Operation(
+            sequence=self._next_sequence(), key=self._key(), not_after_ms=self._not_after_ms(), put=put
+        )
+
     def _put_many(self):
         rows = range(self.rng.randint(1, 4))
         many = pb.PutMany(
@@ -120,7 +133,10 @@ def apply_generally(state, entry):
         begin_entry(space, stamp_ms)
         space.allows_fast_paths = False
 
-    with mock.patch.object(Content, "begin_entry", without_short_paths):
+    with (
+        mock.patch.object(Content, "begin_entry", without_short_paths),
+        mock.patch.object(commands, "decode_puts", return_value=None),
+    ):
         return state.apply(entry)
 
 
@@ -146,7 +162,7 @@ def test_both_paths_give_the_same_results_events_and_digest(seed, monkeypatch):
     for state in (short, general):
         state.keep_events = True
         state.apply(encode_level(STAMP, IDEMPOTENCY_LEVEL))
-    short_runs = 0
+    short_runs = short_entries = 0
     for _ in range(ENTRIES):
         entry = log.next(short.revision)
         image = short.freeze() if log.rng.random() < 0.15 else None
@@ -161,9 +177,11 @@ def test_both_paths_give_the_same_results_events_and_digest(seed, monkeypatch):
         if image is not None:
             assert list(image.digest_steps())[-1] == digest_before
             image.release()
+        short_entries += commands.decode_puts(entry) is not None
         short_runs += sum(isinstance(run, Successes) for run in results)
     assert short.digest() == general.digest()
     assert short_runs > 0
+    assert short_entries > 0
 
 
 def test_many_new_keys_leave_no_bucket_too_large():

@@ -1,20 +1,97 @@
-"""Writes over a stream: the short path's answers are those of the general one."""
+"""Plain puts over a stream: the short path gives the outcomes of the general one, also under faults."""
 
 from __future__ import annotations
 
+import asyncio
+import random
+import subprocess
+import sys
+from pathlib import Path
 from unittest.mock import patch
 
+import pytest
 from holdfast._shared import system
+from holdfast.errors import Reason
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast_node.rpc.cache import short_answers
+from holdfast_node.shard.puts import PutQueue
 
-from tests.virtual.scenarios import FIRST_GROUP, with_cluster
+from tests.planted.put_bugs import PUT_QUEUE_BUGS
+from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
+from tests.virtual.test_unary_writes import writer_of
+from tests.virtual.world import until
+
+
+class Stream:
+    """Sends frames without waiting for their results."""
+
+    def __init__(self, call, not_after_ms):
+        self._call, self._not_after_ms = call, not_after_ms
+        self._sequence = 0
+        self._results = {}
+
+    @classmethod
+    async def open(cls, cluster, node, metadata=()):
+        call = cluster.stubs(node).cache.Stream(metadata=metadata)
+        await call.write(pb.StreamRequest(hello=pb.Hello(session=system.random_bytes(16))))
+        return cls(call, max(each.stamp_ms for each in (await call.read()).welcome.stamps) + 60_000)
+
+    async def send(self, *operations, **frame):
+        """operations: the fields of each. Returns their sequences."""
+        first = self._sequence + 1
+        self._sequence += len(operations)
+        encoded = [
+            pb.Operation(
+                sequence=sequence, not_after_ms=0 if "get" in fields else self._not_after_ms, **fields
+            )
+            for sequence, fields in enumerate(operations, first)
+        ]
+        await self._call.write(pb.StreamRequest(operations=encoded, **frame))
+        return list(range(first, self._sequence + 1))
+
+    async def results(self, sequences):
+        while not self._results.keys() >= set(sequences):
+            for answers in (await self._call.read()).answers:
+                for result in answers.results:
+                    assert result.sequence not in self._results, "a second answer"
+                    self._results[result.sequence] = result
+        return [self._results[sequence] for sequence in sequences]
+
+    async def ask(self, *operations, **frame):
+        return await self.results(await self.send(*operations, **frame))
+
+
+def put(key, value=b"1"):
+    return {"key": key, "put": {"value": value}}
+
+
+def short_entries():
+    """Counts the entries that the short path proposes."""
+    return patch.object(PutQueue, "_propose_entry", autospec=True, side_effect=PutQueue._propose_entry)
+
+
+async def settled_stream(cluster):
+    """A stream to the leader of the first shard, whose own tasks have nothing left to do."""
+    await cluster.lead(1, FIRST_GROUP)
+    stream = await Stream.open(cluster, 1)
+    with short_entries() as proposed:
+        while not proposed.called:
+            await stream.ask(put(b"first"))
+    return stream
+
+
+async def hold_nothing(contexts):
+    def is_idle():
+        return not any(each.traffic.in_flight_operations or each.traffic.in_flight_bytes for each in contexts)
+
+    await until(is_idle, "nothing counts as unanswered")
 
 
 @with_cluster(splits=["m"])
 async def test_both_paths_answer_a_frame_of_puts_alike(cluster):
     """The second answer is to a repeat of the first's writes, so only its index and its time are newer."""
-    await cluster.lead(1, FIRST_GROUP)
+    (before,) = await (await settled_stream(cluster)).ask(put(b"first"))
     call = cluster.stubs(1).cache.Stream()
     await call.write(pb.StreamRequest(hello=pb.Hello(session=system.random_bytes(16))))
     not_after_ms = max(each.stamp_ms for each in (await call.read()).welcome.stamps) + 60_000
@@ -30,9 +107,101 @@ async def test_both_paths_answer_a_frame_of_puts_alike(cluster):
         (general,) = (await call.read()).answers
 
     assert encode.call_count == 1
-    assert [result.revision for result in short.results] == [1, 2, 3]
+    assert [result.revision - before.revision for result in short.results] == [1, 2, 3]
     assert short.token.index == short.applied_index < general.applied_index
     assert 0 <= general.stamp_ms - short.stamp_ms < 1000
     short.token.index = short.applied_index = general.applied_index
     short.stamp_ms = general.stamp_ms
     assert short == general
+
+
+@with_cluster()
+async def test_writes_take_effect_in_the_order_in_which_they_arrive_on_either_path(cluster, contexts):
+    """A get sees the writes before it in its frame."""
+    stream, rng = await settled_stream(cluster), random.Random(SEED)
+    kinds = [*[put(b"k")] * 6, {"key": b"k", "increment": {"by": 1}}, {"key": b"k", "get": {}}]
+    frames = []
+
+    with short_entries() as proposed:
+        for _ in range(150):
+            operations = rng.choices(kinds, k=rng.choice([1, 1, 3]))
+            frames.append((operations, await stream.send(*operations)))
+            await asyncio.sleep(rng.choice([0, 0, 0.0002, 0.003]))
+        latest = 0
+        for operations, sequences in frames:
+            written = 0
+            for fields, result in zip(operations, await stream.results(sequences), strict=True):
+                assert not result.HasField("error")
+                if "get" in fields:
+                    assert result.revision >= written
+                else:
+                    assert result.revision > latest
+                    written = latest = result.revision
+
+    assert proposed.call_count > 10
+    await hold_nothing(contexts)
+
+
+@with_cluster()
+async def test_at_its_deadline_a_proposed_put_is_unknown_and_a_waiting_one_is_refused(cluster, contexts):
+    """The second waits for the entry of the first. It never takes effect."""
+    stream = await settled_stream(cluster)
+
+    with short_entries() as proposed, paused(cluster.nodes[2], cluster.nodes[3]):
+        sent = await stream.send(put(b"proposed"), timeout_ms=30)
+        await until(lambda: proposed.called, "the first put is proposed")
+        sent += await stream.send(put(b"waiting"), timeout_ms=10)
+        results = await stream.results(sent)
+
+    assert [(each.error.reason, each.error.outcome) for each in results] == [
+        (Reason.DEADLINE, Outcome.UNKNOWN),
+        (Reason.DEADLINE, Outcome.REFUSED),
+    ]
+    await stream.ask(put(b"later"))
+    found = await stream.ask({"key": b"proposed", "get": {}}, {"key": b"waiting", "get": {}})
+    assert [each.value for each in found] == [b"1", b""]
+    await hold_nothing(contexts)
+
+
+@with_cluster()
+async def test_when_the_leadership_ends_a_proposed_put_is_unknown_and_a_waiting_one_is_refused(
+    cluster, contexts
+):
+    stream = await settled_stream(cluster)
+
+    with short_entries() as proposed, paused(cluster.nodes[2], cluster.nodes[3]):
+        sent = await stream.send(put(b"proposed"))
+        await until(lambda: proposed.called, "the first put is proposed")
+        sent += await stream.send(put(b"waiting"))
+        results = await stream.results(sent)
+
+    assert [each.error.outcome for each in results] == [Outcome.UNKNOWN, Outcome.REFUSED]
+    assert Reason.DEADLINE not in {each.error.reason for each in results}
+    await hold_nothing(contexts)
+
+
+@pytest.mark.usefixtures("_permissions_without_tls")
+@with_cluster(1)
+async def test_a_put_without_the_permission_is_denied_and_its_neighbours_succeed(cluster):
+    await cluster.create("hashed", hashed=True, shards=2)
+    stream = await Stream.open(cluster, 1, await writer_of(cluster))
+    with short_entries() as proposed:
+        while not proposed.called:
+            await stream.ask(put(b"a"), namespace="hashed")
+
+    results = await stream.ask(put(b"a"), put(b"b"), put(b"z"), namespace="hashed")
+
+    assert [each.error.reason for each in results] == [0, Reason.PERMISSION_DENIED, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", [bug.name for bug in PUT_QUEUE_BUGS])
+def test_these_tests_find_a_planted_bug(bug):
+    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", __file__, "-k", "not planted"]
+
+    ended = subprocess.run(
+        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
+    )
+
+    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
+    assert "AssertionError" in ended.stdout

@@ -1,8 +1,8 @@
 """Applies the writes of one run, each at most once: the records of its session recognise repeated ones.
 
-The short path is `_apply_in_order`: one loop for puts and compare-and-sets that succeed and need no eviction.
-It repeats what the general path does for them (`_apply_once`, then operations.py), because the calls between
-those parts cost more than their work. All other writes take the general path, in their order.
+Entries of plain puts take short_puts.py instead. For the others, `_apply_in_order` has one loop for the puts
+and compare-and-sets that succeed and need no eviction. It repeats what the general path does for them
+(`_apply_once`, then operations.py), because the calls between those parts cost more than their work.
 
 tests/property/test_short_writes.py checks that both paths give the same results, events, counts and digest.
 """
@@ -21,8 +21,8 @@ from holdfast_node import limits
 from holdfast_node.cache import column_puts, operations
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.content import Content
+from holdfast_node.cache.encoding.commands import Run
 from holdfast_node.cache.encoding.operations import as_idempotent
-from holdfast_node.cache.encoding.plain import Run
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
 from holdfast_node.cache.keyspace.eviction import RECENCY_NEW
 from holdfast_node.cache.keyspace.history import PUT as PUT_EVENT

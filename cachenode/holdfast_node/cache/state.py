@@ -5,8 +5,8 @@ also holds for a replica that was restored from an image of any moment.
 
 What an entry does:
 1. encoding/commands.py decodes it. Its stamp becomes the state's time.
-2. A batch of client operations is applied run by run. runs.py has the short path for puts, and
-   leads to the general one.
+2. A batch of client operations is applied run by run. short_puts.py serves entries of plain
+   puts, and runs.py all others.
 3. Entries that the leader proposes on its own expire keys, evict keys, record reads, set the policy or raise
    the feature level.
 4. Seal, Abort and Unseal go to seal.py.
@@ -35,11 +35,12 @@ from holdfast.types import Level
 from holdfast.units import EVERYWHERE
 
 from holdfast_node import limits
-from holdfast_node.cache import estimates, handover, operations, runs
+from holdfast_node.cache import estimates, handover, operations, runs, short_puts
 from holdfast_node.cache.content import Content
 from holdfast_node.cache.encoding import commands
 from holdfast_node.cache.encoding.commands import Entry
 from holdfast_node.cache.encoding.operations import decode_writes
+from holdfast_node.cache.encoding.plain import PutBatch
 from holdfast_node.cache.encoding.snapshot import Builder, Image
 from holdfast_node.cache.keyspace import eviction
 from holdfast_node.cache.keyspace.bucket import HEADER, HEADER_BYTES, RECORD_OVERHEAD
@@ -106,7 +107,7 @@ class State:
     def apply(
         self,
         entry: bytes,
-        decoded: Sequence[Sequence[Op]] | None = None,
+        decoded: Sequence[Sequence[Op]] | PutBatch | None = None,
         position: tuple[int, int] = (0, 0),
     ) -> list[Sequence[OpResult]]:
         """Applies one entry and returns the results of each run's operations, in order.
@@ -123,18 +124,20 @@ class State:
         Raises:
             UnknownEntryError: nothing was applied.
         """
-        opened = commands.decode_entry(entry)
         sealed = self._seal_state.sealed
+        known = commands.decode_puts(entry) if decoded is None else decoded
+        if isinstance(known, PutBatch):
+            if sealed is None and self.on_changes is None:
+                return self._apply_puts(known)
+            known = None
+        opened = commands.decode_entry(entry)
         if sealed is not None:
             return self._apply_frozen(opened, sealed, position)
-        space, sessions = self._space, self._sessions
-        if sessions.idempotent and space.level >= IDEMPOTENCY_LEVEL:
-            sessions.skip_if_jump(opened.stamp_ms - space.stamp_ms)
-        space.begin_entry(opened.stamp_ms)
-        sessions.forget_late(space.stamp_ms)
+        space = self._space
+        self._begin_entry(opened.stamp_ms)
         first_change = 0 if self.on_changes is None else len(space.history.events)
         if opened.kind == commands.BATCH:
-            results = self._apply_batch(opened, decoded)
+            results = self._apply_batch(opened, known)
         elif opened.kind in _SEAL_COMMANDS:
             results = self._apply_seal_command(opened, position)
         elif opened.restored is not None:
@@ -148,6 +151,22 @@ class State:
             count = max(0, len(events) - first_change)  # a restore may have replaced the history
             self.on_changes(list(islice(reversed(events), count))[::-1])
         space.end_entry()
+        return results
+
+    def _begin_entry(self, stamp_ms: int) -> None:
+        space, sessions = self._space, self._sessions
+        if sessions.idempotent and space.level >= IDEMPOTENCY_LEVEL:
+            sessions.skip_if_jump(stamp_ms - space.stamp_ms)
+        space.begin_entry(stamp_ms)
+        sessions.forget_late(space.stamp_ms)
+
+    def _apply_puts(self, batch: PutBatch) -> list[Sequence[OpResult]]:
+        stamp_ms, put_runs = batch
+        self._begin_entry(stamp_ms)
+        results = []
+        for run in put_runs:
+            results.append(short_puts.apply(self._space, self._sessions, run))  # noqa: PERF401 - no call
+        self._space.end_entry()
         return results
 
     def _apply_batch(self, batch: Entry, decoded: Sequence[Sequence[Op]] | None) -> list[Sequence[OpResult]]:

@@ -1,6 +1,6 @@
 """Runs a batch of operations on this node: rights, routing, memory, shard, reply.
 
-Every write of a client passes here, and every read that the short path (shard/gets.py) does not serve.
+This is the general path, for whatever the short paths (shard/gets.py, short_puts.py) do not serve.
 The operations are grouped by shard into one write and one read for each level. So all work except decoding
 and encoding is done once for each batch (docs/decisions/0005-raw-frames.md).
 
@@ -402,6 +402,12 @@ class Executor:
             batch.session, batch.answered_below, part.writes, ops, batch.deadline, done, author
         )
         return write
+
+    def write(self, batch: Batch, shard: Shard, data: list[bytes], ops: list[Op]) -> None:
+        """Proposes puts that the short path has checked and routed, but cannot propose."""
+        part = _Part(shard)
+        part.writes, part.ops = data, ops
+        self._write(batch, part, 0)
 
     def read(self, batch: Batch, shard: Shard, ops: list[Op], *, checked_by: object) -> None:
         """Serves gets of one level that the short path has not. checked_by: the access table of that time."""

@@ -24,8 +24,7 @@ from typing import Final, NamedTuple
 
 from holdfast.errors import HoldfastError, Reason, error
 
-from holdfast_node.cache.encoding.commands import encode_batch
-from holdfast_node.cache.encoding.plain import Run
+from holdfast_node.cache.encoding.commands import Run, encode_batch
 from holdfast_node.cache.op import Op
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.shard import record_budget
@@ -98,12 +97,15 @@ class KeyedPacer:
         """Whether a write has had to wait within RECENT_S."""
         return self._shard.clock.monotonic() < self._slowed_at + RECENT_S
 
+    def ignores(self, session: bytes) -> bool:
+        """Whether the frames of this session pass without being counted."""
+        return not session.startswith(IDEMPOTENT) or self._shard.state.sessions.byte_count < self._quiet_bytes
+
     def admits(self, session: bytes, ops: Sequence[Op]) -> bool:
         """Whether a frame of any session may be proposed now. Ask once; if not, pass it to `hold`."""
-        state = self._shard.state
-        if state.sessions.byte_count < self._quiet_bytes or not session.startswith(IDEMPOTENT):
+        if self.ignores(session):
             return True
-        size_bytes = record_bytes(state, session, ops)
+        size_bytes = record_bytes(self._shard.state, session, ops)
         if not size_bytes or not self._serves():
             return True
         return not self._lanes and self._budget.spend(size_bytes)

@@ -132,10 +132,7 @@ class Driver:
         self.commits = CommitNotices(clock, self.post)
         self.rows = EntryRows(self, wal, self.groups, self._take_addressed)
         self.when_durable = self._outbox.when_durable
-        self._marked: dict[int, GroupView] = {}
-        self._log_marked: dict[int, GroupView] = {}
-        self._unsent: dict[int, GroupView] = {}
-        self._unsynced: dict[int, GroupView] = {}
+        self._begin_without_marks()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._replies: list[tuple[int, ReadRoundReply]] = []
@@ -149,6 +146,12 @@ class Driver:
         self._heartbeats = HeartbeatExchange(self.groups, clock, self.post, self.is_connected, self.leases)
         self._plan_first_tick(clock.monotonic())
         transport.attach(self)
+
+    def _begin_without_marks(self) -> None:
+        self._marked: dict[int, GroupView] = {}  # for a whole turn
+        self._log_marked: dict[int, GroupView] = {}  # to commit and apply
+        self._unsent: dict[int, GroupView] = {}  # to send entries
+        self._unsynced: dict[int, GroupView] = {}  # to learn of the next sync
 
     def _plan_first_tick(self, now: float) -> None:
         self._next_tick = now

@@ -13,6 +13,7 @@ Source: proto/holdfast_node/v1/command.proto.
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
@@ -24,7 +25,7 @@ from holdfast.units import HASH_BYTES, Units
 from holdfast.v1 import types_pb2
 
 from holdfast_node import feature_levels, limits
-from holdfast_node.cache.encoding.plain import Run, leading_runs
+from holdfast_node.cache.encoding.plain import PutBatch, read_runs
 from holdfast_node.cache.keyspace.bucket import HEADER_BYTES
 from holdfast_node.cache.op import (
     INT64_MAX,
@@ -48,13 +49,25 @@ AUTHORED_VERSION = 3
 COLUMNS_VERSION = 4
 # The version of a BATCH with victims.
 VICTIMS_VERSION = 5
+_PLAIN_VERSIONS = (VERSION, PLACED_VERSION)
 _AHEAD_MS_MAX = 2**53  # more than any clock shows, and little enough to be added to a stamp
-_UNITS_BYTES_MAX = 16
+# Batch.units, at the end of an entry: its size, Units.parts and Units.separator
+_search_units = re.compile(rb"\x12(?:\x03|\x05\x08[\x01-\x7f])\x12\x01.\Z", re.DOTALL).search
+_UNITS_BYTES_MAX = 7
 _CONTAINER = struct.Struct("<BBQ")
 
 
 class UnknownEntryError(ValueError):
     """This program does not know the entry's kind, version or content. The replica must stop."""
+
+
+class Run(NamedTuple):
+    """The operations of one frame in a batch. Session b'': repeated writes are not recognised."""
+
+    session: bytes
+    answered_below: int
+    operations: Sequence[bytes]
+    author: str = ""
 
 
 class Victims(NamedTuple):
@@ -116,13 +129,13 @@ _AFTER_VICTIMS = tuple(Entry(BATCH, 0))[5:]
 
 def encode_batch(
     stamp_ms: int,
-    runs: Iterable[Run],
+    runs: Iterable[tuple[bytes, int, Sequence[bytes], str]],
     units: Units | None = None,
     *,
     has_columns: bool = False,
     victims: Victims | None = None,
 ) -> bytes:
-    """An entry of client operations, as they were received. units: those of a hashed namespace."""
+    """An entry of client operations, as they were received. runs: as `Run`. units: of a hashed namespace."""
     version = VERSION if units is None else PLACED_VERSION
     fields: list[bytes] = []
     # Joining the bytes takes a third of the time of protobuf's objects. The comments name the tags.
@@ -320,31 +333,41 @@ def decode_entry(data: bytes) -> Entry:
         raise UnknownEntryError(f"an entry of kind {kind} cannot be read: {problem}") from problem
 
 
+def decode_puts(data: bytes) -> PutBatch | None:
+    """Decodes an entry of plain puts, at half the cost of `decode_entry`. None: it is any other entry."""
+    if len(data) <= _CONTAINER.size:
+        return None
+    kind, version, stamp_ms = _CONTAINER.unpack_from(data)
+    if kind != BATCH or version not in _PLAIN_VERSIONS or stamp_ms > INT64_MAX:
+        return None
+    end, units = len(data), None
+    if version == PLACED_VERSION:
+        if (field := _search_units(data, end - _UNITS_BYTES_MAX)) is None:
+            return None
+        end, units = field.start(), _units_in(field[0])
+    runs = read_runs(data, _CONTAINER.size, end, units)
+    return _new(PutBatch, (stamp_ms, runs)) if runs else None
+
+
+@lru_cache(maxsize=256)
+def _units_in(field: bytes) -> Units:
+    return units_of(stored.Batch.FromString(field).units)
+
+
 def _batch(version: int, stamp_ms: int, payload: bytes) -> Entry:
-    """In protobuf, the fields of a message can be read in parts. plain.py reads the first part."""
-    runs, end = leading_runs(payload)
-    read_rest = _rest_of_batch if len(payload) - end > _UNITS_BYTES_MAX else _short_rest_of_batch
-    later_runs, units, victims = read_rest(version, payload[end:])
-    return _new(Entry, (BATCH, stamp_ms, runs + later_runs, units, victims, *_AFTER_VICTIMS))
-
-
-def _rest_of_batch(version: int, data: bytes) -> tuple[list[Run], Units | None, Victims | None]:
-    batch = stored.Batch.FromString(data)
+    batch = stored.Batch.FromString(payload)
     has_authors = version >= AUTHORED_VERSION
     runs = [
-        Run(run.session, run.answered_below, run.operations[:], run.author if has_authors else "")
+        _new(Run, (run.session, run.answered_below, run.operations[:], run.author if has_authors else ""))
         for run in batch.runs[:]  # protobuf's lists are slow to iterate
     ]
     is_placed = version == PLACED_VERSION or (has_authors and batch.HasField("units"))
+    units = units_of(batch.units) if is_placed else None
     victims = None
     if version >= VICTIMS_VERSION:
         message = batch.victims
         victims = Victims(message.before[:], message.after[:], message.is_all)
-    return runs, units_of(batch.units) if is_placed else None, victims
-
-
-_short_rest_of_batch = lru_cache(maxsize=256)(_rest_of_batch)
-"""Usually only the units are left, which all entries of a namespace share."""
+    return _new(Entry, (BATCH, stamp_ms, runs, units, victims, *_AFTER_VICTIMS))
 
 
 def _restore_keys(stamp_ms: int, payload: bytes) -> Entry:

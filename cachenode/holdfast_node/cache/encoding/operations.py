@@ -157,8 +157,12 @@ def restamped(message: pb.Operation, op: Op, not_after_ms: int) -> tuple[bytes, 
 
 def as_idempotent(op: Op, data: bytes, until: int) -> Op:
     """A write with an idempotency key as it is compared and recorded. until: the end of its record."""
-    check = zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(op.not_after), b"", 1))
-    return _new(Op, (*op[:NOT_AFTER_AT], until, check, *op[VALUE_AT:]))
+    return _new(Op, (*op[:NOT_AFTER_AT], until, idempotent_check(data, op.not_after), *op[VALUE_AT:]))
+
+
+def idempotent_check(data: bytes, not_after: int) -> int:
+    """`Op.check` of a write with an idempotency key: without its not_after, which differs in each attempt."""
+    return zlib.crc32(data.replace(_NOT_AFTER_TAG + varint(not_after), b"", 1))
 
 
 def _plain_get(message: pb.Operation, data: bytes, units: Units | None) -> Op | None:

@@ -1,7 +1,8 @@
-"""Reads a plain put, and the runs of a log entry, straight from their bytes.
+"""Reads plain puts, and the log entries that have nothing else, straight from their bytes.
 
-All three replicas pay for both, and protobuf's objects take more than twice as long. These functions know
-only the shortest encoding, with the fields in their order. They leave all other bytes to protobuf.
+A put is *plain* if it has a value, and no other option than a time to live. All three replicas decode it, so
+it becomes a small tuple and no `Op`. These functions know only the shortest encoding, with the fields in
+their order. They leave all other bytes to protobuf.
 
 tests/property/test_decoding.py checks that both ways give the same.
 Source: Operation and Put in proto/holdfast/v1/cache.proto, Run in proto/holdfast_node/v1/command.proto.
@@ -10,7 +11,6 @@ Source: Operation and Put in proto/holdfast/v1/cache.proto, Run in proto/holdfas
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -35,21 +35,22 @@ _new = tuple.__new__  # the constructor of a named tuple takes three times as lo
 _AFTER_TTL: Final = defaults("if_revision")
 _FREQUENT_MAX: Final = 2048
 
+Put = tuple[int, bytes, int, bytes, int, bytes]
+"""Sequence, place, not_after, value and ttl_ms as in `Op`, and the encoded Operation."""
+SEQUENCE_AT: Final = 0
+PLACE_AT: Final = 1
+NOT_AFTER_AT: Final = 2
+DATA_AT: Final = 5
 
-class Run(NamedTuple):
-    """The operations of one frame in a batch. Session b'': repeated writes are not recognised."""
-
-    session: bytes
-    answered_below: int
-    operations: Sequence[bytes]
-    author: str = ""
+PutRun = tuple[bytes, int, list[Put]]
+"""The session of a frame, its answered_below, and at least one put."""
 
 
-def _number(encoded: bytes) -> int:
-    number = 0
-    for byte in encoded[::-1]:
-        number = number << 7 | byte & 127
-    return number
+class PutBatch(NamedTuple):
+    """An entry that has only plain puts, with sessions and without authors."""
+
+    stamp_ms: int
+    runs: list[PutRun]
 
 
 class _FrequentNumbers(dict[bytes, int]):
@@ -58,18 +59,18 @@ class _FrequentNumbers(dict[bytes, int]):
     def __missing__(self, encoded: bytes) -> int:
         if len(self) >= _FREQUENT_MAX:
             self.clear()
-        number = self[encoded] = _number(encoded)
+        number = self[encoded] = sum((byte & 127) << 7 * at for at, byte in enumerate(encoded))
         return number
 
 
 _frequent: Final = _FrequentNumbers()
 
 
-def decode_put(data: bytes, units: Units | None) -> Op | None:
-    """A valid put with a value, and no other option than a time to live. None: anything else."""
+def read_put(data: bytes, units: Units | None) -> Put | None:
+    """A valid plain put. None: anything else."""
     if (head := _match_before_key(data)) is None:
         return None
-    sequence, key_size = head.groups()
+    encoded_sequence, key_size = head.groups()
     key_at = head.end()
     key_end = key_at + _frequent[key_size]
     if key_end - key_at > KEY_BYTES_MAX or (put := _match_before_value(data, key_end)) is None:
@@ -84,38 +85,49 @@ def decode_put(data: bytes, units: Units | None) -> Op | None:
         ttl = _match_ttl(data, value_end)
         if ttl is None or not TTL_MS_MIN <= (ttl_ms := _frequent[ttl[1]]) <= TTL_MS_MAX:
             return None
-    key, value = data[key_at:key_end], data[value_at:value_end]
+    sequence = 0
+    for byte in encoded_sequence[::-1]:
+        sequence = sequence << 7 | byte & 127
+    key = data[key_at:key_end]
     place = key if units is None else units.placed(key)
-    fields = (_number(sequence), PUT, place, _frequent[not_after], crc32(data), value, ttl_ms)
-    return _new(Op, fields + _AFTER_TTL)
+    return sequence, place, _frequent[not_after], data[value_at:value_end], ttl_ms, data
 
 
-def leading_runs(batch: bytes) -> tuple[list[Run], int]:
-    """The first runs of an encoded Batch that have a session and no author, and where they end.
+def op_of(put: Put) -> Op:
+    """The put as the general path takes it."""
+    sequence, place, not_after, value, ttl_ms, data = put
+    return _new(Op, (sequence, PUT, place, not_after, crc32(data), value, ttl_ms) + _AFTER_TTL)  # noqa: RUF005
 
-    It stops at a run with an operation of 16 KiB or more, for which protobuf's cost does not matter.
-    """
-    runs: list[Run] = []
-    at = 0
-    while (head := _match_run(batch, at)) is not None:
+
+def decode_put(data: bytes, units: Units | None) -> Op | None:
+    """As `read_put`, for the general path."""
+    put = read_put(data, units)
+    return None if put is None else op_of(put)
+
+
+def read_runs(entry: bytes, at: int, end: int, units: Units | None) -> list[PutRun] | None:
+    """The runs that fill entry[at:end]. None: they are no `PutBatch`, or a put has 16 KiB or more."""
+    runs: list[PutRun] = []
+    while at < end:
+        if (head := _match_run(entry, at)) is None:
+            return None
         size, session, answered_below = head.groups(b"")
-        end = head.end(1) + _frequent[size]
-        if end > len(batch):
-            break
-        operations, inside = [], head.end()
-        while inside + 2 < end and batch[inside] == _OPERATION_TAG:
-            low, high = batch[inside + 1], batch[inside + 2]
+        at, run_end = head.end(), head.end(1) + _frequent[size]
+        puts: list[Put] = []
+        while at + 2 < run_end <= end and entry[at] == _OPERATION_TAG:
+            low, high = entry[at + 1], entry[at + 2]  # of the operation's size
             if low < 128:
-                start = inside + 2
-                inside = start + low
+                start = at + 2
+                at = start + low
             elif high < 128:
-                start = inside + 3
-                inside = start + low - 128 + (high << 7)
+                start = at + 3
+                at = start + low - 128 + (high << 7)
             else:
-                break
-            operations.append(batch[start:inside])
-        if inside != end:
-            break
-        runs.append(_new(Run, (session, _frequent[answered_below], operations, "")))
-        at = end
-    return runs, at
+                return None
+            if (put := read_put(entry[start:at], units)) is None:
+                return None
+            puts.append(put)
+        if at != run_end or not puts:
+            return None
+        runs.append((session, _frequent[answered_below], puts))
+    return runs

@@ -1,7 +1,7 @@
 """The short path for the gets of a stream's frames: sorts them by shard, and encodes their answers.
 
-A get that shard/gets.py cannot serve continues in the executor, as do all other operations. `sort`
-decodes those too, puts included, so that a frame is read in one loop.
+A get that shard/gets.py cannot serve continues in the executor, as do most other operations. `sort`
+decodes those too, and the puts for frame_writes.py, so that a frame is read in one loop.
 
 Invariants:
 - A get that follows a write to its key in the same frame is left to the executor, which orders the two.
@@ -27,7 +27,7 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError
 from holdfast_node.cache.encoding.operations import decode_each
-from holdfast_node.cache.encoding.plain import decode_put
+from holdfast_node.cache.encoding.plain import DATA_AT, PLACE_AT, Put, op_of, read_put
 from holdfast_node.cache.op import GET, GET_MANY, Op
 from holdfast_node.cache.results import OpResult
 from holdfast_node.requests.context import NodeContext
@@ -52,16 +52,27 @@ class Sorted:
     Attributes:
         short: the gets for the short path. A row is the encoded `sequence` of a Get, or the Op of a GetMany.
         keys: how many they have.
-        data, ops: the other operations, encoded and decoded, in their order.
+        puts: the other operations, if all of them are plain puts.
+        data, ops: otherwise the other operations, encoded and decoded, in their order.
     """
 
-    __slots__ = ("data", "keys", "ops", "short")
+    __slots__ = ("data", "keys", "ops", "puts", "short")
 
     def __init__(self, data: list[bytes], ops: list[Op | DecodeError]) -> None:
         self.short: list[Gets] = []
         self.keys = 0
+        self.puts: list[Put] = []
         self.data = data
         self.ops = ops
+
+    def add(self, data: bytes, op: Op | DecodeError) -> None:
+        """Adds an operation for the executor. The puts before it must go there too, to keep their order."""
+        if self.puts:
+            self.data += [put[DATA_AT] for put in self.puts]
+            self.ops += map(op_of, self.puts)
+            self.puts = []
+        self.data.append(data)
+        self.ops.append(op)
 
 
 @lru_cache(maxsize=256)
@@ -92,7 +103,7 @@ class FrameGets:
 
     # ---- frames in ----
 
-    def sort(self, frame: Frame, operations: Sequence[bytes]) -> Sorted:  # noqa: C901 - the hot loop
+    def sort(self, frame: Frame, operations: Sequence[bytes]) -> Sorted:  # noqa: C901, PLR0912 - hot loop
         """Finds the gets for the short path, and decodes the other operations. Starts nothing."""
         context, found = self._context, Sorted([], [])
         # The same version of the map turns keys into places and routes them, so an operation cannot reach a
@@ -129,10 +140,12 @@ class FrameGets:
                         gets.places.append(place)
                         gets.rows.append(data[: key_at - 2])
                         continue
-            if (put := decode_put(data, units)) is not None:
-                written.add(put.key)
-                found.data.append(data)
-                found.ops.append(put)
+            if (put := read_put(data, units)) is not None:
+                written.add(put[PLACE_AT])
+                if found.ops:
+                    found.add(data, op_of(put))
+                else:
+                    found.puts.append(put)
                 continue
             op = convert.operation_of(data, units)
             if isinstance(op, Op) and op.is_write:
@@ -140,8 +153,7 @@ class FrameGets:
                 if op.range is not None:
                     readable, may_read_all = (), False
             if not (isinstance(op, Op) and self._add_decoded(found, frame, op, readable, written)):
-                found.data.append(data)
-                found.ops.append(op)
+                found.add(data, op)
         return found
 
     def _add_decoded(

@@ -12,9 +12,10 @@ from holdfast._shared.varints import VARINTS, VARINTS_END, varint
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
+from holdfast_node.cache.encoding.plain import SEQUENCE_AT
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Reply
 from holdfast_node.shard.gets import Found, Gets
+from holdfast_node.shard.puts import Puts
 from holdfast_node.shard.shard import Shard
 
 CACHED_MAX: Final = 1024
@@ -127,23 +128,22 @@ def _answers_times(age_ms: int | None, stamp_ms: int) -> bytes:
     return age + b"\x38" + varint(stamp_ms)  # `stamp_ms`
 
 
-def written_field(context: NodeContext, reply: Reply, shard: Shard, revisions: range) -> bytes:
-    """One element of StreamResponse.answers, for writes whose results are only their revisions."""
-    index = varint(reply.applied_index)
+def written_field(node: int, shard: Shard, puts: Puts, tag: int) -> bytes:
+    """One element of StreamResponse.answers, for puts that have succeeded."""
+    index = varint(puts.applied_index)
     token = _token_without_index(shard.span, shard.entry.group) + b"\x20" + index  # TokenEntry.index
     parts = [
-        _writer(context.node, shard.group.leader),
+        _writer(node, shard.group.leader),
         b"\x12", varint(len(token)), token,  # `token`
         b"\x28", index,  # `applied_index`
         _answers_times(None, shard.stamp_ms()),
     ]  # fmt: skip
-    if reply.batch.tag:
-        parts += (b"\x50", varint(reply.batch.tag))  # `tag`
-    for op, revision in zip(reply.ops, revisions, strict=True):
-        encoded = b"".join(
-            (b"\x08", varint(op.sequence), b"\x18", varint(revision))
-        )  # `sequence`, `revision`
-        parts += (b"\x0a", VARINTS[len(encoded)], encoded)  # `results`
+    if tag:
+        parts += (b"\x50", varint(tag))  # `tag`
+    for put, number in zip(puts.rows, puts.revisions, strict=True):
+        sequence, revision = varint(put[SEQUENCE_AT]), varint(number)
+        size = VARINTS[2 + len(sequence) + len(revision)]
+        parts += (b"\x0a", size, b"\x08", sequence, b"\x18", revision)  # `results`: `sequence`, `revision`
     content = b"".join(parts)
     return b"\x12" + varint(len(content)) + content
 

@@ -27,21 +27,23 @@ from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
 from holdfast_node.cache.encoding.operations import decode_operation
-from holdfast_node.cache.encoding.plain import decode_put
+from holdfast_node.cache.encoding.plain import read_put
 from holdfast_node.cache.results import Successes
 from holdfast_node.cache.sessions import IDEMPOTENT
 from holdfast_node.quotas.tenants.queue import Piece
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.executor import Executor, Reply
+from holdfast_node.requests.executor import Batch, Executor, Reply
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.methods import General
 from holdfast_node.requests.replica_choice import LOCAL
 from holdfast_node.requests.request import Answered, Asked, RequestBatch
+from holdfast_node.requests.short_puts import ShortPuts, reply_of
 from holdfast_node.requests.stages import ANSWER
 from holdfast_node.rpc.cache import idempotency
 from holdfast_node.shard.deadlines import Deadlines
+from holdfast_node.shard.puts import Puts
 from holdfast_node.shard.shard import Shard
 
 # These read a field of many writes without a loop in Python.
@@ -168,6 +170,7 @@ class WriteAttempts:
         self._gateway = gateway
         self._responder = responder
         self._executor = Executor(context)
+        self._puts = ShortPuts(context, self._executor, self._on_success)
         self._under_way: Deadlines[_Attempt] = Deadlines(context.now, context.call_at)
         self._replies: list[Reply] = []
 
@@ -260,12 +263,18 @@ class WriteAttempts:
 
     def _send(self, batch: _WriteBatch) -> None:
         if batch.address == LOCAL:
-            units, operations = self._context.routing.hashed_by(batch.namespace), batch.start()
-            ops = [decode_put(data, units) or decode_operation(data, units) for data in operations]
-            self._executor.run(batch, operations, ops)
+            self._run_here(batch)
         else:
             self._context.traffic.forwarded += len(batch.writes)
             self._gateway.batches.links.send(batch)
+
+    def _run_here(self, batch: _WriteBatch) -> None:
+        units, operations = self._context.routing.hashed_by(batch.namespace), batch.start()
+        puts = [put for data in operations if (put := read_put(data, units)) is not None]
+        if len(puts) == len(operations):
+            self._puts.start(batch, puts)
+        else:
+            self._executor.run(batch, operations, [decode_operation(data, units) for data in operations])
 
     # ---- results in ----
 
@@ -295,6 +304,9 @@ class WriteAttempts:
     def _header_of(self, answers: pb.Answers) -> bytes:
         token_entry = answers.token.SerializeToString()
         return self._responder.header(answers.node, token_entry, answers.applied_index, answers.stamp_ms)
+
+    def _on_success(self, batch: Batch, shard: Shard, puts: Puts) -> None:
+        self._on_reply(reply_of(batch, shard, puts, self._context.now()))
 
     def _on_reply(self, reply: Reply) -> None:
         """Deferred: the shard is in the middle of its turn."""
