@@ -13,7 +13,10 @@ IDEMPOTENCY_BUGS = (
         "The record of an idempotency key ends at the not_after of its attempt, like that of a request id.",
         _SOURCE,
         "A repeat comes after the time of the attempt that took effect.",
-        (Edit(_OPERATIONS, "until, idempotent_check(", "op.not_after, idempotent_check("),),
+        (
+            Edit(_OPERATIONS, "until, idempotent_check(", "op.not_after, idempotent_check("),
+            Edit("holdfast_node.cache.short_puts", "not_after), latest_ms, ", "not_after), not_after, "),
+        ),
     ),
     Bug(
         "key-reuse-unnoticed",

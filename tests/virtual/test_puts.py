@@ -180,6 +180,21 @@ async def test_when_the_leadership_ends_a_proposed_put_is_unknown_and_a_waiting_
     await hold_nothing(contexts)
 
 
+@with_cluster(1)
+async def test_puts_count_as_load_whatever_their_outcome(cluster, contexts):
+    """The planner splits a shard by these counts."""
+    stream = await settled_stream(cluster)
+    shard = contexts[0].routing.group(FIRST_GROUP)
+    before = shard.operations
+
+    with short_entries() as proposed:
+        await stream.ask(put(b"a"))
+        (refused,) = await stream.ask(put(b"b"), answered_below=1 << 40)
+
+    assert (proposed.call_count, refused.error.reason) == (2, Reason.SEQUENCE_REUSED)
+    assert shard.operations - before == 2
+
+
 @pytest.mark.usefixtures("_permissions_without_tls")
 @with_cluster(1)
 async def test_a_put_without_the_permission_is_denied_and_its_neighbours_succeed(cluster):

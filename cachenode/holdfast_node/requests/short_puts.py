@@ -22,7 +22,7 @@ from holdfast_node.shard.puts import Puts
 from holdfast_node.shard.shard import Shard
 from holdfast_node.shard.writes import Outcomes
 
-Succeeded = Callable[[Batch, Shard, Puts], None]
+Succeeded = Callable[[Batch, Shard, Puts, Successes], None]
 
 
 class ShortPuts:
@@ -89,17 +89,13 @@ class _BatchPuts:
         self._owner = owner
         self._batch = batch
 
-    def succeeded(self, puts: Puts) -> None:
+    def answer(self, puts: Puts, outcome: Outcomes | HoldfastError) -> None:
         shard = self._end(puts)
-        shard.count_puts(puts)
-        self._owner.succeeded(self._batch, shard, puts)
-
-    def ended(self, puts: Puts, outcome: Outcomes | HoldfastError) -> None:
-        shard = self._end(puts)
-        reply = reply_of(self._batch, shard, puts, self._owner.context.now(), outcome)
-        if not isinstance(outcome, HoldfastError):
-            shard.count_writes(reply.ops, outcome, puts.size_bytes)
-        self._batch.reply(reply)
+        shard.count_puts(puts, outcome)
+        if type(outcome) is Successes:
+            self._owner.succeeded(self._batch, shard, puts, outcome)
+        else:
+            self._batch.reply(reply_of(self._batch, shard, puts, outcome, self._owner.context.now()))
 
     def pass_on(self, puts: Puts) -> None:
         self._owner.executor.write(self._batch, self._end(puts), puts.data, list(map(op_of, puts.rows)))
@@ -116,11 +112,7 @@ class _BatchPuts:
         return shard
 
 
-def reply_of(
-    batch: Batch, shard: Shard, puts: Puts, now: float, outcome: Outcomes | HoldfastError | None = None
-) -> Reply:
-    """What the executor would have replied. outcome: None if they have succeeded."""
-    if outcome is None:
-        outcome = Successes(puts.revisions)
+def reply_of(batch: Batch, shard: Shard, puts: Puts, outcome: Outcomes | HoldfastError, now: float) -> Reply:
+    """What the executor would have replied."""
     ops = list(map(op_of, puts.rows))
     return Reply(batch, shard, ops, outcome, (0.0, now, puts.times, None), puts.applied_index)

@@ -4,8 +4,9 @@ It serves while nothing can hold or refuse a write. Otherwise the puts go to the
 before they are proposed. This is step 3 of docs/design/puts.md.
 
 Invariants:
-- Only one of the two queues has writes, so they are proposed in the order in which they arrived.
-- The asker of each `Puts` gets exactly one call: `succeeded`, `ended` or `pass_on`.
+- Writes are proposed in the order in which they arrive: no put waits here behind a write of the general
+  queue, and `Shard.write` first moves the waiting puts there.
+- The asker of each `Puts` gets exactly one call: `answer` or `pass_on`.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from holdfast_raft.errors import RaftError
 from holdfast_node import limits
 from holdfast_node.cache.encoding.commands import encode_batch
 from holdfast_node.cache.encoding.plain import DATA_AT, Put, PutBatch
-from holdfast_node.cache.results import OpResult, Successes
+from holdfast_node.cache.results import OpResult
 from holdfast_node.shard.context import ShardContext
 from holdfast_node.shard.errors import deadline_passed, from_raft
 from holdfast_node.shard.leader_tasks import LeaderTasks
@@ -43,11 +44,8 @@ class Asker(Protocol):
     answered_below: int
     deadline: float
 
-    def succeeded(self, puts: Puts) -> None:
-        """All are applied, and have their `revisions`."""
-
-    def ended(self, puts: Puts, outcome: Outcomes | HoldfastError) -> None:
-        """Any other outcome of puts that were proposed."""
+    def answer(self, puts: Puts, outcome: Outcomes | HoldfastError) -> None:
+        """The outcome of puts that were proposed."""
 
     def pass_on(self, puts: Puts) -> None:
         """They were not proposed, and must go to `Shard.write` within this call."""
@@ -60,12 +58,11 @@ class Puts:
         data, size_bytes: the encoded operations, and their size.
         times: of their entry; None: they wait.
         is_over: the asker has had its call.
-        applied_index, revisions: set for that call.
+        applied_index: set for `answer`.
     """
 
-    __slots__ = ("applied_index", "asker", "data", "is_over", "revisions", "rows", "size_bytes", "times")
+    __slots__ = ("applied_index", "asker", "data", "is_over", "rows", "size_bytes", "times")
     applied_index: int
-    revisions: range
 
     def __init__(self, asker: Asker, rows: list[Put]) -> None:
         self.asker = asker
@@ -116,7 +113,7 @@ class PutQueue:
         else:
             puts.is_over = True
             puts.applied_index = self._group.applied_index
-            puts.asker.ended(puts, deadline_passed("the outcome was known", Outcome.UNKNOWN))
+            puts.asker.answer(puts, deadline_passed("the outcome was known", Outcome.UNKNOWN))
 
     def _take(self) -> list[Puts]:
         taken, self.waiting = self.waiting, []
@@ -186,10 +183,6 @@ class PutQueue:
                 continue
             puts.is_over, puts.applied_index = True, index
             try:
-                if type(result) is Successes:
-                    puts.revisions = result.revisions
-                    puts.asker.succeeded(puts)
-                else:
-                    puts.asker.ended(puts, result)
+                puts.asker.answer(puts, result)
             except Exception:  # a defect in one caller must not cost the other frames their answers
                 logger.exception("a write's callback failed")

@@ -37,7 +37,7 @@ _FREQUENT_MAX: Final = 2048
 
 Put = tuple[int, bytes, int, bytes, int, bytes]
 """Sequence, place, not_after, value and ttl_ms as in `Op`, and the encoded Operation."""
-SEQUENCE_AT: Final = 0
+SEQUENCE_AT: Final = 0  # as in an Op
 PLACE_AT: Final = 1
 NOT_AFTER_AT: Final = 2
 DATA_AT: Final = 5

@@ -5,6 +5,7 @@ What many answers share is encoded once, by protobuf, and cached. The comments n
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, Final
 
@@ -12,10 +13,10 @@ from holdfast._shared.varints import VARINTS, VARINTS_END, varint
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
-from holdfast_node.cache.encoding.plain import SEQUENCE_AT
+from holdfast_node.cache.encoding.plain import SEQUENCE_AT, Put
+from holdfast_node.cache.op import Op
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.shard.gets import Found, Gets
-from holdfast_node.shard.puts import Puts
 from holdfast_node.shard.shard import Shard
 
 CACHED_MAX: Final = 1024
@@ -128,9 +129,11 @@ def _answers_times(age_ms: int | None, stamp_ms: int) -> bytes:
     return age + b"\x38" + varint(stamp_ms)  # `stamp_ms`
 
 
-def written_field(node: int, shard: Shard, puts: Puts, tag: int) -> bytes:
-    """One element of StreamResponse.answers, for puts that have succeeded."""
-    index = varint(puts.applied_index)
+def written_field(
+    node: int, shard: Shard, writes: Sequence[Put | Op], revisions: range, applied_index: int, tag: int
+) -> bytes:
+    """One element of StreamResponse.answers, for writes whose results are only their revisions."""
+    index = varint(applied_index)
     token = _token_without_index(shard.span, shard.entry.group) + b"\x20" + index  # TokenEntry.index
     parts = [
         _writer(node, shard.group.leader),
@@ -140,8 +143,8 @@ def written_field(node: int, shard: Shard, puts: Puts, tag: int) -> bytes:
     ]  # fmt: skip
     if tag:
         parts += (b"\x50", varint(tag))  # `tag`
-    for put, number in zip(puts.rows, puts.revisions, strict=True):
-        sequence, revision = varint(put[SEQUENCE_AT]), varint(number)
+    for write, number in zip(writes, revisions, strict=True):
+        sequence, revision = varint(write[SEQUENCE_AT]), varint(number)
         size = VARINTS[2 + len(sequence) + len(revision)]
         parts += (b"\x0a", size, b"\x08", sequence, b"\x18", revision)  # `results`: `sequence`, `revision`
     content = b"".join(parts)

@@ -305,8 +305,8 @@ class WriteAttempts:
         token_entry = answers.token.SerializeToString()
         return self._responder.header(answers.node, token_entry, answers.applied_index, answers.stamp_ms)
 
-    def _on_success(self, batch: Batch, shard: Shard, puts: Puts) -> None:
-        self._on_reply(reply_of(batch, shard, puts, self._context.now()))
+    def _on_success(self, batch: Batch, shard: Shard, puts: Puts, outcome: Successes) -> None:
+        self._on_reply(reply_of(batch, shard, puts, outcome, self._context.now()))
 
     def _on_reply(self, reply: Reply) -> None:
         """Deferred: the shard is in the middle of its turn."""
