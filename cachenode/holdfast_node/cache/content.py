@@ -1,7 +1,7 @@
 """Joins a shard's keyspace with what queues and a mirror keep beside it, and begins and ends its entries.
 
 queues/ and mirror/ each extend the Keyspace, and do not know each other. Here alone it is decided whether an
-entry may take the fast paths (runs.py, column_puts.py), which know neither.
+entry may take the fast paths (short_puts.py, runs.py, column_puts.py), which know neither.
 """
 
 from __future__ import annotations

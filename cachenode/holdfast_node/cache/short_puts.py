@@ -1,4 +1,4 @@
-"""Applies the plain puts of one run in one loop. This is step 4 of docs/design/puts.md.
+"""Applies the plain puts of one run in one loop. This is step 5 of docs/design/puts.md.
 
 The loop repeats what runs.py and operations.py do for a put that is new, in time, and needs no eviction. At
 the first put that is not, the rest of the run takes the general path.
