@@ -25,6 +25,7 @@ class Claim(NamedTuple):
     Attributes:
         promised: the slice of an order that it has not confirmed yet; None: there is none.
         leads: it has a leader that can take orders.
+        is_evicting: that order makes it evict down to `promised`.
     """
 
     used: int
@@ -34,6 +35,7 @@ class Claim(NamedTuple):
     is_idle: bool = False
     promised: int | None = None
     leads: bool = True
+    is_evicting: bool = False
 
     @property
     def held(self) -> int:
@@ -44,6 +46,11 @@ class Claim(NamedTuple):
     def expected(self) -> int:
         """What it will hold when it has followed its orders."""
         return self.granted if self.promised is None else self.promised
+
+    @property
+    def staying(self) -> int:
+        """What it will still use then."""
+        return min(self.used, self.expected) if self.is_evicting else self.used
 
     @property
     def demand(self) -> int:
@@ -70,7 +77,7 @@ def grants(limit: int, claims: Mapping[int, Claim], *, evicts: bool) -> dict[int
     led = {group: claim for group, claim in claims.items() if claim.leads}
     reachable = limit - sum(claim.held for claim in claims.values() if not claim.leads)
     targets = _with_spare(reachable, {group: least[group] for group in led})
-    kept = (max(c.expected, targets[g] if c.wanted else min(c.used, targets[g])) for g, c in led.items())
+    kept = (max(c.expected, targets[g] if c.wanted else min(c.staying, targets[g])) for g, c in led.items())
     lack = sum(kept) - reachable
     room = limit - sum(claim.used for claim in claims.values())
 

@@ -110,7 +110,10 @@ class SliceLedger:
         promise = self._promises.get((report.group, report.unit))
         wanted, needed = (report.wanted, report.needed) if report.leads else (0, 0)
         promised = None if promise is None else promise.order.granted
-        return Claim(report.used, report.granted, wanted, needed, report.is_idle, promised, report.leads)
+        is_evicting = promise is not None and promise.order.evicts
+        return Claim(
+            report.used, report.granted, wanted, needed, report.is_idle, promised, report.leads, is_evicting
+        )
 
 
 def _newest(controller: PlacementController, now: float) -> dict[tuple[int, int], _Known]:

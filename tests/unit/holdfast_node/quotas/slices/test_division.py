@@ -32,3 +32,10 @@ def test_a_thousand_shards_at_rest_get_no_orders():
     claims = dict.fromkeys(range(1000), Claim(used=3, granted=10))
 
     assert grants(10_500, claims, evicts=True) == {}
+
+
+def test_no_further_shard_evicts_for_room_that_others_are_already_freeing():
+    evicting = Claim(used=1, granted=1, promised=0, is_evicting=True)
+    claims = {2: evicting, 3: evicting, 4: Claim(used=1, granted=1), 5: Claim(0, 0, wanted=1, needed=1)}
+
+    assert 4 not in grants(3, claims, evicts=True)
