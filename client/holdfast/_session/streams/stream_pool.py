@@ -141,7 +141,7 @@ class StreamPool:
         was_used = self._detach(stream, 0)
         if was_used and stream.is_unreachable and stream.was_welcomed:
             # Perhaps only the connection is broken. Find out with a new one, while no call waits for it.
-            self.open(stream.address, stream.node)
+            self.open(stream.address, stream.node).liveness.continue_after(stream.liveness)
         for listener, node in list(self.loss_listeners.items()):
             if stream.is_unreachable and node == stream.node:
                 listener()

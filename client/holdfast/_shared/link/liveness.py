@@ -88,6 +88,13 @@ class PeerLiveness:
         if is_answer:
             self._answered_at = now
 
+    def continue_after(self, given_up: PeerLiveness) -> None:
+        """This connection replaces one to the same node, whose last silence counts as a gap.
+
+        Otherwise a node that is busy with a large answer would be given up at the same point of each retry.
+        """
+        self._longest_gap = given_up._longest_gap
+
     def start_checks(self, now: float) -> None:
         """The caller calls `check` every CHECK_INTERVAL_S from now on."""
         self._checked_at = now
@@ -115,8 +122,10 @@ class PeerLiveness:
             return LivenessAction(hedge, ping)
         limit = self._patience(IDLE_PONG_S if self.is_probed else PONG_S) * self.slack
         is_lost = now - self._pinged_at > limit
-        failure = f"no message and no pong for {now - self.heard_at:.1f} s" if is_lost else ""
-        return LivenessAction(hedge, failure=failure)
+        if not is_lost:
+            return LivenessAction(hedge)
+        self._longest_gap = max(self._longest_gap, now - self.heard_at)
+        return LivenessAction(hedge, failure=f"no message and no pong for {now - self.heard_at:.1f} s")
 
     def _patience(self, usual_s: float) -> float:
         return max(usual_s, min(2 * self._longest_gap, PATIENCE_S_MAX))

@@ -124,6 +124,18 @@ def test_a_node_gets_more_time_after_a_failure():
     assert looks(made, 5.0)[-1][0] < 0.5
 
 
+def test_a_node_that_was_given_up_gets_more_time_on_the_next_connection():
+    """Also after small answers: it may be busy with the same large one as before."""
+    first, second = owing(), owing()
+    given_up_at, _ = looks(first, 5.0)[-1]
+
+    second.continue_after(first)
+    for _ in range(3):
+        second.record_message(0.0, is_answer=True)
+
+    assert looks(second, 5.0)[-1][0] > 2 * given_up_at
+
+
 def test_a_late_check_blames_no_node():
     """This process was suspended: the messages that arrived are read first."""
     made = owing()
