@@ -97,5 +97,6 @@ def _put_while_usual(
             applied[sequence] = (idempotent_check(data, not_after), latest_ms, revision, None)
         else:
             applied[sequence] = (crc32(data), not_after, revision, None)
-    count, space.revision = revision - space.revision, revision
+    count = revision - space.revision
+    space.revision = revision
     return count

@@ -163,9 +163,7 @@ class State:
     def _apply_puts(self, batch: PutBatch) -> list[Sequence[OpResult]]:
         stamp_ms, put_runs = batch
         self._begin_entry(stamp_ms)
-        results = []
-        for run in put_runs:
-            results.append(short_puts.apply(self._space, self._sessions, run))  # noqa: PERF401 - no call
+        results = [short_puts.apply(self._space, self._sessions, run) for run in put_runs]
         self._space.end_entry()
         return results
 

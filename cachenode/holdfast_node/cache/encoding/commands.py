@@ -334,7 +334,7 @@ def decode_entry(data: bytes) -> Entry:
 
 
 def decode_puts(data: bytes) -> PutBatch | None:
-    """Decodes an entry of plain puts, at half the cost of `decode_entry`. None: it is any other entry."""
+    """Decodes an entry of plain puts without protobuf's objects. None: it is any other entry."""
     if len(data) <= _CONTAINER.size:
         return None
     kind, version, stamp_ms = _CONTAINER.unpack_from(data)

@@ -54,7 +54,7 @@ class PutBatch(NamedTuple):
 
 
 class _FrequentNumbers(dict[bytes, int]):
-    """Decodes sizes and times, which many writes share. A look-up takes a third of `lru_cache`'s time."""
+    """Decodes sizes and times, which many writes share, once for each."""
 
     def __missing__(self, encoded: bytes) -> int:
         if len(self) >= _FREQUENT_MAX:
@@ -96,7 +96,8 @@ def read_put(data: bytes, units: Units | None) -> Put | None:
 def op_of(put: Put) -> Op:
     """The put as the general path takes it."""
     sequence, place, not_after, value, ttl_ms, data = put
-    return _new(Op, (sequence, PUT, place, not_after, crc32(data), value, ttl_ms) + _AFTER_TTL)  # noqa: RUF005
+    fields = (sequence, PUT, place, not_after, crc32(data), value, ttl_ms)
+    return _new(Op, fields + _AFTER_TTL)
 
 
 def decode_put(data: bytes, units: Units | None) -> Op | None:
