@@ -122,6 +122,9 @@ UNCOUNTED_FIELDS_BYTES: Final = MIB
 FRAME_OPERATIONS_MAX: Final = 4096
 # Enough to keep a stream busy over many round trips. Further frames are not read.
 FRAMES_IN_FLIGHT_MAX: Final = 64
+# The same for a stream without a session, however small its frames are.
+BARE_IN_FLIGHT_OPERATIONS: Final = 1024
+BARE_IN_FLIGHT_BYTES: Final = 4 * MIB
 # The link of another node carries the calls of all its callers. Those of a slow shard must not fill it.
 LINK_FRAMES_IN_FLIGHT_MAX: Final = 16_384
 # Unanswered frames and unary calls of a node. Beyond it: BUSY.

@@ -26,8 +26,6 @@ from holdfast_node.requests.replica_choice import LOCAL
 from holdfast_node.requests.request import Request, RequestBatch, Sender
 from holdfast_node.requests.stages import ANSWER, START
 
-BATCH_OPERATIONS_MAX: Final = 256
-BATCH_BYTES: Final = limits.MIB
 TURN_RESPONSES: Final = 8
 """Of up to 1 MiB each. A turn must answer more calls than it reads, or everybody waits behind a flood."""
 
@@ -63,13 +61,8 @@ class Batches:
             kind = answers_values(op), op.many is None, hurry, asked.is_row
         consumer = op.consumer if op.feature else 0
         key = address, asked.namespace, asked.session, asked.token, kind, consumer, who
-        batch = self._open.get(key)
-        if (
-            batch is None
-            or op.sequence in batch.requests
-            or len(batch.requests) >= BATCH_OPERATIONS_MAX
-            or batch.size_bytes >= BATCH_BYTES
-        ):
+        batch = (asked.run and asked.run.batch) or self._open.get(key)
+        if batch is None or op.sequence in batch.requests or not batch.has_room():
             batch = self._open[key] = self._new_batch(request, address)
         batch.requests[op.sequence] = request
         batch.size_bytes += len(request.data)
@@ -89,6 +82,7 @@ class Batches:
             self.answers.add,
             context.now(),
         )
+        batch.is_open = True
         batch.token = asked.token
         batch.is_for_consumers = request.op.kind in QUEUE_KINDS
         if not self._collected:
@@ -99,6 +93,8 @@ class Batches:
     def _flush(self) -> None:
         """Starts the batches of this turn."""
         batches, self._collected, self._open = self._collected, [], {}
+        for batch in batches:
+            batch.is_open = False
         for batch in batches:
             if batch.session == self._session.id:
                 batch.answered_below = self._session.answered_below

@@ -1,4 +1,4 @@
-"""Takes the operations of unary calls through their attempts, here or on other nodes, until their deadline.
+"""Takes the operations of unary calls and forwarded frames through their attempts, here or on other nodes.
 
 Any node accepts any call. For each attempt, replica_choice.py chooses the node, and batches.py carries the
 operation there. What follows a failed attempt is decided by the retry table that the SDK uses too. A write
@@ -11,6 +11,7 @@ Invariants:
 - A request ends once, by its own deadline. A shorter one in its batch does not affect it.
 - A write fails as REFUSED only if every attempt was refused. Its bytes do not change after an attempt with an
   unknown outcome, unless it has an idempotency key.
+- The writes of a run take effect in their order (write_run.py). Other requests have none.
 - A node that is cut off makes only one attempt, at its own replica, and only for reads that need no leader.
 - A request passes the queue of its tenant once, before its first attempt. So it counts against the rates on
   this node, wherever it is carried out.
@@ -23,6 +24,7 @@ import math
 import random
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from holdfast._shared import retry
@@ -49,6 +51,8 @@ from holdfast_node.requests.parts import divided
 from holdfast_node.requests.queued import returned_bytes
 from holdfast_node.requests.replica_choice import LOCAL, ReplicaChoice
 from holdfast_node.requests.request import Answered, Asked, Part, QueuedRequest, Request, RequestBatch
+from holdfast_node.requests.stages import COLLECT
+from holdfast_node.requests.write_run import VERDICTS, WriteRun
 from holdfast_node.shard.deadlines import Deadlines
 from holdfast_node.shard.shard import Shard
 
@@ -60,6 +64,7 @@ REFUSAL_S: Final = 100e-6
 """About what a refused call costs the node, from its first byte to its status."""
 TIMER_S: Final = 0.005
 """Timers are rounded up to this, so the shard's own answer at a deadline comes first."""
+_DECIDED: Final = VERDICTS | {0}  # a success has no reason
 _READS: Final = frozenset(("get", "scan", "get_many", "take"))
 
 
@@ -187,13 +192,19 @@ class Gateway:
 
     def _submit(self, asked: Asked, call: Call, done: Callable[[Answered | HoldfastError], None]) -> Request:
         request = self._admitted(asked, call, done)
-        if is_queued := request.tenant.queue.is_needed and not (call.is_forwarded and call.caller.is_node):
-            self._executor.check(call.caller, asked.namespace, request.op)
-        else:
+        is_queued = request.tenant.queue.is_needed and not (call.is_forwarded and call.caller.is_node)
+        if not is_queued and asked.run is None:
             self._attempt(request)
+            self._begin(request)
+            return request
+        self._executor.check(call.caller, asked.namespace, request.op)
         self._begin(request)
+        if asked.run is not None:
+            asked.run.add(request)
         if is_queued:
             self._enqueue(request)
+        else:
+            self._attempt_first(request)
         return request
 
     def _admitted(
@@ -245,7 +256,7 @@ class Gateway:
             ):
                 self._loop.call_soon(self._retry, request)
             else:
-                self._attempt(request)
+                self._attempt_in_order(request)
         except HoldfastError as problem:
             self._attempts_of(request).note(problem.with_traceback(None))
             self._loop.call_soon(self._end_refused, request)
@@ -272,6 +283,9 @@ class Gateway:
                 request.tenant.queue.end(request.piece)
             if not request.asked.session:
                 self.session.release(request.op.sequence)
+            if (run := request.asked.run) is not None:
+                run.remove(request)
+                self._advance_soon(run)
 
     def stamp_ms(self, group: int) -> int:
         """The time of a group, by its local replica or by the answers of other nodes."""
@@ -285,8 +299,9 @@ class Gateway:
         """Raises HoldfastError."""
         operation = request.asked.operation
         request.units = units = self._context.routing.hashed_by(request.asked.namespace)
-        messages.say_places(operation, units)
-        request.data = operation.SerializeToString()
+        if not request.asked.encoded:
+            messages.say_places(operation, units)
+        request.data = request.asked.encoded or operation.SerializeToString()
         (op,) = decode_operations((operation,), (request.data,), units)
         if isinstance(op, DecodeError):
             raise messages.refusal_of(op)
@@ -294,6 +309,34 @@ class Gateway:
         request.is_write = op.is_write
 
     # ---- attempts ----
+
+    def _attempt_in_order(self, request: Request) -> None:
+        """As `_attempt`, but a write of a run waits for its place."""
+        if (run := request.asked.run) is None:
+            self._attempt(request)
+        else:
+            run.mark_due(request)
+            self._advance(run)
+
+    def _advance_soon(self, run: WriteRun[Request, RequestBatch]) -> None:
+        """Deferred, so that all results of the present response count."""
+        if run.has_next:
+            self._context.stages.soon(COLLECT, partial(self._advance, run))
+
+    def _advance(self, run: WriteRun[Request, RequestBatch]) -> None:
+        """Attempts the writes of a run whose turn has come. It may run during `submit`, so it ends none."""
+        while run.has_next:
+            request = run.take_next()
+            try:
+                if refusal := run.refusal_of(request):
+                    raise refusal
+                self._attempt(request)
+            except HoldfastError as problem:
+                self._attempts_of(request).note(problem.with_traceback(None))
+                self._loop.call_soon(self._end_refused, request)
+            else:
+                assert request.batch is not None, "it has joined one"
+                run.mark_sent(request, request.batch)
 
     def _attempt(self, request: Request) -> None:
         """Adds the request to the batch for the node that should answer it. Raises the final error."""
@@ -371,7 +414,10 @@ class Gateway:
                 self._times.note_answer(request, batch, reply, result)
             if request.is_over:
                 continue
+            if (run := request.asked.run) is not None and result.error.reason in _DECIDED:
+                run.mark_decided(request)
             if result.HasField("error"):
+                request.refused_in = answers
                 self._failed(request, batch, wire.failure(result.error, result.revision))
             elif is_large and (refusal := self._hold(request, batch, result.ByteSize())):
                 self._failed(request, batch, refusal)
@@ -415,6 +461,9 @@ class Gateway:
     def _failed(self, request: Request, batch: RequestBatch, failure: HoldfastError) -> None:
         """Learns from a failed attempt, then retries the request or ends it."""
         request.batch, attempts = None, self._attempts_of(request)
+        if (run := request.asked.run) is not None:
+            run.mark_failed(request)
+            self._advance_soon(run)
         if request.asked.is_once:
             attempts.note(failure)
             self._give_up(request)
@@ -452,7 +501,7 @@ class Gateway:
             units = self._context.routing.hashed_by(request.asked.namespace)
             if request.units != units and not request.asked.is_once:  # `_run` refuses a part instead
                 self._decode(request)
-            self._attempt(request)
+            self._attempt_in_order(request)
         except HoldfastError as problem:
             self._attempts_of(request).note(problem.with_traceback(None))
             self._give_up(request)
@@ -469,7 +518,9 @@ class Gateway:
         self._give_up(request)
 
     def _give_up(self, request: Request) -> None:
-        failure = identities.explained(self._attempts_of(request).error(), request.asked.session)
+        failure = self._attempts_of(request).error()
+        if not request.asked.encoded:
+            failure = identities.explained(failure, request.asked.session)
         self._times.note_failure(request, failure)
         self.cancel(request)
         request.attempts = None

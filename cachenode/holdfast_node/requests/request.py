@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from holdfast._shared.retry import Attempts
 from holdfast.errors import HoldfastError
@@ -11,6 +11,7 @@ from holdfast.shardmap import Shard as MapEntry
 from holdfast.units import Units
 from holdfast.v1 import cache_pb2 as pb
 
+from holdfast_node import limits
 from holdfast_node.cache.op import Op
 from holdfast_node.quotas.tenants.queue import CALL_COST, Piece, Work
 from holdfast_node.quotas.tenants.rates import Upkeep
@@ -19,11 +20,15 @@ from holdfast_node.requests.call import Call
 from holdfast_node.requests.caller import Caller
 from holdfast_node.requests.executor import Batch, Reply
 from holdfast_node.requests.queued import upkeep_of
+from holdfast_node.requests.write_run import WriteRun
 from holdfast_node.tracing import slow
+
+BATCH_OPERATIONS_MAX: Final = 256
+BATCH_BYTES: Final = limits.MIB
 
 
 class Asked(NamedTuple):
-    """What a unary call asks for.
+    """What a unary call, or an operation of a forwarded frame, asks for.
 
     Attributes:
         operation: without sequence and not_after_ms, unless the caller has sent a request id.
@@ -32,6 +37,8 @@ class Asked(NamedTuple):
         answered_below: of the request id.
         is_row: it is one of many in its call, whose handler counts the memory of the results.
         is_once: it gets one attempt, because its caller has a way of its own to go on.
+        encoded: the operation as a session's frame had it. It is sent unchanged, and so is its error.
+        run: the writes of its key with which it must stay in order.
     """
 
     namespace: str
@@ -41,6 +48,8 @@ class Asked(NamedTuple):
     answered_below: int = 0
     is_row: bool = False
     is_once: bool = False
+    encoded: bytes = b""
+    run: WriteRun[Request, RequestBatch] | None = None
 
 
 class Answered(NamedTuple):
@@ -64,6 +73,7 @@ class Request:
         batch: of the present attempt; None between attempts.
         deadline: of the timer, a little after that of the call.
         attempts, tried, hint, moved_to: what its failed attempts have taught.
+        refused_in: the answers that had the error of its latest attempt.
     """
 
     __slots__ = (
@@ -83,6 +93,7 @@ class Request:
         "moved_to",
         "op",
         "piece",
+        "refused_in",
         "restamps",
         "rows",
         "size_bytes",
@@ -118,6 +129,7 @@ class Request:
         self.tried: tuple[str, ...] = ()  # addresses, in this round
         self.hint = ""  # the address to ask next
         self.moved_to: MapEntry | None = None  # the newer shard that a refusal named
+        self.refused_in: pb.Answers | None = None
         self.restamps = self.attempt_count = 0
 
     @property
@@ -190,12 +202,13 @@ class RequestBatch(Batch):
     Attributes:
         requests: those without an answer, by sequence.
         forwarded_for, forwarded_with: the caller, as this node vouches for it.
+        is_open: it has not left yet, so further requests can join it.
         is_started: its operations may have taken effect.
     """
 
     __slots__ = (
-        "address", "forwarded_for", "forwarded_with", "is_for_consumers", "is_started", "requests", "sender",
-        "size_bytes",
+        "address", "forwarded_for", "forwarded_with", "is_for_consumers", "is_open", "is_started",
+        "requests", "sender", "size_bytes",
     )  # fmt: skip
 
     def __init__(
@@ -215,7 +228,11 @@ class RequestBatch(Batch):
         self.forwarded_with = caller.evidence() if address else ""
         self.requests: dict[int, Request] = {}
         self.size_bytes = 0
-        self.is_started = self.is_for_consumers = False
+        self.is_open = self.is_started = self.is_for_consumers = False
+
+    def has_room(self) -> bool:
+        """Whether a further request can join it."""
+        return self.is_open and len(self.requests) < BATCH_OPERATIONS_MAX and self.size_bytes < BATCH_BYTES
 
     def start(self) -> list[bytes]:
         """Returns the operations to carry out now. Their latest deadline becomes the batch's."""

@@ -119,8 +119,6 @@ def too_many_operations(count: int) -> HoldfastError:
 
 def session_of(hello: bytes) -> bytes:
     """The session's id. Raises INVALID."""
-    if not hello:
-        raise invalid("hello", "is required in the first frame of a stream")
     try:
         message = parse(pb.Hello, hello)
     except WireError:

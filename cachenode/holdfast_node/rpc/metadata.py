@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from holdfast.errors import HoldfastError
+
 from holdfast_node import limits
 from holdfast_node.requests.call import IDEMPOTENCY_KEY, NAMESPACE_KEY, Metadata
 from holdfast_node.requests.messages import invalid
@@ -26,20 +28,32 @@ def applied(metadata: Metadata, name: str, method: Method, data: bytes) -> bytes
     """The request with its namespace. name: Service/Method. Raises INVALID."""
     if metadata.idempotency_key is not None:
         _check_text(IDEMPOTENCY_KEY, metadata.idempotency_key, limits.IDEMPOTENCY_KEY_BYTES_MAX)
-        if method.takes_stream or not name.startswith(("Cache/", "Watch/")):  # reads are safe to repeat
+        if method.takes_stream:
+            raise invalid(
+                IDEMPOTENCY_KEY, f"cannot make {name} safe to repeat: send it only with unary calls"
+            )
+        if not name.startswith(("Cache/", "Watch/")):  # reads are safe to repeat
             raise invalid(IDEMPOTENCY_KEY, f"cannot make {name} safe to repeat: send it only to Cache")
     if metadata.namespace is None:
         return data
     _check_text(NAMESPACE_KEY, metadata.namespace, _NAMESPACE_CHARACTERS_MAX)
+    if name == "Cache/Stream":  # it fills in each frame
+        return data
     if method.takes_stream:
         raise invalid(NAMESPACE_KEY, f"is not possible for {name}: name the namespace in each message")
     request = convert.parsed(method.request, data)
     named = _fill(name, request, metadata.namespace)
     if named and named != metadata.namespace:
-        conflict = f"is {metadata.namespace!r}, but the request names {named!r:.80}: remove one of them"
-        raise invalid(NAMESPACE_KEY, conflict)
+        raise conflict(metadata.namespace, named)
     filled: bytes = request.SerializeToString()
     return filled
+
+
+def conflict(namespace: str, named: str) -> HoldfastError:
+    """Refuses a request that names another namespace than its metadata."""
+    return invalid(
+        NAMESPACE_KEY, f"is {namespace!r}, but the request names {named!r:.80}: remove one of them"
+    )
 
 
 def _check_text(name: str, text: str, length_max: int) -> None:

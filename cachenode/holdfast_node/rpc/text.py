@@ -6,7 +6,7 @@ data in bytes it stays below 4 MiB, the default message limit of gRPC clients.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from holdfast.v1 import cache_pb2 as pb
@@ -45,23 +45,27 @@ class _Writer:
 
 
 def add_text(response: Any, *, keys_only: bool = False) -> None:
-    """Adds text to the response of a unary call. keys_only: the response is of a scan without values."""
+    """Adds text to the response of a unary call, or to a result. keys_only: of a scan without values."""
     writer = _Writer(TEXT_BYTES_MAX)
+    for part in _parts_of(response):
+        writer.fill(part, ("key",) if keys_only else _FIELDS)
+
+
+def _parts_of(response: Any) -> Iterable[Any]:
+    """The messages in it that may have text."""
     match response:
         case pb.GetResponse():
-            if response.found:
-                writer.fill(response.item)
+            return [response.item] if response.found else []
         case pb.ScanResponse():
-            for item in response.page.items:
-                writer.fill(item, ("key",) if keys_only else _FIELDS)
+            return response.page.items
         case pb.TxnResponse():
-            for result in response.result.results:
-                writer.fill(result)
+            return response.result.results
         case pb.GetManyResponse():
-            for result in response.results:
-                writer.fill(result)
+            return response.results
+        case pb.Result():
+            return [response, *response.page.items, *response.txn.results]
         case _:
-            writer.fill(response)
+            return [response]
 
 
 def add_text_to_changes(changes: Sequence[pb.Change]) -> int:

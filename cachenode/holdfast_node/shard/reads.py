@@ -10,7 +10,7 @@ Every read goes through these steps. Only step 2 depends on the level.
      is applied whose stamp says so. A clock cannot decide that, because a `touch` may be under way.
      A follower waits only briefly, and then names the leader.
    - SESSION: until the index that the token names is applied. The wait is short, to leave time for another
-     replica.
+     replica. A leader that is behind the token reads LINEARIZABLE, so a false token costs only time.
    - BOUNDED: no wait. The proven age of the state must be within the bound. Otherwise the read becomes
      LINEARIZABLE (on the leader, or if the client allows it with or_linearizable) or is refused.
    - ANY: no wait.
@@ -192,6 +192,7 @@ class Reads:
         if refusal is not None:
             done(refusal)
             return
+        level = self._level_for(token) if level is Level.SESSION else level
         read = Read(self, level, ops, token, deadline, done, after, ready)
         if level is Level.BOUNDED:
             age_ms = group.staleness_ms()
@@ -219,6 +220,13 @@ class Reads:
             self._read_session(read, token)
         else:
             self._ready(read)
+
+    def _level_for(self, token: Token | None) -> Level:
+        """The level of a SESSION read. No other replica could help a leader that is behind the token."""
+        if token is None or not self._group.is_leader:
+            return Level.SESSION
+        needed = token.needed(*self._span, self._entry.group)
+        return Level.LINEARIZABLE if needed is None or needed > self._group.applied_index else Level.SESSION
 
     def _may_be_late(self, bound_ms: int, or_linearizable: bool) -> bool:
         """Whether to use a barrier, because such a bound has just passed while an answer was waiting."""

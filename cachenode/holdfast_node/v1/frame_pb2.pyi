@@ -41,6 +41,8 @@ class RawStreamRequest(_message.Message):
     FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
     TRACES_FIELD_NUMBER: _builtins.int
     FORWARDED_WITH_FIELD_NUMBER: _builtins.int
+    FORWARD_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
     hello: _builtins.bytes
     namespace: _builtins.str
     token: _builtins.bytes
@@ -52,6 +54,8 @@ class RawStreamRequest(_message.Message):
     session: _builtins.bytes
     for_consumers: _builtins.bool
     forwarded_with: _builtins.str
+    forward: _builtins.bool
+    text: _builtins.bool
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -72,10 +76,12 @@ class RawStreamRequest(_message.Message):
         for_consumers: _builtins.bool = ...,
         traces: _abc.Iterable[_builtins.bytes] | None = ...,
         forwarded_with: _builtins.str = ...,
+        forward: _builtins.bool = ...,
+        text: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forward", b"forward", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "text", b"text", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -98,6 +104,7 @@ class RawWatchResponse(_message.Message):
     PROBE_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
     ACCESS_VERSION_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
     point: _builtins.bytes
     started: _builtins.bool
@@ -107,6 +114,7 @@ class RawWatchResponse(_message.Message):
     probe: _builtins.int
     age_ms: _builtins.int
     access_version: _builtins.int
+    token: _builtins.bytes
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -125,10 +133,11 @@ class RawWatchResponse(_message.Message):
         probe: _builtins.int = ...,
         age_ms: _builtins.int = ...,
         access_version: _builtins.int = ...,
+        token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "token", b"token", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

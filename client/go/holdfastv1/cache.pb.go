@@ -1561,7 +1561,7 @@ type KeyValue struct {
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Remaining time to live, ms. 0: does not expire.
 	TtlMs uint64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// Unary calls with `text` only: the same key and value as text. Absent: not UTF-8, or past the 1 MiB of
+	// With `text`: the same key and value as text. Absent: not UTF-8, or past the 1 MiB of
 	// text that an answer holds.
 	KeyText       *string `protobuf:"bytes,5,opt,name=key_text,json=keyText,proto3,oneof" json:"key_text,omitempty"`
 	ValueText     *string `protobuf:"bytes,6,opt,name=value_text,json=valueText,proto3,oneof" json:"value_text,omitempty"`
@@ -2607,7 +2607,7 @@ type Result struct {
 	Page *ScanPage `protobuf:"bytes,9,opt,name=page,proto3" json:"page,omitempty"`
 	// Txn.
 	Txn *TxnResult `protobuf:"bytes,10,opt,name=txn,proto3" json:"txn,omitempty"`
-	// Unary calls with `text` only: `value` as text. Absent as KeyValue.value_text.
+	// With `text`: `value` as text. Absent as KeyValue.value_text.
 	ValueText *string `protobuf:"bytes,12,opt,name=value_text,json=valueText,proto3,oneof" json:"value_text,omitempty"`
 	// GetMany and PutMany.
 	Many *ManyResults `protobuf:"bytes,13,opt,name=many,proto3" json:"many,omitempty"`
@@ -3641,7 +3641,9 @@ type WatchPrefixRequest struct {
 	// all keys. Keep Event.hash with each key. Default: false.
 	PartialSnapshots bool `protobuf:"varint,9,opt,name=partial_snapshots,json=partialSnapshots,proto3" json:"partial_snapshots,omitempty"`
 	// Watches only the key that equals the prefix. Nodes up to release 0.3.0 ignore this. Default: false.
-	Exact         bool `protobuf:"varint,10,opt,name=exact,proto3" json:"exact,omitempty"`
+	Exact bool `protobuf:"varint,10,opt,name=exact,proto3" json:"exact,omitempty"`
+	// Send `token` with the events. Nodes up to release 0.4.0 ignore this. Default: false.
+	WithToken     bool `protobuf:"varint,11,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3746,6 +3748,13 @@ func (x *WatchPrefixRequest) GetExact() bool {
 	return false
 }
 
+func (x *WatchPrefixRequest) GetWithToken() bool {
+	if x != nil {
+		return x.WithToken
+	}
+	return false
+}
+
 // Apply `start_over`, `forget`, `events` and `caught_up` in this order. While no key changes, a response without
 // events comes at least every 5 s.
 type WatchPrefixResponse struct {
@@ -3765,7 +3774,10 @@ type WatchPrefixResponse struct {
 	Point []byte `protobuf:"bytes,4,opt,name=point,proto3" json:"point,omitempty"`
 	// Only with `partial_snapshots`: a snapshot of these places begins, so forget their keys. The place of a key is
 	// Event.hash followed by the key; compare them as unsigned bytes.
-	Forget        []*Places `protobuf:"bytes,5,rep,name=forget,proto3" json:"forget,omitempty"`
+	Forget []*Places `protobuf:"bytes,5,rep,name=forget,proto3" json:"forget,omitempty"`
+	// With `with_token`: a SESSION read with it is at least as new as this response. Absent: the response tells nothing
+	// about keys, or a node of release 0.4.0 or earlier has a part in it.
+	Token         *Token `protobuf:"bytes,6,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3831,6 +3843,13 @@ func (x *WatchPrefixResponse) GetPoint() []byte {
 func (x *WatchPrefixResponse) GetForget() []*Places {
 	if x != nil {
 		return x.Forget
+	}
+	return nil
+}
+
+func (x *WatchPrefixResponse) GetToken() *Token {
+	if x != nil {
+		return x.Token
 	}
 	return nil
 }
@@ -4312,454 +4331,17 @@ func (x *GetTimeResponse) GetStampMs() uint64 {
 	return 0
 }
 
-// The latest change of a key.
-type Change struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// PUT, DELETED, EXPIRED or EVICTED. A touch is a PUT.
-	Kind Event_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.Event_Kind" json:"kind,omitempty"`
-	Key  []byte     `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// PUT. Also EXPIRED and EVICTED, if the last write had not been confirmed.
-	Value []byte `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
-	// Compare only those of one key.
-	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Remaining time to live, ms. 0: does not expire.
-	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// As in KeyValue.
-	KeyText   *string `protobuf:"bytes,6,opt,name=key_text,json=keyText,proto3,oneof" json:"key_text,omitempty"`
-	ValueText *string `protobuf:"bytes,7,opt,name=value_text,json=valueText,proto3,oneof" json:"value_text,omitempty"`
-	// In a Take with `refused`: the reason.
-	Refusal string `protobuf:"bytes,8,opt,name=refusal,proto3" json:"refusal,omitempty"`
-	// It is no change, but a key that a copy has found. It may have been written with `cached`.
-	Copied bool `protobuf:"varint,9,opt,name=copied,proto3" json:"copied,omitempty"`
-	// The marks of a PUT, for a consumer that stores, from feature level 5. A mark comes again until a page that had it is
-	// confirmed. Key and revision identify it, so that the consumer can apply it once.
-	//
-	// The revision of a removal before this write: remove the row first. 0: there is none.
-	RemovedAt uint64 `protobuf:"varint,10,opt,name=removed_at,json=removedAt,proto3" json:"removed_at,omitempty"`
-	// The value comes from increments that began at this number, which the row need not have. Store it only if there is
-	// no row, or the row has that number. Absent: store it in any case.
-	CountedFrom *int64 `protobuf:"varint,11,opt,name=counted_from,json=countedFrom,proto3,oneof" json:"counted_from,omitempty"`
-	// With `counted_from`: the revision of the first of these increments.
-	CountedAt uint64 `protobuf:"varint,12,opt,name=counted_at,json=countedAt,proto3" json:"counted_at,omitempty"`
-	// Of a DELETED, or with `removed_at`: the removal may have replaced a write that the consumer has not applied. So
-	// earlier changes of other keys may refer to a row that it never had.
-	HidesWrite    bool `protobuf:"varint,13,opt,name=hides_write,json=hidesWrite,proto3" json:"hides_write,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Change) Reset() {
-	*x = Change{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Change) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Change) ProtoMessage() {}
-
-func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Change.ProtoReflect.Descriptor instead.
-func (*Change) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{51}
-}
-
-func (x *Change) GetKind() Event_Kind {
-	if x != nil {
-		return x.Kind
-	}
-	return Event_KIND_UNSPECIFIED
-}
-
-func (x *Change) GetKey() []byte {
-	if x != nil {
-		return x.Key
-	}
-	return nil
-}
-
-func (x *Change) GetValue() []byte {
-	if x != nil {
-		return x.Value
-	}
-	return nil
-}
-
-func (x *Change) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *Change) GetTtlMs() uint64 {
-	if x != nil {
-		return x.TtlMs
-	}
-	return 0
-}
-
-func (x *Change) GetKeyText() string {
-	if x != nil && x.KeyText != nil {
-		return *x.KeyText
-	}
-	return ""
-}
-
-func (x *Change) GetValueText() string {
-	if x != nil && x.ValueText != nil {
-		return *x.ValueText
-	}
-	return ""
-}
-
-func (x *Change) GetRefusal() string {
-	if x != nil {
-		return x.Refusal
-	}
-	return ""
-}
-
-func (x *Change) GetCopied() bool {
-	if x != nil {
-		return x.Copied
-	}
-	return false
-}
-
-func (x *Change) GetRemovedAt() uint64 {
-	if x != nil {
-		return x.RemovedAt
-	}
-	return 0
-}
-
-func (x *Change) GetCountedFrom() int64 {
-	if x != nil && x.CountedFrom != nil {
-		return *x.CountedFrom
-	}
-	return 0
-}
-
-func (x *Change) GetCountedAt() uint64 {
-	if x != nil {
-		return x.CountedAt
-	}
-	return 0
-}
-
-func (x *Change) GetHidesWrite() bool {
-	if x != nil {
-		return x.HidesWrite
-	}
-	return false
-}
-
-// A key whose change a consumer could not apply.
-type RefusedKey struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// For people. Required; cut to 200 bytes. Whoever may read or write the key can see it. If it begins with
-	// "not yet: ", the consumer will try the change again soon, and Changes.Wait goes on waiting.
-	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Instead of key, for people: the key as text.
-	KeyText       string `protobuf:"bytes,3,opt,name=key_text,json=keyText,proto3" json:"key_text,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RefusedKey) Reset() {
-	*x = RefusedKey{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RefusedKey) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RefusedKey) ProtoMessage() {}
-
-func (x *RefusedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RefusedKey.ProtoReflect.Descriptor instead.
-func (*RefusedKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{52}
-}
-
-func (x *RefusedKey) GetKey() []byte {
-	if x != nil {
-		return x.Key
-	}
-	return nil
-}
-
-func (x *RefusedKey) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *RefusedKey) GetKeyText() string {
-	if x != nil {
-		return x.KeyText
-	}
-	return ""
-}
-
-// How far a mirror has come in a range.
-type MirrorRange struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Places *Places                `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
-	// False: its first copy is not complete, and the times are 0.
-	IsCopied bool `protobuf:"varint,2,opt,name=is_copied,json=isCopied,proto3" json:"is_copied,omitempty"`
-	// It has every change that the source acknowledged before this time. By the source's clock, ms since 1970.
-	CompleteMs uint64 `protobuf:"varint,3,opt,name=complete_ms,json=completeMs,proto3" json:"complete_ms,omitempty"`
-	// At most so long ago, by this cluster's clock.
-	AgeMs uint64 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
-	// In this shard.
-	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
-	// The revision that the promotion gave to all keys. 0: there was none, it was below feature level 5, or the cluster
-	// was recovered since.
-	PromotedRevision uint64 `protobuf:"varint,6,opt,name=promoted_revision,json=promotedRevision,proto3" json:"promoted_revision,omitempty"`
-	// With `promoted_revision`: as of which revisions of the source it had its keys then, in order. Empty: not known.
-	Parts []*RangeRevision `protobuf:"bytes,7,rep,name=parts,proto3" json:"parts,omitempty"`
-	// With `promoted_revision`: since then a key was removed that no consumer stored.
-	HasUnstoredRemovals bool `protobuf:"varint,8,opt,name=has_unstored_removals,json=hasUnstoredRemovals,proto3" json:"has_unstored_removals,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
-}
-
-func (x *MirrorRange) Reset() {
-	*x = MirrorRange{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *MirrorRange) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*MirrorRange) ProtoMessage() {}
-
-func (x *MirrorRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use MirrorRange.ProtoReflect.Descriptor instead.
-func (*MirrorRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{53}
-}
-
-func (x *MirrorRange) GetPlaces() *Places {
-	if x != nil {
-		return x.Places
-	}
-	return nil
-}
-
-func (x *MirrorRange) GetIsCopied() bool {
-	if x != nil {
-		return x.IsCopied
-	}
-	return false
-}
-
-func (x *MirrorRange) GetCompleteMs() uint64 {
-	if x != nil {
-		return x.CompleteMs
-	}
-	return 0
-}
-
-func (x *MirrorRange) GetAgeMs() uint64 {
-	if x != nil {
-		return x.AgeMs
-	}
-	return 0
-}
-
-func (x *MirrorRange) GetKeys() uint64 {
-	if x != nil {
-		return x.Keys
-	}
-	return 0
-}
-
-func (x *MirrorRange) GetPromotedRevision() uint64 {
-	if x != nil {
-		return x.PromotedRevision
-	}
-	return 0
-}
-
-func (x *MirrorRange) GetParts() []*RangeRevision {
-	if x != nil {
-		return x.Parts
-	}
-	return nil
-}
-
-func (x *MirrorRange) GetHasUnstoredRemovals() bool {
-	if x != nil {
-		return x.HasUnstoredRemovals
-	}
-	return false
-}
-
-// A range of places at one revision of its shard.
-type RangeRevision struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Places        *Places                `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RangeRevision) Reset() {
-	*x = RangeRevision{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RangeRevision) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RangeRevision) ProtoMessage() {}
-
-func (x *RangeRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RangeRevision.ProtoReflect.Descriptor instead.
-func (*RangeRevision) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{54}
-}
-
-func (x *RangeRevision) GetPlaces() *Places {
-	if x != nil {
-		return x.Places
-	}
-	return nil
-}
-
-func (x *RangeRevision) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-// The shard map.
-type ShardMap struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Grows with every change of the map.
-	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Ordered by namespace, then start; without gaps inside a namespace.
-	Shards        []*Shard `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ShardMap) Reset() {
-	*x = ShardMap{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ShardMap) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ShardMap) ProtoMessage() {}
-
-func (x *ShardMap) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
-func (*ShardMap) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{55}
-}
-
-func (x *ShardMap) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *ShardMap) GetShards() []*Shard {
-	if x != nil {
-		return x.Shards
-	}
-	return nil
-}
-
-// What a client sends.
+// A frame. A simple client needs only `operations`, and perhaps `namespace`, `text` and `timeout_ms`.
 type StreamRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// First frame only, required there.
+	// Opens a session, in the first frame. Without one the node finds the leaders, and retries.
 	Hello *Hello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
-	// Namespace of all operations in this frame. Absent: "default".
+	// Namespace of all operations in this frame. Absent: the metadata `holdfast-namespace`, or "default".
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// At most 4096 operations and 4 MiB. They are independent: a frame is not a transaction.
 	Operations []*Operation `protobuf:"bytes,3,rep,name=operations,proto3" json:"operations,omitempty"`
-	// What the session has seen, for the reads of level SESSION. Absent: they are served LINEARIZABLE.
+	// What the session has seen, for the reads of level SESSION: the cluster, its incarnation, and the entries that cover
+	// their keys. Absent: they are served LINEARIZABLE.
 	Token *Token `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
 	// All writes with a lower sequence have their outcome, so the server may drop their records.
 	AnsweredBelow uint64 `protobuf:"varint,5,opt,name=answered_below,json=answeredBelow,proto3" json:"answered_below,omitempty"`
@@ -4782,13 +4364,18 @@ type StreamRequest struct {
 	// With `forwarded_for`: the version of the rights that the node has checked by, and the keys of the caller's
 	// certificate. Ignored unless a node sends it.
 	ForwardedWith string `protobuf:"bytes,13,opt,name=forwarded_with,json=forwardedWith,proto3" json:"forwarded_with,omitempty"`
+	// In a session: the node takes the operations to their shards, instead of answering NOT_LEADER or WRONG_SHARD. See
+	// Welcome.forwards. Without a session it always does.
+	Forward bool `protobuf:"varint,14,opt,name=forward,proto3" json:"forward,omitempty"`
+	// Also return keys and values as text. In a session it needs `forward`.
+	Text          bool `protobuf:"varint,15,opt,name=text,proto3" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StreamRequest) Reset() {
 	*x = StreamRequest{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4800,7 +4387,7 @@ func (x *StreamRequest) String() string {
 func (*StreamRequest) ProtoMessage() {}
 
 func (x *StreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4813,7 +4400,7 @@ func (x *StreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRequest.ProtoReflect.Descriptor instead.
 func (*StreamRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *StreamRequest) GetHello() *Hello {
@@ -4907,7 +4494,21 @@ func (x *StreamRequest) GetForwardedWith() string {
 	return ""
 }
 
-// Opens a stream.
+func (x *StreamRequest) GetForward() bool {
+	if x != nil {
+		return x.Forward
+	}
+	return false
+}
+
+func (x *StreamRequest) GetText() bool {
+	if x != nil {
+		return x.Text
+	}
+	return false
+}
+
+// Opens a session.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The session's id: 16 random bytes. The same on every stream of the session.
@@ -4920,7 +4521,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4932,7 +4533,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4945,7 +4546,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Hello) GetSession() []byte {
@@ -4962,18 +4563,27 @@ func (x *Hello) GetClient() string {
 	return ""
 }
 
-// One operation. (session, sequence) identifies it permanently: a retry sends the
-// same bytes. Unknown fields are refused.
+// One operation. In a session, its sequence identifies it permanently: a retry sends the same bytes. Unknown fields are
+// refused.
 type Operation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unique within the session and increasing. Required, >= 1.
+	// Its result has the same. In a session it is required, at least 1, and unique. Otherwise it is any number; absent:
+	// the position of the operation in the stream, counted from 1.
 	Sequence uint64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// The key, 1..1024 bytes. Absent for Scan, Txn, GetMany, PutMany and a Delete of a range,
 	// which have their own keys.
 	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	// Required for writes, absent for reads: the write must not take effect after this
-	// time of its group (ms, see Answers.stamp_ms). At most 10 minutes ahead.
+	// Only for the writes of a session, and required there: the write must not take effect after this time of its group
+	// (ms, see Answers.stamp_ms). At most 10 minutes ahead.
 	NotAfterMs uint64 `protobuf:"varint,3,opt,name=not_after_ms,json=notAfterMs,proto3" json:"not_after_ms,omitempty"`
+	// For people, instead of `key`. In a session, the four text fields need StreamRequest.forward.
+	KeyText *string `protobuf:"bytes,4,opt,name=key_text,json=keyText,proto3,oneof" json:"key_text,omitempty"`
+	// Instead of put.value or compare_and_set.value. Without a `kind`, the operation is a put.
+	ValueText *string `protobuf:"bytes,5,opt,name=value_text,json=valueText,proto3,oneof" json:"value_text,omitempty"`
+	// Instead of scan.range.prefix or delete.range.prefix.
+	PrefixText *string `protobuf:"bytes,6,opt,name=prefix_text,json=prefixText,proto3,oneof" json:"prefix_text,omitempty"`
+	// Instead of txn.
+	TxnText *TxnText `protobuf:"bytes,7,opt,name=txn_text,json=txnText,proto3" json:"txn_text,omitempty"`
 	// Types that are valid to be assigned to Kind:
 	//
 	//	*Operation_Get
@@ -4996,7 +4606,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5008,7 +4618,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5021,7 +4631,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Operation) GetSequence() uint64 {
@@ -5043,6 +4653,34 @@ func (x *Operation) GetNotAfterMs() uint64 {
 		return x.NotAfterMs
 	}
 	return 0
+}
+
+func (x *Operation) GetKeyText() string {
+	if x != nil && x.KeyText != nil {
+		return *x.KeyText
+	}
+	return ""
+}
+
+func (x *Operation) GetValueText() string {
+	if x != nil && x.ValueText != nil {
+		return *x.ValueText
+	}
+	return ""
+}
+
+func (x *Operation) GetPrefixText() string {
+	if x != nil && x.PrefixText != nil {
+		return *x.PrefixText
+	}
+	return ""
+}
+
+func (x *Operation) GetTxnText() *TxnText {
+	if x != nil {
+		return x.TxnText
+	}
+	return nil
 }
 
 func (x *Operation) GetKind() isOperation_Kind {
@@ -5206,6 +4844,7 @@ type Operation_Txn struct {
 }
 
 type Operation_GetMany struct {
+	// These two only in a session, without `forward`.
 	GetMany *GetMany `protobuf:"bytes,16,opt,name=get_many,json=getMany,proto3,oneof"`
 }
 
@@ -5214,6 +4853,7 @@ type Operation_PutMany struct {
 }
 
 type Operation_Take struct {
+	// These three only between nodes.
 	Take *Take `protobuf:"bytes,18,opt,name=take,proto3,oneof"`
 }
 
@@ -5264,7 +4904,7 @@ type GetMany struct {
 
 func (x *GetMany) Reset() {
 	*x = GetMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5276,7 +4916,7 @@ func (x *GetMany) String() string {
 func (*GetMany) ProtoMessage() {}
 
 func (x *GetMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5289,7 +4929,7 @@ func (x *GetMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMany.ProtoReflect.Descriptor instead.
 func (*GetMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetMany) GetKeys() [][]byte {
@@ -5329,7 +4969,7 @@ type PutMany struct {
 
 func (x *PutMany) Reset() {
 	*x = PutMany{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5341,7 +4981,7 @@ func (x *PutMany) String() string {
 func (*PutMany) ProtoMessage() {}
 
 func (x *PutMany) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5354,7 +4994,7 @@ func (x *PutMany) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMany.ProtoReflect.Descriptor instead.
 func (*PutMany) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PutMany) GetKeys() [][]byte {
@@ -5406,7 +5046,7 @@ type OperationTrace struct {
 
 func (x *OperationTrace) Reset() {
 	*x = OperationTrace{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5418,7 +5058,7 @@ func (x *OperationTrace) String() string {
 func (*OperationTrace) ProtoMessage() {}
 
 func (x *OperationTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5431,7 +5071,7 @@ func (x *OperationTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperationTrace.ProtoReflect.Descriptor instead.
 func (*OperationTrace) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *OperationTrace) GetSequence() uint64 {
@@ -5458,11 +5098,11 @@ func (x *OperationTrace) GetTracestate() []byte {
 // What a server sends.
 type StreamResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// First frame only.
+	// The answer to `hello`.
 	Welcome *Welcome `protobuf:"bytes,1,opt,name=welcome,proto3" json:"welcome,omitempty"`
 	// Answers, grouped by shard.
 	Answers []*Answers `protobuf:"bytes,2,rep,name=answers,proto3" json:"answers,omitempty"`
-	// The node is about to shut down: send no more operations on this stream.
+	// The node is about to shut down: send further operations to another one. Those that were sent still get results.
 	Goodbye bool `protobuf:"varint,3,opt,name=goodbye,proto3" json:"goodbye,omitempty"`
 	// The answer to a ping; nothing else is in this response. It also comes unasked while the node holds back frames.
 	Pong bool `protobuf:"varint,4,opt,name=pong,proto3" json:"pong,omitempty"`
@@ -5474,7 +5114,7 @@ type StreamResponse struct {
 
 func (x *StreamResponse) Reset() {
 	*x = StreamResponse{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5486,7 +5126,7 @@ func (x *StreamResponse) String() string {
 func (*StreamResponse) ProtoMessage() {}
 
 func (x *StreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5499,7 +5139,7 @@ func (x *StreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamResponse.ProtoReflect.Descriptor instead.
 func (*StreamResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *StreamResponse) GetWelcome() *Welcome {
@@ -5537,7 +5177,7 @@ func (x *StreamResponse) GetStored() *StoredPrefixes {
 	return nil
 }
 
-// The server's first message.
+// The server's first message in a session.
 type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Which cluster this is.
@@ -5566,14 +5206,16 @@ type Welcome struct {
 	// Absent: the cluster is below feature level 4.
 	Stored *StoredPrefixes `protobuf:"bytes,12,opt,name=stored,proto3" json:"stored,omitempty"`
 	// Whether the node records spans, and so reads StreamRequest.traces.
-	TakesTraces   bool `protobuf:"varint,13,opt,name=takes_traces,json=takesTraces,proto3" json:"takes_traces,omitempty"`
+	TakesTraces bool `protobuf:"varint,13,opt,name=takes_traces,json=takesTraces,proto3" json:"takes_traces,omitempty"`
+	// Whether the node knows StreamRequest.forward. Nodes up to release 0.4.0 ignore it.
+	Forwards      bool `protobuf:"varint,14,opt,name=forwards,proto3" json:"forwards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5585,7 +5227,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5598,7 +5240,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Welcome) GetClusterId() string {
@@ -5692,6 +5334,13 @@ func (x *Welcome) GetTakesTraces() bool {
 	return false
 }
 
+func (x *Welcome) GetForwards() bool {
+	if x != nil {
+		return x.Forwards
+	}
+	return false
+}
+
 // A group's clock.
 type GroupStamp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5704,7 +5353,7 @@ type GroupStamp struct {
 
 func (x *GroupStamp) Reset() {
 	*x = GroupStamp{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5716,7 +5365,7 @@ func (x *GroupStamp) String() string {
 func (*GroupStamp) ProtoMessage() {}
 
 func (x *GroupStamp) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5729,7 +5378,7 @@ func (x *GroupStamp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStamp.ProtoReflect.Descriptor instead.
 func (*GroupStamp) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GroupStamp) GetGroup() uint64 {
@@ -5759,7 +5408,7 @@ type StoredPrefixes struct {
 
 func (x *StoredPrefixes) Reset() {
 	*x = StoredPrefixes{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5771,7 +5420,7 @@ func (x *StoredPrefixes) String() string {
 func (*StoredPrefixes) ProtoMessage() {}
 
 func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5784,7 +5433,7 @@ func (x *StoredPrefixes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefixes.ProtoReflect.Descriptor instead.
 func (*StoredPrefixes) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StoredPrefixes) GetEpoch() uint64 {
@@ -5812,7 +5461,7 @@ type StoredPrefix struct {
 
 func (x *StoredPrefix) Reset() {
 	*x = StoredPrefix{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5824,7 +5473,7 @@ func (x *StoredPrefix) String() string {
 func (*StoredPrefix) ProtoMessage() {}
 
 func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5837,7 +5486,7 @@ func (x *StoredPrefix) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPrefix.ProtoReflect.Descriptor instead.
 func (*StoredPrefix) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StoredPrefix) GetNamespace() string {
@@ -5886,7 +5535,7 @@ type Answers struct {
 
 func (x *Answers) Reset() {
 	*x = Answers{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5898,7 +5547,7 @@ func (x *Answers) String() string {
 func (*Answers) ProtoMessage() {}
 
 func (x *Answers) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5911,7 +5560,7 @@ func (x *Answers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answers.ProtoReflect.Descriptor instead.
 func (*Answers) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Answers) GetResults() []*Result {
@@ -6008,7 +5657,7 @@ type ManyResults struct {
 
 func (x *ManyResults) Reset() {
 	*x = ManyResults{}
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6020,7 +5669,7 @@ func (x *ManyResults) String() string {
 func (*ManyResults) ProtoMessage() {}
 
 func (x *ManyResults) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cache_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6033,7 +5682,7 @@ func (x *ManyResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManyResults.ProtoReflect.Descriptor instead.
 func (*ManyResults) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ManyResults) GetRevisions() []uint64 {
@@ -6060,6 +5709,444 @@ func (x *ManyResults) GetTtlMs() []uint64 {
 func (x *ManyResults) GetErrors() []*Error {
 	if x != nil {
 		return x.Errors
+	}
+	return nil
+}
+
+// The latest change of a key.
+type Change struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// PUT, DELETED, EXPIRED or EVICTED. A touch is a PUT.
+	Kind Event_Kind `protobuf:"varint,1,opt,name=kind,proto3,enum=holdfast.v1.Event_Kind" json:"kind,omitempty"`
+	Key  []byte     `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// PUT. Also EXPIRED and EVICTED, if the last write had not been confirmed.
+	Value []byte `protobuf:"bytes,3,opt,name=value,proto3,oneof" json:"value,omitempty"`
+	// Compare only those of one key.
+	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Remaining time to live, ms. 0: does not expire.
+	TtlMs uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// As in KeyValue.
+	KeyText   *string `protobuf:"bytes,6,opt,name=key_text,json=keyText,proto3,oneof" json:"key_text,omitempty"`
+	ValueText *string `protobuf:"bytes,7,opt,name=value_text,json=valueText,proto3,oneof" json:"value_text,omitempty"`
+	// In a Take with `refused`: the reason.
+	Refusal string `protobuf:"bytes,8,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	// It is no change, but a key that a copy has found. It may have been written with `cached`.
+	Copied bool `protobuf:"varint,9,opt,name=copied,proto3" json:"copied,omitempty"`
+	// The marks of a PUT, for a consumer that stores, from feature level 5. A mark comes again until a page that had it is
+	// confirmed. Key and revision identify it, so that the consumer can apply it once.
+	//
+	// The revision of a removal before this write: remove the row first. 0: there is none.
+	RemovedAt uint64 `protobuf:"varint,10,opt,name=removed_at,json=removedAt,proto3" json:"removed_at,omitempty"`
+	// The value comes from increments that began at this number, which the row need not have. Store it only if there is
+	// no row, or the row has that number. Absent: store it in any case.
+	CountedFrom *int64 `protobuf:"varint,11,opt,name=counted_from,json=countedFrom,proto3,oneof" json:"counted_from,omitempty"`
+	// With `counted_from`: the revision of the first of these increments.
+	CountedAt uint64 `protobuf:"varint,12,opt,name=counted_at,json=countedAt,proto3" json:"counted_at,omitempty"`
+	// Of a DELETED, or with `removed_at`: the removal may have replaced a write that the consumer has not applied. So
+	// earlier changes of other keys may refer to a row that it never had.
+	HidesWrite    bool `protobuf:"varint,13,opt,name=hides_write,json=hidesWrite,proto3" json:"hides_write,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Change) Reset() {
+	*x = Change{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Change) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Change) ProtoMessage() {}
+
+func (x *Change) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Change.ProtoReflect.Descriptor instead.
+func (*Change) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *Change) GetKind() Event_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return Event_KIND_UNSPECIFIED
+}
+
+func (x *Change) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Change) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Change) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Change) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *Change) GetKeyText() string {
+	if x != nil && x.KeyText != nil {
+		return *x.KeyText
+	}
+	return ""
+}
+
+func (x *Change) GetValueText() string {
+	if x != nil && x.ValueText != nil {
+		return *x.ValueText
+	}
+	return ""
+}
+
+func (x *Change) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
+}
+
+func (x *Change) GetCopied() bool {
+	if x != nil {
+		return x.Copied
+	}
+	return false
+}
+
+func (x *Change) GetRemovedAt() uint64 {
+	if x != nil {
+		return x.RemovedAt
+	}
+	return 0
+}
+
+func (x *Change) GetCountedFrom() int64 {
+	if x != nil && x.CountedFrom != nil {
+		return *x.CountedFrom
+	}
+	return 0
+}
+
+func (x *Change) GetCountedAt() uint64 {
+	if x != nil {
+		return x.CountedAt
+	}
+	return 0
+}
+
+func (x *Change) GetHidesWrite() bool {
+	if x != nil {
+		return x.HidesWrite
+	}
+	return false
+}
+
+// A key whose change a consumer could not apply.
+type RefusedKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// For people. Required; cut to 200 bytes. Whoever may read or write the key can see it. If it begins with
+	// "not yet: ", the consumer will try the change again soon, and Changes.Wait goes on waiting.
+	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Instead of key, for people: the key as text.
+	KeyText       string `protobuf:"bytes,3,opt,name=key_text,json=keyText,proto3" json:"key_text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusedKey) Reset() {
+	*x = RefusedKey{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusedKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusedKey) ProtoMessage() {}
+
+func (x *RefusedKey) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusedKey.ProtoReflect.Descriptor instead.
+func (*RefusedKey) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *RefusedKey) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *RefusedKey) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RefusedKey) GetKeyText() string {
+	if x != nil {
+		return x.KeyText
+	}
+	return ""
+}
+
+// How far a mirror has come in a range.
+type MirrorRange struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Places *Places                `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
+	// False: its first copy is not complete, and the times are 0.
+	IsCopied bool `protobuf:"varint,2,opt,name=is_copied,json=isCopied,proto3" json:"is_copied,omitempty"`
+	// It has every change that the source acknowledged before this time. By the source's clock, ms since 1970.
+	CompleteMs uint64 `protobuf:"varint,3,opt,name=complete_ms,json=completeMs,proto3" json:"complete_ms,omitempty"`
+	// At most so long ago, by this cluster's clock.
+	AgeMs uint64 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// In this shard.
+	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The revision that the promotion gave to all keys. 0: there was none, it was below feature level 5, or the cluster
+	// was recovered since.
+	PromotedRevision uint64 `protobuf:"varint,6,opt,name=promoted_revision,json=promotedRevision,proto3" json:"promoted_revision,omitempty"`
+	// With `promoted_revision`: as of which revisions of the source it had its keys then, in order. Empty: not known.
+	Parts []*RangeRevision `protobuf:"bytes,7,rep,name=parts,proto3" json:"parts,omitempty"`
+	// With `promoted_revision`: since then a key was removed that no consumer stored.
+	HasUnstoredRemovals bool `protobuf:"varint,8,opt,name=has_unstored_removals,json=hasUnstoredRemovals,proto3" json:"has_unstored_removals,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *MirrorRange) Reset() {
+	*x = MirrorRange{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorRange) ProtoMessage() {}
+
+func (x *MirrorRange) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorRange.ProtoReflect.Descriptor instead.
+func (*MirrorRange) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *MirrorRange) GetPlaces() *Places {
+	if x != nil {
+		return x.Places
+	}
+	return nil
+}
+
+func (x *MirrorRange) GetIsCopied() bool {
+	if x != nil {
+		return x.IsCopied
+	}
+	return false
+}
+
+func (x *MirrorRange) GetCompleteMs() uint64 {
+	if x != nil {
+		return x.CompleteMs
+	}
+	return 0
+}
+
+func (x *MirrorRange) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *MirrorRange) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *MirrorRange) GetPromotedRevision() uint64 {
+	if x != nil {
+		return x.PromotedRevision
+	}
+	return 0
+}
+
+func (x *MirrorRange) GetParts() []*RangeRevision {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *MirrorRange) GetHasUnstoredRemovals() bool {
+	if x != nil {
+		return x.HasUnstoredRemovals
+	}
+	return false
+}
+
+// A range of places at one revision of its shard.
+type RangeRevision struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Places        *Places                `protobuf:"bytes,1,opt,name=places,proto3" json:"places,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RangeRevision) Reset() {
+	*x = RangeRevision{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RangeRevision) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RangeRevision) ProtoMessage() {}
+
+func (x *RangeRevision) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RangeRevision.ProtoReflect.Descriptor instead.
+func (*RangeRevision) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *RangeRevision) GetPlaces() *Places {
+	if x != nil {
+		return x.Places
+	}
+	return nil
+}
+
+func (x *RangeRevision) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+// The shard map.
+type ShardMap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Grows with every change of the map.
+	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Ordered by namespace, then start; without gaps inside a namespace.
+	Shards        []*Shard `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardMap) Reset() {
+	*x = ShardMap{}
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardMap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardMap) ProtoMessage() {}
+
+func (x *ShardMap) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cache_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
+func (*ShardMap) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cache_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *ShardMap) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ShardMap) GetShards() []*Shard {
+	if x != nil {
+		return x.Shards
 	}
 	return nil
 }
@@ -6204,7 +6291,9 @@ type WatchStart struct {
 	StartText *string `protobuf:"bytes,8,opt,name=start_text,json=startText,proto3,oneof" json:"start_text,omitempty"`
 	EndText   *string `protobuf:"bytes,9,opt,name=end_text,json=endText,proto3,oneof" json:"end_text,omitempty"`
 	// Also send keys and values as text. Default: false.
-	Text          bool `protobuf:"varint,10,opt,name=text,proto3" json:"text,omitempty"`
+	Text bool `protobuf:"varint,10,opt,name=text,proto3" json:"text,omitempty"`
+	// As in WatchPrefixRequest.
+	WithToken     bool `protobuf:"varint,11,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6305,6 +6394,13 @@ func (x *WatchStart) GetEndText() string {
 func (x *WatchStart) GetText() bool {
 	if x != nil {
 		return x.Text
+	}
+	return false
+}
+
+func (x *WatchStart) GetWithToken() bool {
+	if x != nil {
+		return x.WithToken
 	}
 	return false
 }
@@ -6491,6 +6587,9 @@ type WatchResponse struct {
 	AgeMs uint64 `protobuf:"varint,10,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// Only to nodes, and alone in its message: later responses need at least this version of the rights.
 	AccessVersion uint64 `protobuf:"varint,11,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
+	// With `with_token`: the state of the replica, which is at least as new as this response. Absent: the response tells
+	// nothing about keys, or the node is of release 0.4.0 or earlier.
+	Token         *TokenEntry `protobuf:"bytes,12,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6600,6 +6699,13 @@ func (x *WatchResponse) GetAccessVersion() uint64 {
 		return x.AccessVersion
 	}
 	return 0
+}
+
+func (x *WatchResponse) GetToken() *TokenEntry {
+	if x != nil {
+		return x.Token
+	}
+	return nil
 }
 
 // Reads a page of a consumer's queue in one shard. Between nodes; clients call Changes.Take.
@@ -7394,7 +7500,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x06result\x18\x02 \x01(\v2\x16.holdfast.v1.TxnResultR\x06result\"X\n" +
 	"\tTxnResult\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12-\n" +
-	"\aresults\x18\x02 \x03(\v2\x13.holdfast.v1.ResultR\aresults\"\xd0\x02\n" +
+	"\aresults\x18\x02 \x03(\v2\x13.holdfast.v1.ResultR\aresults\"\xef\x02\n" +
 	"\x12WatchPrefixRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12$\n" +
@@ -7408,15 +7514,18 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x04text\x18\b \x01(\bR\x04text\x12+\n" +
 	"\x11partial_snapshots\x18\t \x01(\bR\x10partialSnapshots\x12\x14\n" +
 	"\x05exact\x18\n" +
-	" \x01(\bR\x05exactB\x0e\n" +
-	"\f_prefix_text\"\xc0\x01\n" +
+	" \x01(\bR\x05exact\x12\x1d\n" +
+	"\n" +
+	"with_token\x18\v \x01(\bR\twithTokenB\x0e\n" +
+	"\f_prefix_text\"\xea\x01\n" +
 	"\x13WatchPrefixResponse\x12\x1d\n" +
 	"\n" +
 	"start_over\x18\x01 \x01(\bR\tstartOver\x12*\n" +
 	"\x06events\x18\x02 \x03(\v2\x12.holdfast.v1.EventR\x06events\x12\x1b\n" +
 	"\tcaught_up\x18\x03 \x01(\bR\bcaughtUp\x12\x14\n" +
 	"\x05point\x18\x04 \x01(\fR\x05point\x12+\n" +
-	"\x06forget\x18\x05 \x03(\v2\x13.holdfast.v1.PlacesR\x06forget\"\x8e\x04\n" +
+	"\x06forget\x18\x05 \x03(\v2\x13.holdfast.v1.PlacesR\x06forget\x12(\n" +
+	"\x05token\x18\x06 \x01(\v2\x12.holdfast.v1.TokenR\x05token\"\x8e\x04\n" +
 	"\x05Event\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.holdfast.v1.Event.KindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x19\n" +
@@ -7464,7 +7573,131 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x0eGetTimeRequest\x12\"\n" +
 	"\x03key\x18\x01 \x01(\v2\x10.holdfast.v1.KeyR\x03key\",\n" +
 	"\x0fGetTimeResponse\x12\x19\n" +
-	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\xc9\x03\n" +
+	"\bstamp_ms\x18\x01 \x01(\x04R\astampMs\"\x93\x04\n" +
+	"\rStreamRequest\x12(\n" +
+	"\x05hello\x18\x01 \x01(\v2\x12.holdfast.v1.HelloR\x05hello\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x126\n" +
+	"\n" +
+	"operations\x18\x03 \x03(\v2\x16.holdfast.v1.OperationR\n" +
+	"operations\x12(\n" +
+	"\x05token\x18\x04 \x01(\v2\x12.holdfast.v1.TokenR\x05token\x12%\n" +
+	"\x0eanswered_below\x18\x05 \x01(\x04R\ransweredBelow\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x06 \x01(\rR\ttimeoutMs\x12\x12\n" +
+	"\x04ping\x18\a \x01(\bR\x04ping\x12#\n" +
+	"\rforwarded_for\x18\b \x01(\tR\fforwardedFor\x12\x10\n" +
+	"\x03tag\x18\t \x01(\x04R\x03tag\x12\x18\n" +
+	"\asession\x18\n" +
+	" \x01(\fR\asession\x12#\n" +
+	"\rfor_consumers\x18\v \x01(\bR\fforConsumers\x123\n" +
+	"\x06traces\x18\f \x03(\v2\x1b.holdfast.v1.OperationTraceR\x06traces\x12%\n" +
+	"\x0eforwarded_with\x18\r \x01(\tR\rforwardedWith\x12\x18\n" +
+	"\aforward\x18\x0e \x01(\bR\aforward\x12\x12\n" +
+	"\x04text\x18\x0f \x01(\bR\x04text\"9\n" +
+	"\x05Hello\x12\x18\n" +
+	"\asession\x18\x01 \x01(\fR\asession\x12\x16\n" +
+	"\x06client\x18\x02 \x01(\tR\x06client\"\x9b\a\n" +
+	"\tOperation\x12\x1a\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12 \n" +
+	"\fnot_after_ms\x18\x03 \x01(\x04R\n" +
+	"notAfterMs\x12\x1e\n" +
+	"\bkey_text\x18\x04 \x01(\tH\x01R\akeyText\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"value_text\x18\x05 \x01(\tH\x02R\tvalueText\x88\x01\x01\x12$\n" +
+	"\vprefix_text\x18\x06 \x01(\tH\x03R\n" +
+	"prefixText\x88\x01\x01\x12/\n" +
+	"\btxn_text\x18\a \x01(\v2\x14.holdfast.v1.TxnTextR\atxnText\x12$\n" +
+	"\x03get\x18\b \x01(\v2\x10.holdfast.v1.GetH\x00R\x03get\x12$\n" +
+	"\x03put\x18\t \x01(\v2\x10.holdfast.v1.PutH\x00R\x03put\x12-\n" +
+	"\x06delete\x18\n" +
+	" \x01(\v2\x13.holdfast.v1.DeleteH\x00R\x06delete\x12D\n" +
+	"\x0fcompare_and_set\x18\v \x01(\v2\x1a.holdfast.v1.CompareAndSetH\x00R\rcompareAndSet\x126\n" +
+	"\tincrement\x18\f \x01(\v2\x16.holdfast.v1.IncrementH\x00R\tincrement\x12*\n" +
+	"\x05touch\x18\r \x01(\v2\x12.holdfast.v1.TouchH\x00R\x05touch\x12'\n" +
+	"\x04scan\x18\x0e \x01(\v2\x11.holdfast.v1.ScanH\x00R\x04scan\x12$\n" +
+	"\x03txn\x18\x0f \x01(\v2\x10.holdfast.v1.TxnH\x00R\x03txn\x121\n" +
+	"\bget_many\x18\x10 \x01(\v2\x14.holdfast.v1.GetManyH\x00R\agetMany\x121\n" +
+	"\bput_many\x18\x11 \x01(\v2\x14.holdfast.v1.PutManyH\x00R\aputMany\x12'\n" +
+	"\x04take\x18\x12 \x01(\v2\x11.holdfast.v1.TakeH\x00R\x04take\x120\n" +
+	"\aconfirm\x18\x13 \x01(\v2\x14.holdfast.v1.ConfirmH\x00R\aconfirm\x12:\n" +
+	"\vmirror_step\x18\x18 \x01(\v2\x17.holdfast.v1.MirrorStepH\x00R\n" +
+	"mirrorStepB\x06\n" +
+	"\x04kindB\v\n" +
+	"\t_key_textB\r\n" +
+	"\v_value_textB\x0e\n" +
+	"\f_prefix_text\"A\n" +
+	"\aGetMany\x12\x12\n" +
+	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\"\n" +
+	"\x03get\x18\b \x01(\v2\x10.holdfast.v1.GetR\x03get\"\x8c\x01\n" +
+	"\aPutMany\x12\x12\n" +
+	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x16\n" +
+	"\x06values\x18\x02 \x03(\fR\x06values\x12\x1c\n" +
+	"\tsequences\x18\x03 \x03(\x04R\tsequences\x12 \n" +
+	"\fnot_after_ms\x18\x04 \x03(\x04R\n" +
+	"notAfterMs\x12\x15\n" +
+	"\x06ttl_ms\x18\x05 \x03(\x04R\x05ttlMs\"n\n" +
+	"\x0eOperationTrace\x12\x1a\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12 \n" +
+	"\vtraceparent\x18\x02 \x01(\fR\vtraceparent\x12\x1e\n" +
+	"\n" +
+	"tracestate\x18\x03 \x01(\fR\n" +
+	"tracestate\"\xd3\x01\n" +
+	"\x0eStreamResponse\x12.\n" +
+	"\awelcome\x18\x01 \x01(\v2\x14.holdfast.v1.WelcomeR\awelcome\x12.\n" +
+	"\aanswers\x18\x02 \x03(\v2\x14.holdfast.v1.AnswersR\aanswers\x12\x18\n" +
+	"\agoodbye\x18\x03 \x01(\bR\agoodbye\x12\x12\n" +
+	"\x04pong\x18\x04 \x01(\bR\x04pong\x123\n" +
+	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\"\x8d\x04\n" +
+	"\aWelcome\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\rR\x04node\x12'\n" +
+	"\x03map\x18\x03 \x01(\v2\x15.holdfast.v1.ShardMapR\x03map\x12/\n" +
+	"\x06stamps\x18\x04 \x03(\v2\x17.holdfast.v1.GroupStampR\x06stamps\x12/\n" +
+	"\x14frames_in_flight_max\x18\x05 \x01(\rR\x11framesInFlightMax\x12#\n" +
+	"\ranswers_pings\x18\x06 \x01(\bR\fanswersPings\x12#\n" +
+	"\rfeature_level\x18\a \x01(\rR\ffeatureLevel\x12 \n" +
+	"\vincarnation\x18\b \x01(\x04R\vincarnation\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\t \x01(\bR\n" +
+	"restricted\x12%\n" +
+	"\x0edirect_address\x18\n" +
+	" \x01(\tR\rdirectAddress\x12\x1d\n" +
+	"\n" +
+	"takes_tags\x18\v \x01(\bR\ttakesTags\x123\n" +
+	"\x06stored\x18\f \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12!\n" +
+	"\ftakes_traces\x18\r \x01(\bR\vtakesTraces\x12\x1a\n" +
+	"\bforwards\x18\x0e \x01(\bR\bforwards\"=\n" +
+	"\n" +
+	"GroupStamp\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x19\n" +
+	"\bstamp_ms\x18\x02 \x01(\x04R\astampMs\"]\n" +
+	"\x0eStoredPrefixes\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x125\n" +
+	"\bprefixes\x18\x02 \x03(\v2\x19.holdfast.v1.StoredPrefixR\bprefixes\"D\n" +
+	"\fStoredPrefix\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\xec\x02\n" +
+	"\aAnswers\x12-\n" +
+	"\aresults\x18\x01 \x03(\v2\x13.holdfast.v1.ResultR\aresults\x12-\n" +
+	"\x05token\x18\x02 \x01(\v2\x17.holdfast.v1.TokenEntryR\x05token\x12(\n" +
+	"\x05level\x18\x03 \x01(\x0e2\x12.holdfast.v1.LevelR\x05level\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\rR\x04node\x12#\n" +
+	"\rapplied_index\x18\x05 \x01(\x04R\fappliedIndex\x12\x1a\n" +
+	"\x06age_ms\x18\x06 \x01(\rH\x00R\x05ageMs\x88\x01\x01\x12\x19\n" +
+	"\bstamp_ms\x18\a \x01(\x04R\astampMs\x12\x16\n" +
+	"\x06leader\x18\b \x01(\rR\x06leader\x12\x19\n" +
+	"\bhot_keys\x18\t \x03(\fR\ahotKeys\x12\x10\n" +
+	"\x03tag\x18\n" +
+	" \x01(\x04R\x03tag\x12\x19\n" +
+	"\bby_lease\x18\v \x01(\bR\abyLeaseB\t\n" +
+	"\a_age_ms\"\x86\x01\n" +
+	"\vManyResults\x12\x1c\n" +
+	"\trevisions\x18\x01 \x03(\x04R\trevisions\x12\x16\n" +
+	"\x06values\x18\x02 \x03(\fR\x06values\x12\x15\n" +
+	"\x06ttl_ms\x18\x03 \x03(\x04R\x05ttlMs\x12*\n" +
+	"\x06errors\x18\x04 \x03(\v2\x12.holdfast.v1.ErrorR\x06errors\"\xc9\x03\n" +
 	"\x06Change\x12+\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x17.holdfast.v1.Event.KindR\x04kind\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x19\n" +
@@ -7508,126 +7741,14 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"L\n" +
 	"\bShardMap\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12*\n" +
-	"\x06shards\x18\x02 \x03(\v2\x12.holdfast.v1.ShardR\x06shards\"\xe5\x03\n" +
-	"\rStreamRequest\x12(\n" +
-	"\x05hello\x18\x01 \x01(\v2\x12.holdfast.v1.HelloR\x05hello\x12\x1c\n" +
-	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x126\n" +
-	"\n" +
-	"operations\x18\x03 \x03(\v2\x16.holdfast.v1.OperationR\n" +
-	"operations\x12(\n" +
-	"\x05token\x18\x04 \x01(\v2\x12.holdfast.v1.TokenR\x05token\x12%\n" +
-	"\x0eanswered_below\x18\x05 \x01(\x04R\ransweredBelow\x12\x1d\n" +
-	"\n" +
-	"timeout_ms\x18\x06 \x01(\rR\ttimeoutMs\x12\x12\n" +
-	"\x04ping\x18\a \x01(\bR\x04ping\x12#\n" +
-	"\rforwarded_for\x18\b \x01(\tR\fforwardedFor\x12\x10\n" +
-	"\x03tag\x18\t \x01(\x04R\x03tag\x12\x18\n" +
-	"\asession\x18\n" +
-	" \x01(\fR\asession\x12#\n" +
-	"\rfor_consumers\x18\v \x01(\bR\fforConsumers\x123\n" +
-	"\x06traces\x18\f \x03(\v2\x1b.holdfast.v1.OperationTraceR\x06traces\x12%\n" +
-	"\x0eforwarded_with\x18\r \x01(\tR\rforwardedWith\"9\n" +
-	"\x05Hello\x12\x18\n" +
-	"\asession\x18\x01 \x01(\fR\asession\x12\x16\n" +
-	"\x06client\x18\x02 \x01(\tR\x06client\"\xd4\x05\n" +
-	"\tOperation\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\fR\x03key\x12 \n" +
-	"\fnot_after_ms\x18\x03 \x01(\x04R\n" +
-	"notAfterMs\x12$\n" +
-	"\x03get\x18\b \x01(\v2\x10.holdfast.v1.GetH\x00R\x03get\x12$\n" +
-	"\x03put\x18\t \x01(\v2\x10.holdfast.v1.PutH\x00R\x03put\x12-\n" +
-	"\x06delete\x18\n" +
-	" \x01(\v2\x13.holdfast.v1.DeleteH\x00R\x06delete\x12D\n" +
-	"\x0fcompare_and_set\x18\v \x01(\v2\x1a.holdfast.v1.CompareAndSetH\x00R\rcompareAndSet\x126\n" +
-	"\tincrement\x18\f \x01(\v2\x16.holdfast.v1.IncrementH\x00R\tincrement\x12*\n" +
-	"\x05touch\x18\r \x01(\v2\x12.holdfast.v1.TouchH\x00R\x05touch\x12'\n" +
-	"\x04scan\x18\x0e \x01(\v2\x11.holdfast.v1.ScanH\x00R\x04scan\x12$\n" +
-	"\x03txn\x18\x0f \x01(\v2\x10.holdfast.v1.TxnH\x00R\x03txn\x121\n" +
-	"\bget_many\x18\x10 \x01(\v2\x14.holdfast.v1.GetManyH\x00R\agetMany\x121\n" +
-	"\bput_many\x18\x11 \x01(\v2\x14.holdfast.v1.PutManyH\x00R\aputMany\x12'\n" +
-	"\x04take\x18\x12 \x01(\v2\x11.holdfast.v1.TakeH\x00R\x04take\x120\n" +
-	"\aconfirm\x18\x13 \x01(\v2\x14.holdfast.v1.ConfirmH\x00R\aconfirm\x12:\n" +
-	"\vmirror_step\x18\x18 \x01(\v2\x17.holdfast.v1.MirrorStepH\x00R\n" +
-	"mirrorStepB\x06\n" +
-	"\x04kind\"A\n" +
-	"\aGetMany\x12\x12\n" +
-	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\"\n" +
-	"\x03get\x18\b \x01(\v2\x10.holdfast.v1.GetR\x03get\"\x8c\x01\n" +
-	"\aPutMany\x12\x12\n" +
-	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x16\n" +
-	"\x06values\x18\x02 \x03(\fR\x06values\x12\x1c\n" +
-	"\tsequences\x18\x03 \x03(\x04R\tsequences\x12 \n" +
-	"\fnot_after_ms\x18\x04 \x03(\x04R\n" +
-	"notAfterMs\x12\x15\n" +
-	"\x06ttl_ms\x18\x05 \x03(\x04R\x05ttlMs\"n\n" +
-	"\x0eOperationTrace\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12 \n" +
-	"\vtraceparent\x18\x02 \x01(\fR\vtraceparent\x12\x1e\n" +
-	"\n" +
-	"tracestate\x18\x03 \x01(\fR\n" +
-	"tracestate\"\xd3\x01\n" +
-	"\x0eStreamResponse\x12.\n" +
-	"\awelcome\x18\x01 \x01(\v2\x14.holdfast.v1.WelcomeR\awelcome\x12.\n" +
-	"\aanswers\x18\x02 \x03(\v2\x14.holdfast.v1.AnswersR\aanswers\x12\x18\n" +
-	"\agoodbye\x18\x03 \x01(\bR\agoodbye\x12\x12\n" +
-	"\x04pong\x18\x04 \x01(\bR\x04pong\x123\n" +
-	"\x06stored\x18\x05 \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\"\xf1\x03\n" +
-	"\aWelcome\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\rR\x04node\x12'\n" +
-	"\x03map\x18\x03 \x01(\v2\x15.holdfast.v1.ShardMapR\x03map\x12/\n" +
-	"\x06stamps\x18\x04 \x03(\v2\x17.holdfast.v1.GroupStampR\x06stamps\x12/\n" +
-	"\x14frames_in_flight_max\x18\x05 \x01(\rR\x11framesInFlightMax\x12#\n" +
-	"\ranswers_pings\x18\x06 \x01(\bR\fanswersPings\x12#\n" +
-	"\rfeature_level\x18\a \x01(\rR\ffeatureLevel\x12 \n" +
-	"\vincarnation\x18\b \x01(\x04R\vincarnation\x12\x1e\n" +
-	"\n" +
-	"restricted\x18\t \x01(\bR\n" +
-	"restricted\x12%\n" +
-	"\x0edirect_address\x18\n" +
-	" \x01(\tR\rdirectAddress\x12\x1d\n" +
-	"\n" +
-	"takes_tags\x18\v \x01(\bR\ttakesTags\x123\n" +
-	"\x06stored\x18\f \x01(\v2\x1b.holdfast.v1.StoredPrefixesR\x06stored\x12!\n" +
-	"\ftakes_traces\x18\r \x01(\bR\vtakesTraces\"=\n" +
-	"\n" +
-	"GroupStamp\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x19\n" +
-	"\bstamp_ms\x18\x02 \x01(\x04R\astampMs\"]\n" +
-	"\x0eStoredPrefixes\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x125\n" +
-	"\bprefixes\x18\x02 \x03(\v2\x19.holdfast.v1.StoredPrefixR\bprefixes\"D\n" +
-	"\fStoredPrefix\x12\x1c\n" +
-	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
-	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"\xec\x02\n" +
-	"\aAnswers\x12-\n" +
-	"\aresults\x18\x01 \x03(\v2\x13.holdfast.v1.ResultR\aresults\x12-\n" +
-	"\x05token\x18\x02 \x01(\v2\x17.holdfast.v1.TokenEntryR\x05token\x12(\n" +
-	"\x05level\x18\x03 \x01(\x0e2\x12.holdfast.v1.LevelR\x05level\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\rR\x04node\x12#\n" +
-	"\rapplied_index\x18\x05 \x01(\x04R\fappliedIndex\x12\x1a\n" +
-	"\x06age_ms\x18\x06 \x01(\rH\x00R\x05ageMs\x88\x01\x01\x12\x19\n" +
-	"\bstamp_ms\x18\a \x01(\x04R\astampMs\x12\x16\n" +
-	"\x06leader\x18\b \x01(\rR\x06leader\x12\x19\n" +
-	"\bhot_keys\x18\t \x03(\fR\ahotKeys\x12\x10\n" +
-	"\x03tag\x18\n" +
-	" \x01(\x04R\x03tag\x12\x19\n" +
-	"\bby_lease\x18\v \x01(\bR\abyLeaseB\t\n" +
-	"\a_age_ms\"\x86\x01\n" +
-	"\vManyResults\x12\x1c\n" +
-	"\trevisions\x18\x01 \x03(\x04R\trevisions\x12\x16\n" +
-	"\x06values\x18\x02 \x03(\fR\x06values\x12\x15\n" +
-	"\x06ttl_ms\x18\x03 \x03(\x04R\x05ttlMs\x12*\n" +
-	"\x06errors\x18\x04 \x03(\v2\x12.holdfast.v1.ErrorR\x06errors\"\xd9\x01\n" +
+	"\x06shards\x18\x02 \x03(\v2\x12.holdfast.v1.ShardR\x06shards\"\xd9\x01\n" +
 	"\fWatchRequest\x12\x14\n" +
 	"\x05watch\x18\x01 \x01(\x04R\x05watch\x12/\n" +
 	"\x05start\x18\x02 \x01(\v2\x17.holdfast.v1.WatchStartH\x00R\x05start\x122\n" +
 	"\x06cancel\x18\x03 \x01(\v2\x18.holdfast.v1.WatchCancelH\x00R\x06cancel\x12/\n" +
 	"\x05probe\x18\x05 \x01(\v2\x17.holdfast.v1.WatchProbeH\x00R\x05probe\x12\x16\n" +
 	"\x06packed\x18\x04 \x01(\bR\x06packedB\x05\n" +
-	"\x03act\"\x91\x03\n" +
+	"\x03act\"\xb0\x03\n" +
 	"\n" +
 	"WatchStart\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12+\n" +
@@ -7643,7 +7764,9 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"start_text\x18\b \x01(\tH\x01R\tstartText\x88\x01\x01\x12\x1e\n" +
 	"\bend_text\x18\t \x01(\tH\x02R\aendText\x88\x01\x01\x12\x12\n" +
 	"\x04text\x18\n" +
-	" \x01(\bR\x04textB\x0e\n" +
+	" \x01(\bR\x04text\x12\x1d\n" +
+	"\n" +
+	"with_token\x18\v \x01(\bR\twithTokenB\x0e\n" +
 	"\f_prefix_textB\r\n" +
 	"\v_start_textB\v\n" +
 	"\t_end_text\"\x7f\n" +
@@ -7657,7 +7780,7 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\vWatchCancel\"\x1c\n" +
 	"\n" +
 	"WatchProbe\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\"\x92\x03\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\"\xc1\x03\n" +
 	"\rWatchResponse\x12\x14\n" +
 	"\x05watch\x18\x01 \x01(\x04R\x05watch\x12*\n" +
 	"\x06events\x18\x02 \x03(\v2\x12.holdfast.v1.EventR\x06events\x12-\n" +
@@ -7670,7 +7793,8 @@ const file_holdfast_v1_cache_proto_rawDesc = "" +
 	"\x05probe\x18\t \x01(\x04R\x05probe\x12\x15\n" +
 	"\x06age_ms\x18\n" +
 	" \x01(\x04R\x05ageMs\x12%\n" +
-	"\x0eaccess_version\x18\v \x01(\x04R\raccessVersion\"\x86\x02\n" +
+	"\x0eaccess_version\x18\v \x01(\x04R\raccessVersion\x12-\n" +
+	"\x05token\x18\f \x01(\v2\x17.holdfast.v1.TokenEntryR\x05token\"\x86\x02\n" +
 	"\x04Take\x12\x1a\n" +
 	"\bconsumer\x18\x01 \x01(\x04R\bconsumer\x12+\n" +
 	"\x06places\x18\x02 \x01(\v2\x13.holdfast.v1.PlacesR\x06places\x12\x14\n" +
@@ -7812,24 +7936,24 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*RequestId)(nil),             // 50: holdfast.v1.RequestId
 	(*GetTimeRequest)(nil),        // 51: holdfast.v1.GetTimeRequest
 	(*GetTimeResponse)(nil),       // 52: holdfast.v1.GetTimeResponse
-	(*Change)(nil),                // 53: holdfast.v1.Change
-	(*RefusedKey)(nil),            // 54: holdfast.v1.RefusedKey
-	(*MirrorRange)(nil),           // 55: holdfast.v1.MirrorRange
-	(*RangeRevision)(nil),         // 56: holdfast.v1.RangeRevision
-	(*ShardMap)(nil),              // 57: holdfast.v1.ShardMap
-	(*StreamRequest)(nil),         // 58: holdfast.v1.StreamRequest
-	(*Hello)(nil),                 // 59: holdfast.v1.Hello
-	(*Operation)(nil),             // 60: holdfast.v1.Operation
-	(*GetMany)(nil),               // 61: holdfast.v1.GetMany
-	(*PutMany)(nil),               // 62: holdfast.v1.PutMany
-	(*OperationTrace)(nil),        // 63: holdfast.v1.OperationTrace
-	(*StreamResponse)(nil),        // 64: holdfast.v1.StreamResponse
-	(*Welcome)(nil),               // 65: holdfast.v1.Welcome
-	(*GroupStamp)(nil),            // 66: holdfast.v1.GroupStamp
-	(*StoredPrefixes)(nil),        // 67: holdfast.v1.StoredPrefixes
-	(*StoredPrefix)(nil),          // 68: holdfast.v1.StoredPrefix
-	(*Answers)(nil),               // 69: holdfast.v1.Answers
-	(*ManyResults)(nil),           // 70: holdfast.v1.ManyResults
+	(*StreamRequest)(nil),         // 53: holdfast.v1.StreamRequest
+	(*Hello)(nil),                 // 54: holdfast.v1.Hello
+	(*Operation)(nil),             // 55: holdfast.v1.Operation
+	(*GetMany)(nil),               // 56: holdfast.v1.GetMany
+	(*PutMany)(nil),               // 57: holdfast.v1.PutMany
+	(*OperationTrace)(nil),        // 58: holdfast.v1.OperationTrace
+	(*StreamResponse)(nil),        // 59: holdfast.v1.StreamResponse
+	(*Welcome)(nil),               // 60: holdfast.v1.Welcome
+	(*GroupStamp)(nil),            // 61: holdfast.v1.GroupStamp
+	(*StoredPrefixes)(nil),        // 62: holdfast.v1.StoredPrefixes
+	(*StoredPrefix)(nil),          // 63: holdfast.v1.StoredPrefix
+	(*Answers)(nil),               // 64: holdfast.v1.Answers
+	(*ManyResults)(nil),           // 65: holdfast.v1.ManyResults
+	(*Change)(nil),                // 66: holdfast.v1.Change
+	(*RefusedKey)(nil),            // 67: holdfast.v1.RefusedKey
+	(*MirrorRange)(nil),           // 68: holdfast.v1.MirrorRange
+	(*RangeRevision)(nil),         // 69: holdfast.v1.RangeRevision
+	(*ShardMap)(nil),              // 70: holdfast.v1.ShardMap
 	(*WatchRequest)(nil),          // 71: holdfast.v1.WatchRequest
 	(*WatchStart)(nil),            // 72: holdfast.v1.WatchStart
 	(*WatchPoint)(nil),            // 73: holdfast.v1.WatchPoint
@@ -7844,8 +7968,8 @@ var file_holdfast_v1_cache_proto_goTypes = []any{
 	(*Token)(nil),                 // 82: holdfast.v1.Token
 	(Level)(0),                    // 83: holdfast.v1.Level
 	(*Error)(nil),                 // 84: holdfast.v1.Error
-	(*Shard)(nil),                 // 85: holdfast.v1.Shard
-	(*TokenEntry)(nil),            // 86: holdfast.v1.TokenEntry
+	(*TokenEntry)(nil),            // 85: holdfast.v1.TokenEntry
+	(*Shard)(nil),                 // 86: holdfast.v1.Shard
 	(*Mirror)(nil),                // 87: holdfast.v1.Mirror
 }
 var file_holdfast_v1_cache_proto_depIdxs = []int32{
@@ -7898,7 +8022,7 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	84,  // 46: holdfast.v1.Result.error:type_name -> holdfast.v1.Error
 	27,  // 47: holdfast.v1.Result.page:type_name -> holdfast.v1.ScanPage
 	43,  // 48: holdfast.v1.Result.txn:type_name -> holdfast.v1.TxnResult
-	70,  // 49: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
+	65,  // 49: holdfast.v1.Result.many:type_name -> holdfast.v1.ManyResults
 	78,  // 50: holdfast.v1.Result.changes:type_name -> holdfast.v1.ChangePage
 	36,  // 51: holdfast.v1.TxnRequest.txn:type_name -> holdfast.v1.Txn
 	39,  // 52: holdfast.v1.TxnRequest.txn_text:type_name -> holdfast.v1.TxnText
@@ -7924,100 +8048,103 @@ var file_holdfast_v1_cache_proto_depIdxs = []int32{
 	34,  // 72: holdfast.v1.TxnResult.results:type_name -> holdfast.v1.Result
 	46,  // 73: holdfast.v1.WatchPrefixResponse.events:type_name -> holdfast.v1.Event
 	28,  // 74: holdfast.v1.WatchPrefixResponse.forget:type_name -> holdfast.v1.Places
-	0,   // 75: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
-	2,   // 76: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
-	49,  // 77: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
-	46,  // 78: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
-	2,   // 79: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
-	0,   // 80: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
-	28,  // 81: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
-	56,  // 82: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
-	28,  // 83: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
-	85,  // 84: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
-	59,  // 85: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
-	60,  // 86: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
-	82,  // 87: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
-	63,  // 88: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
-	4,   // 89: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
-	7,   // 90: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
-	10,  // 91: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
-	13,  // 92: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
-	16,  // 93: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
-	19,  // 94: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
-	24,  // 95: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
-	36,  // 96: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
-	61,  // 97: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
-	62,  // 98: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
-	77,  // 99: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
-	79,  // 100: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
-	80,  // 101: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
-	4,   // 102: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
-	65,  // 103: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
-	69,  // 104: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
-	67,  // 105: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
-	57,  // 106: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
-	66,  // 107: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
-	67,  // 108: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
-	68,  // 109: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
-	34,  // 110: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
-	86,  // 111: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
-	83,  // 112: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
-	84,  // 113: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
-	72,  // 114: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
-	74,  // 115: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	75,  // 116: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
-	25,  // 117: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
-	73,  // 118: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
-	46,  // 119: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
-	73,  // 120: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
-	84,  // 121: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
-	76,  // 122: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
-	28,  // 123: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
-	53,  // 124: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
-	28,  // 125: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
-	28,  // 126: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
-	54,  // 127: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
-	1,   // 128: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
-	28,  // 129: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
-	87,  // 130: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
-	53,  // 131: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
-	53,  // 132: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
-	55,  // 133: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
-	3,   // 134: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
-	6,   // 135: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
-	9,   // 136: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
-	12,  // 137: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
-	15,  // 138: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
-	18,  // 139: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
-	23,  // 140: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
-	35,  // 141: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
-	29,  // 142: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
-	31,  // 143: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
-	47,  // 144: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
-	51,  // 145: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
-	58,  // 146: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
-	44,  // 147: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
-	71,  // 148: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
-	5,   // 149: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
-	8,   // 150: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
-	11,  // 151: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
-	14,  // 152: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
-	17,  // 153: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
-	20,  // 154: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
-	26,  // 155: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
-	42,  // 156: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
-	30,  // 157: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
-	33,  // 158: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
-	48,  // 159: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
-	52,  // 160: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
-	64,  // 161: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
-	45,  // 162: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
-	76,  // 163: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
-	149, // [149:164] is the sub-list for method output_type
-	134, // [134:149] is the sub-list for method input_type
-	134, // [134:134] is the sub-list for extension type_name
-	134, // [134:134] is the sub-list for extension extendee
-	0,   // [0:134] is the sub-list for field type_name
+	82,  // 75: holdfast.v1.WatchPrefixResponse.token:type_name -> holdfast.v1.Token
+	0,   // 76: holdfast.v1.Event.kind:type_name -> holdfast.v1.Event.Kind
+	2,   // 77: holdfast.v1.HistoryRequest.key:type_name -> holdfast.v1.Key
+	49,  // 78: holdfast.v1.HistoryResponse.changes:type_name -> holdfast.v1.KeyChange
+	46,  // 79: holdfast.v1.KeyChange.event:type_name -> holdfast.v1.Event
+	2,   // 80: holdfast.v1.GetTimeRequest.key:type_name -> holdfast.v1.Key
+	54,  // 81: holdfast.v1.StreamRequest.hello:type_name -> holdfast.v1.Hello
+	55,  // 82: holdfast.v1.StreamRequest.operations:type_name -> holdfast.v1.Operation
+	82,  // 83: holdfast.v1.StreamRequest.token:type_name -> holdfast.v1.Token
+	58,  // 84: holdfast.v1.StreamRequest.traces:type_name -> holdfast.v1.OperationTrace
+	39,  // 85: holdfast.v1.Operation.txn_text:type_name -> holdfast.v1.TxnText
+	4,   // 86: holdfast.v1.Operation.get:type_name -> holdfast.v1.Get
+	7,   // 87: holdfast.v1.Operation.put:type_name -> holdfast.v1.Put
+	10,  // 88: holdfast.v1.Operation.delete:type_name -> holdfast.v1.Delete
+	13,  // 89: holdfast.v1.Operation.compare_and_set:type_name -> holdfast.v1.CompareAndSet
+	16,  // 90: holdfast.v1.Operation.increment:type_name -> holdfast.v1.Increment
+	19,  // 91: holdfast.v1.Operation.touch:type_name -> holdfast.v1.Touch
+	24,  // 92: holdfast.v1.Operation.scan:type_name -> holdfast.v1.Scan
+	36,  // 93: holdfast.v1.Operation.txn:type_name -> holdfast.v1.Txn
+	56,  // 94: holdfast.v1.Operation.get_many:type_name -> holdfast.v1.GetMany
+	57,  // 95: holdfast.v1.Operation.put_many:type_name -> holdfast.v1.PutMany
+	77,  // 96: holdfast.v1.Operation.take:type_name -> holdfast.v1.Take
+	79,  // 97: holdfast.v1.Operation.confirm:type_name -> holdfast.v1.Confirm
+	80,  // 98: holdfast.v1.Operation.mirror_step:type_name -> holdfast.v1.MirrorStep
+	4,   // 99: holdfast.v1.GetMany.get:type_name -> holdfast.v1.Get
+	60,  // 100: holdfast.v1.StreamResponse.welcome:type_name -> holdfast.v1.Welcome
+	64,  // 101: holdfast.v1.StreamResponse.answers:type_name -> holdfast.v1.Answers
+	62,  // 102: holdfast.v1.StreamResponse.stored:type_name -> holdfast.v1.StoredPrefixes
+	70,  // 103: holdfast.v1.Welcome.map:type_name -> holdfast.v1.ShardMap
+	61,  // 104: holdfast.v1.Welcome.stamps:type_name -> holdfast.v1.GroupStamp
+	62,  // 105: holdfast.v1.Welcome.stored:type_name -> holdfast.v1.StoredPrefixes
+	63,  // 106: holdfast.v1.StoredPrefixes.prefixes:type_name -> holdfast.v1.StoredPrefix
+	34,  // 107: holdfast.v1.Answers.results:type_name -> holdfast.v1.Result
+	85,  // 108: holdfast.v1.Answers.token:type_name -> holdfast.v1.TokenEntry
+	83,  // 109: holdfast.v1.Answers.level:type_name -> holdfast.v1.Level
+	84,  // 110: holdfast.v1.ManyResults.errors:type_name -> holdfast.v1.Error
+	0,   // 111: holdfast.v1.Change.kind:type_name -> holdfast.v1.Event.Kind
+	28,  // 112: holdfast.v1.MirrorRange.places:type_name -> holdfast.v1.Places
+	69,  // 113: holdfast.v1.MirrorRange.parts:type_name -> holdfast.v1.RangeRevision
+	28,  // 114: holdfast.v1.RangeRevision.places:type_name -> holdfast.v1.Places
+	86,  // 115: holdfast.v1.ShardMap.shards:type_name -> holdfast.v1.Shard
+	72,  // 116: holdfast.v1.WatchRequest.start:type_name -> holdfast.v1.WatchStart
+	74,  // 117: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	75,  // 118: holdfast.v1.WatchRequest.probe:type_name -> holdfast.v1.WatchProbe
+	25,  // 119: holdfast.v1.WatchStart.range:type_name -> holdfast.v1.KeyRange
+	73,  // 120: holdfast.v1.WatchStart.from:type_name -> holdfast.v1.WatchPoint
+	46,  // 121: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.Event
+	73,  // 122: holdfast.v1.WatchResponse.point:type_name -> holdfast.v1.WatchPoint
+	84,  // 123: holdfast.v1.WatchResponse.cancelled:type_name -> holdfast.v1.Error
+	76,  // 124: holdfast.v1.WatchResponse.also:type_name -> holdfast.v1.WatchResponse
+	85,  // 125: holdfast.v1.WatchResponse.token:type_name -> holdfast.v1.TokenEntry
+	28,  // 126: holdfast.v1.Take.places:type_name -> holdfast.v1.Places
+	66,  // 127: holdfast.v1.ChangePage.changes:type_name -> holdfast.v1.Change
+	28,  // 128: holdfast.v1.ChangePage.places:type_name -> holdfast.v1.Places
+	28,  // 129: holdfast.v1.Confirm.places:type_name -> holdfast.v1.Places
+	67,  // 130: holdfast.v1.Confirm.refusals:type_name -> holdfast.v1.RefusedKey
+	1,   // 131: holdfast.v1.MirrorStep.action:type_name -> holdfast.v1.MirrorStep.Action
+	28,  // 132: holdfast.v1.MirrorStep.places:type_name -> holdfast.v1.Places
+	87,  // 133: holdfast.v1.MirrorStep.mirror:type_name -> holdfast.v1.Mirror
+	66,  // 134: holdfast.v1.MirrorStep.changes:type_name -> holdfast.v1.Change
+	66,  // 135: holdfast.v1.MirrorStepResult.replaced:type_name -> holdfast.v1.Change
+	68,  // 136: holdfast.v1.MirrorStepResult.range:type_name -> holdfast.v1.MirrorRange
+	3,   // 137: holdfast.v1.Cache.Get:input_type -> holdfast.v1.GetRequest
+	6,   // 138: holdfast.v1.Cache.Put:input_type -> holdfast.v1.PutRequest
+	9,   // 139: holdfast.v1.Cache.Delete:input_type -> holdfast.v1.DeleteRequest
+	12,  // 140: holdfast.v1.Cache.CompareAndSet:input_type -> holdfast.v1.CompareAndSetRequest
+	15,  // 141: holdfast.v1.Cache.Increment:input_type -> holdfast.v1.IncrementRequest
+	18,  // 142: holdfast.v1.Cache.Touch:input_type -> holdfast.v1.TouchRequest
+	23,  // 143: holdfast.v1.Cache.Scan:input_type -> holdfast.v1.ScanRequest
+	35,  // 144: holdfast.v1.Cache.Txn:input_type -> holdfast.v1.TxnRequest
+	29,  // 145: holdfast.v1.Cache.GetMany:input_type -> holdfast.v1.GetManyRequest
+	31,  // 146: holdfast.v1.Cache.PutMany:input_type -> holdfast.v1.PutManyRequest
+	47,  // 147: holdfast.v1.Cache.History:input_type -> holdfast.v1.HistoryRequest
+	51,  // 148: holdfast.v1.Cache.GetTime:input_type -> holdfast.v1.GetTimeRequest
+	53,  // 149: holdfast.v1.Cache.Stream:input_type -> holdfast.v1.StreamRequest
+	44,  // 150: holdfast.v1.Watch.WatchPrefix:input_type -> holdfast.v1.WatchPrefixRequest
+	71,  // 151: holdfast.v1.Watch.Watch:input_type -> holdfast.v1.WatchRequest
+	5,   // 152: holdfast.v1.Cache.Get:output_type -> holdfast.v1.GetResponse
+	8,   // 153: holdfast.v1.Cache.Put:output_type -> holdfast.v1.PutResponse
+	11,  // 154: holdfast.v1.Cache.Delete:output_type -> holdfast.v1.DeleteResponse
+	14,  // 155: holdfast.v1.Cache.CompareAndSet:output_type -> holdfast.v1.CompareAndSetResponse
+	17,  // 156: holdfast.v1.Cache.Increment:output_type -> holdfast.v1.IncrementResponse
+	20,  // 157: holdfast.v1.Cache.Touch:output_type -> holdfast.v1.TouchResponse
+	26,  // 158: holdfast.v1.Cache.Scan:output_type -> holdfast.v1.ScanResponse
+	42,  // 159: holdfast.v1.Cache.Txn:output_type -> holdfast.v1.TxnResponse
+	30,  // 160: holdfast.v1.Cache.GetMany:output_type -> holdfast.v1.GetManyResponse
+	33,  // 161: holdfast.v1.Cache.PutMany:output_type -> holdfast.v1.PutManyResponse
+	48,  // 162: holdfast.v1.Cache.History:output_type -> holdfast.v1.HistoryResponse
+	52,  // 163: holdfast.v1.Cache.GetTime:output_type -> holdfast.v1.GetTimeResponse
+	59,  // 164: holdfast.v1.Cache.Stream:output_type -> holdfast.v1.StreamResponse
+	45,  // 165: holdfast.v1.Watch.WatchPrefix:output_type -> holdfast.v1.WatchPrefixResponse
+	76,  // 166: holdfast.v1.Watch.Watch:output_type -> holdfast.v1.WatchResponse
+	152, // [152:167] is the sub-list for method output_type
+	137, // [137:152] is the sub-list for method input_type
+	137, // [137:137] is the sub-list for extension type_name
+	137, // [137:137] is the sub-list for extension extendee
+	0,   // [0:137] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cache_proto_init() }
@@ -8074,8 +8201,7 @@ func file_holdfast_v1_cache_proto_init() {
 	}
 	file_holdfast_v1_cache_proto_msgTypes[42].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[44].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[51].OneofWrappers = []any{}
-	file_holdfast_v1_cache_proto_msgTypes[58].OneofWrappers = []any{
+	file_holdfast_v1_cache_proto_msgTypes[53].OneofWrappers = []any{
 		(*Operation_Get)(nil),
 		(*Operation_Put)(nil),
 		(*Operation_Delete)(nil),
@@ -8090,7 +8216,8 @@ func file_holdfast_v1_cache_proto_init() {
 		(*Operation_Confirm)(nil),
 		(*Operation_MirrorStep)(nil),
 	}
-	file_holdfast_v1_cache_proto_msgTypes[67].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[62].OneofWrappers = []any{}
+	file_holdfast_v1_cache_proto_msgTypes[64].OneofWrappers = []any{}
 	file_holdfast_v1_cache_proto_msgTypes[69].OneofWrappers = []any{
 		(*WatchRequest_Start)(nil),
 		(*WatchRequest_Cancel)(nil),

@@ -87,8 +87,11 @@ type CacheClient interface {
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
 	// The cluster's time, for RequestId.not_after_ms. Any user may ask. Older nodes answer UNIMPLEMENTED.
 	GetTime(ctx context.Context, in *GetTimeRequest, opts ...grpc.CallOption) (*GetTimeResponse, error)
-	// For the Python SDK and for nodes: many operations in each frame. The client's first frame has `hello`, the server's
-	// first has `welcome`. Answers come in any order. The client must follow NOT_LEADER and WRONG_SHARD itself.
+	// Many operations on one call, at any node. Send frames, and read while you send: each operation gets one result with
+	// its sequence, in any order. Operations on one key take effect in the order in which they were sent. A bad one gets
+	// an error, and the stream continues. If the stream breaks, its unanswered writes may have taken effect.
+	//
+	// Client libraries begin with `hello`, which lets them route and retry: see docs/reference/stream.md.
 	Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[StreamRequest, StreamResponse], error)
 }
 
@@ -278,8 +281,11 @@ type CacheServer interface {
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
 	// The cluster's time, for RequestId.not_after_ms. Any user may ask. Older nodes answer UNIMPLEMENTED.
 	GetTime(context.Context, *GetTimeRequest) (*GetTimeResponse, error)
-	// For the Python SDK and for nodes: many operations in each frame. The client's first frame has `hello`, the server's
-	// first has `welcome`. Answers come in any order. The client must follow NOT_LEADER and WRONG_SHARD itself.
+	// Many operations on one call, at any node. Send frames, and read while you send: each operation gets one result with
+	// its sequence, in any order. Operations on one key take effect in the order in which they were sent. A bad one gets
+	// an error, and the stream continues. If the stream breaks, its unanswered writes may have taken effect.
+	//
+	// Client libraries begin with `hello`, which lets them route and retry: see docs/reference/stream.md.
 	Stream(grpc.BidiStreamingServer[StreamRequest, StreamResponse]) error
 	mustEmbedUnimplementedCacheServer()
 }

@@ -80,6 +80,62 @@ func (DevicesImportResponse_Result) EnumDescriptor() ([]byte, []int) {
 	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{8, 0}
 }
 
+// As holdfast.v1.Level.
+type DevicesGetRequest_Level int32
+
+const (
+	DevicesGetRequest_LEVEL_UNSPECIFIED  DevicesGetRequest_Level = 0
+	DevicesGetRequest_LEVEL_LINEARIZABLE DevicesGetRequest_Level = 1
+	DevicesGetRequest_LEVEL_SESSION      DevicesGetRequest_Level = 2
+	DevicesGetRequest_LEVEL_BOUNDED      DevicesGetRequest_Level = 3
+	DevicesGetRequest_LEVEL_ANY          DevicesGetRequest_Level = 4
+)
+
+// Enum value maps for DevicesGetRequest_Level.
+var (
+	DevicesGetRequest_Level_name = map[int32]string{
+		0: "LEVEL_UNSPECIFIED",
+		1: "LEVEL_LINEARIZABLE",
+		2: "LEVEL_SESSION",
+		3: "LEVEL_BOUNDED",
+		4: "LEVEL_ANY",
+	}
+	DevicesGetRequest_Level_value = map[string]int32{
+		"LEVEL_UNSPECIFIED":  0,
+		"LEVEL_LINEARIZABLE": 1,
+		"LEVEL_SESSION":      2,
+		"LEVEL_BOUNDED":      3,
+		"LEVEL_ANY":          4,
+	}
+)
+
+func (x DevicesGetRequest_Level) Enum() *DevicesGetRequest_Level {
+	p := new(DevicesGetRequest_Level)
+	*p = x
+	return p
+}
+
+func (x DevicesGetRequest_Level) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DevicesGetRequest_Level) Descriptor() protoreflect.EnumDescriptor {
+	return file_holdfast_v1_devices_proto_enumTypes[1].Descriptor()
+}
+
+func (DevicesGetRequest_Level) Type() protoreflect.EnumType {
+	return &file_holdfast_v1_devices_proto_enumTypes[1]
+}
+
+func (x DevicesGetRequest_Level) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DevicesGetRequest_Level.Descriptor instead.
+func (DevicesGetRequest_Level) EnumDescriptor() ([]byte, []int) {
+	return file_holdfast_v1_devices_proto_rawDescGZIP(), []int{9, 0}
+}
+
 type DeviceDoubt_Kind int32
 
 const (
@@ -126,11 +182,11 @@ func (x DeviceDoubt_Kind) String() string {
 }
 
 func (DeviceDoubt_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_holdfast_v1_devices_proto_enumTypes[1].Descriptor()
+	return file_holdfast_v1_devices_proto_enumTypes[2].Descriptor()
 }
 
 func (DeviceDoubt_Kind) Type() protoreflect.EnumType {
-	return &file_holdfast_v1_devices_proto_enumTypes[1]
+	return &file_holdfast_v1_devices_proto_enumTypes[2]
 }
 
 func (x DeviceDoubt_Kind) Number() protoreflect.EnumNumber {
@@ -184,7 +240,9 @@ type DevicesUpdateRequest struct {
 	Unheard bool `protobuf:"varint,17,opt,name=unheard,proto3" json:"unheard,omitempty"`
 	// Of an MQTT bridge, in place of all patches and options. It creates no document, and changes no version, revision or
 	// `heard_ms`. The response has only `version`; 0: there is no document. Needs feature level 5.
-	Connection    *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
+	Connection *DeviceConnectionNote `protobuf:"bytes,18,opt,name=connection,proto3" json:"connection,omitempty"`
+	// See Devices.
+	WithToken     bool `protobuf:"varint,19,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -345,6 +403,13 @@ func (x *DevicesUpdateRequest) GetConnection() *DeviceConnectionNote {
 	return nil
 }
 
+func (x *DevicesUpdateRequest) GetWithToken() bool {
+	if x != nil {
+		return x.WithToken
+	}
+	return false
+}
+
 // What a bridge has seen of a device. See docs/design/devices.md.
 type DeviceConnectionNote struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -455,8 +520,10 @@ type DevicesUpdateResponse struct {
 	// An earlier attempt with this `request_id` has taken effect. `revision` and `created` are those of its answer.
 	Repeated bool `protobuf:"varint,5,opt,name=repeated,proto3" json:"repeated,omitempty"`
 	// With `with_documents`, as in Get. `previous` is absent if there was none, and in a repeat.
-	Previous      *DeviceDocument `protobuf:"bytes,6,opt,name=previous,proto3" json:"previous,omitempty"`
-	Current       *DeviceDocument `protobuf:"bytes,7,opt,name=current,proto3" json:"current,omitempty"`
+	Previous *DeviceDocument `protobuf:"bytes,6,opt,name=previous,proto3" json:"previous,omitempty"`
+	Current  *DeviceDocument `protobuf:"bytes,7,opt,name=current,proto3" json:"current,omitempty"`
+	// See Devices.
+	Token         []byte `protobuf:"bytes,8,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -536,6 +603,13 @@ func (x *DevicesUpdateResponse) GetPrevious() *DeviceDocument {
 func (x *DevicesUpdateResponse) GetCurrent() *DeviceDocument {
 	if x != nil {
 		return x.Current
+	}
+	return nil
+}
+
+func (x *DevicesUpdateResponse) GetToken() []byte {
+	if x != nil {
+		return x.Token
 	}
 	return nil
 }
@@ -1007,6 +1081,14 @@ type DevicesGetRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Device    string                 `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"`
+	// How fresh. Absent: LINEARIZABLE. Nodes up to release 0.4.0 ignore it and the next three fields.
+	Level DevicesGetRequest_Level `protobuf:"varint,3,opt,name=level,proto3,enum=holdfast.v1.DevicesGetRequest_Level" json:"level,omitempty"`
+	// Required for BOUNDED, otherwise absent: the greatest age of the answer, ms, 1..3 600 000.
+	BoundMs uint32 `protobuf:"varint,4,opt,name=bound_ms,json=boundMs,proto3" json:"bound_ms,omitempty"`
+	// For SESSION. Absent: the read is served LINEARIZABLE.
+	Token []byte `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`
+	// See Devices.
+	WithToken bool `protobuf:"varint,6,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	// The caller passes the settings on to the device. For rollouts, the device has then fetched them, as after a Sync,
 	// a Watch of `desired`, or its own Get. Needs the rights of Sync.
 	Fetch         bool `protobuf:"varint,15,opt,name=fetch,proto3" json:"fetch,omitempty"`
@@ -1058,6 +1140,34 @@ func (x *DevicesGetRequest) GetDevice() string {
 	return ""
 }
 
+func (x *DevicesGetRequest) GetLevel() DevicesGetRequest_Level {
+	if x != nil {
+		return x.Level
+	}
+	return DevicesGetRequest_LEVEL_UNSPECIFIED
+}
+
+func (x *DevicesGetRequest) GetBoundMs() uint32 {
+	if x != nil {
+		return x.BoundMs
+	}
+	return 0
+}
+
+func (x *DevicesGetRequest) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+func (x *DevicesGetRequest) GetWithToken() bool {
+	if x != nil {
+		return x.WithToken
+	}
+	return false
+}
+
 func (x *DevicesGetRequest) GetFetch() bool {
 	if x != nil {
 		return x.Fetch
@@ -1071,6 +1181,7 @@ type DevicesGetResponse struct {
 	Document *DeviceDocument `protobuf:"bytes,1,opt,name=document,proto3" json:"document,omitempty"`
 	// See Devices.
 	AgeMs         uint32 `protobuf:"varint,2,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	Token         []byte `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1117,6 +1228,13 @@ func (x *DevicesGetResponse) GetAgeMs() uint32 {
 		return x.AgeMs
 	}
 	return 0
+}
+
+func (x *DevicesGetResponse) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
 }
 
 type DeviceDocument struct {
@@ -2555,7 +2673,9 @@ type DevicesWatchRequest struct {
 	Device    string                 `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"`
 	Since     string                 `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	// "desired", "reported" or "labels". Absent: "desired".
-	Section       string `protobuf:"bytes,4,opt,name=section,proto3" json:"section,omitempty"`
+	Section string `protobuf:"bytes,4,opt,name=section,proto3" json:"section,omitempty"`
+	// See Devices.
+	WithToken     bool `protobuf:"varint,5,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2618,6 +2738,13 @@ func (x *DevicesWatchRequest) GetSection() string {
 	return ""
 }
 
+func (x *DevicesWatchRequest) GetWithToken() bool {
+	if x != nil {
+		return x.WithToken
+	}
+	return false
+}
+
 type DevicesWatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in Sync, each since the response before.
@@ -2629,7 +2756,9 @@ type DevicesWatchResponse struct {
 	// See Devices.
 	AgeMs uint32 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// Of the document, if there is a `patch`.
-	Version       uint32 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint32 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
+	// See Devices.
+	Token         []byte `protobuf:"bytes,7,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2706,6 +2835,13 @@ func (x *DevicesWatchResponse) GetVersion() uint32 {
 	return 0
 }
 
+func (x *DevicesWatchResponse) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
 type DevicesDeleteRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -2715,7 +2851,9 @@ type DevicesDeleteRequest struct {
 	// Only the document that was created then. This makes the call safe to repeat. 0: any.
 	CreatedMs uint64 `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	// As in Update.
-	IfVersion     *uint32 `protobuf:"varint,5,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
+	IfVersion *uint32 `protobuf:"varint,5,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
+	// See Devices.
+	WithToken     bool `protobuf:"varint,6,opt,name=with_token,json=withToken,proto3" json:"with_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2785,12 +2923,21 @@ func (x *DevicesDeleteRequest) GetIfVersion() uint32 {
 	return 0
 }
 
+func (x *DevicesDeleteRequest) GetWithToken() bool {
+	if x != nil {
+		return x.WithToken
+	}
+	return false
+}
+
 type DevicesDeleteResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False: there was none.
 	Deleted bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// The last one of the document.
-	Version       uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// See Devices.
+	Token         []byte `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2837,6 +2984,13 @@ func (x *DevicesDeleteResponse) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *DevicesDeleteResponse) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
 }
 
 type DevicesGetSchemaRequest struct {
@@ -3074,7 +3228,7 @@ var File_holdfast_v1_devices_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
-	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\xfc\x04\n" +
+	"\x19holdfast/v1/devices.proto\x12\vholdfast.v1\"\x9b\x05\n" +
 	"\x14DevicesUpdateRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x18\n" +
@@ -3100,7 +3254,9 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\aunheard\x18\x11 \x01(\bR\aunheard\x12A\n" +
 	"\n" +
 	"connection\x18\x12 \x01(\v2!.holdfast.v1.DeviceConnectionNoteR\n" +
-	"connectionB\x0e\n" +
+	"connection\x12\x1d\n" +
+	"\n" +
+	"with_token\x18\x13 \x01(\bR\twithTokenB\x0e\n" +
 	"\f_if_revisionB\r\n" +
 	"\v_if_version\"\x82\x02\n" +
 	"\x14DeviceConnectionNote\x12\x10\n" +
@@ -3113,7 +3269,7 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x10rejection_ago_ms\x18\x06 \x01(\x04R\x0erejectionAgoMs\x12%\n" +
 	"\x0eaccepted_since\x18\a \x01(\bR\racceptedSinceB\f\n" +
 	"\n" +
-	"_connected\"\xa9\x02\n" +
+	"_connected\"\xbf\x02\n" +
 	"\x15DevicesUpdateResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x18\n" +
@@ -3121,7 +3277,8 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\achanges\x18\x04 \x01(\v2\x1a.holdfast.v1.DeviceChangesR\achanges\x12\x1a\n" +
 	"\brepeated\x18\x05 \x01(\bR\brepeated\x127\n" +
 	"\bprevious\x18\x06 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bprevious\x125\n" +
-	"\acurrent\x18\a \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\acurrent\"u\n" +
+	"\acurrent\x18\a \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\acurrent\x12\x14\n" +
+	"\x05token\x18\b \x01(\fR\x05token\"u\n" +
 	"\rDeviceChanges\x12\x18\n" +
 	"\adesired\x18\x01 \x01(\tR\adesired\x12\x1a\n" +
 	"\breported\x18\x02 \x01(\tR\breported\x12\x16\n" +
@@ -3163,14 +3320,26 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\x0eRESULT_CREATED\x10\x01\x12\x13\n" +
 	"\x0fRESULT_REPLACED\x10\x02\x12\x14\n" +
 	"\x10RESULT_UNCHANGED\x10\x03\x12\x0f\n" +
-	"\vRESULT_KEPT\x10\x04\"_\n" +
+	"\vRESULT_KEPT\x10\x04\"\xd8\x02\n" +
 	"\x11DevicesGetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
-	"\x06device\x18\x02 \x01(\tR\x06device\x12\x14\n" +
-	"\x05fetch\x18\x0f \x01(\bR\x05fetch\"d\n" +
+	"\x06device\x18\x02 \x01(\tR\x06device\x12:\n" +
+	"\x05level\x18\x03 \x01(\x0e2$.holdfast.v1.DevicesGetRequest.LevelR\x05level\x12\x19\n" +
+	"\bbound_ms\x18\x04 \x01(\rR\aboundMs\x12\x14\n" +
+	"\x05token\x18\x05 \x01(\fR\x05token\x12\x1d\n" +
+	"\n" +
+	"with_token\x18\x06 \x01(\bR\twithToken\x12\x14\n" +
+	"\x05fetch\x18\x0f \x01(\bR\x05fetch\"k\n" +
+	"\x05Level\x12\x15\n" +
+	"\x11LEVEL_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12LEVEL_LINEARIZABLE\x10\x01\x12\x11\n" +
+	"\rLEVEL_SESSION\x10\x02\x12\x11\n" +
+	"\rLEVEL_BOUNDED\x10\x03\x12\r\n" +
+	"\tLEVEL_ANY\x10\x04\"z\n" +
 	"\x12DevicesGetResponse\x127\n" +
 	"\bdocument\x18\x01 \x01(\v2\x1b.holdfast.v1.DeviceDocumentR\bdocument\x12\x15\n" +
-	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\"\xe0\x04\n" +
+	"\x06age_ms\x18\x02 \x01(\rR\x05ageMs\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\fR\x05token\"\xe0\x04\n" +
 	"\x0eDeviceDocument\x12\x16\n" +
 	"\x06device\x18\x01 \x01(\tR\x06device\x124\n" +
 	"\adesired\x18\x02 \x01(\v2\x1a.holdfast.v1.DeviceSectionR\adesired\x126\n" +
@@ -3304,19 +3473,22 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tR\trequestId\x12\x15\n" +
 	"\x06age_ms\x18\x05 \x01(\rR\x05ageMs\x12\x18\n" +
-	"\aversion\x18\x06 \x01(\rR\aversion\"{\n" +
+	"\aversion\x18\x06 \x01(\rR\aversion\"\x9a\x01\n" +
 	"\x13DevicesWatchRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\tR\x05since\x12\x18\n" +
-	"\asection\x18\x04 \x01(\tR\asection\"\xa1\x01\n" +
+	"\asection\x18\x04 \x01(\tR\asection\x12\x1d\n" +
+	"\n" +
+	"with_token\x18\x05 \x01(\bR\twithToken\"\xb7\x01\n" +
 	"\x14DevicesWatchResponse\x12\x14\n" +
 	"\x05patch\x18\x01 \x01(\tR\x05patch\x12\x14\n" +
 	"\x05point\x18\x02 \x01(\tR\x05point\x12\x12\n" +
 	"\x04full\x18\x03 \x01(\bR\x04full\x12\x18\n" +
 	"\amissing\x18\x04 \x01(\bR\amissing\x12\x15\n" +
 	"\x06age_ms\x18\x05 \x01(\rR\x05ageMs\x12\x18\n" +
-	"\aversion\x18\x06 \x01(\rR\aversion\"\xd4\x01\n" +
+	"\aversion\x18\x06 \x01(\rR\aversion\x12\x14\n" +
+	"\x05token\x18\a \x01(\fR\x05token\"\xf3\x01\n" +
 	"\x14DevicesDeleteRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12$\n" +
@@ -3325,12 +3497,15 @@ const file_holdfast_v1_devices_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x04 \x01(\x04R\tcreatedMs\x12\"\n" +
 	"\n" +
-	"if_version\x18\x05 \x01(\rH\x01R\tifVersion\x88\x01\x01B\x0e\n" +
+	"if_version\x18\x05 \x01(\rH\x01R\tifVersion\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"with_token\x18\x06 \x01(\bR\twithTokenB\x0e\n" +
 	"\f_if_revisionB\r\n" +
-	"\v_if_version\"K\n" +
+	"\v_if_version\"a\n" +
 	"\x15DevicesDeleteResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\rR\aversion\"7\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\fR\x05token\"7\n" +
 	"\x17DevicesGetSchemaRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"2\n" +
 	"\x18DevicesGetSchemaResponse\x12\x16\n" +
@@ -3368,109 +3543,111 @@ func file_holdfast_v1_devices_proto_rawDescGZIP() []byte {
 	return file_holdfast_v1_devices_proto_rawDescData
 }
 
-var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_holdfast_v1_devices_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_holdfast_v1_devices_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_holdfast_v1_devices_proto_goTypes = []any{
 	(DevicesImportResponse_Result)(0),  // 0: holdfast.v1.DevicesImportResponse.Result
-	(DeviceDoubt_Kind)(0),              // 1: holdfast.v1.DeviceDoubt.Kind
-	(*DevicesUpdateRequest)(nil),       // 2: holdfast.v1.DevicesUpdateRequest
-	(*DeviceConnectionNote)(nil),       // 3: holdfast.v1.DeviceConnectionNote
-	(*DevicesUpdateResponse)(nil),      // 4: holdfast.v1.DevicesUpdateResponse
-	(*DeviceChanges)(nil),              // 5: holdfast.v1.DeviceChanges
-	(*DevicesHistoryRequest)(nil),      // 6: holdfast.v1.DevicesHistoryRequest
-	(*DevicesHistoryResponse)(nil),     // 7: holdfast.v1.DevicesHistoryResponse
-	(*DeviceFieldChange)(nil),          // 8: holdfast.v1.DeviceFieldChange
-	(*DevicesImportRequest)(nil),       // 9: holdfast.v1.DevicesImportRequest
-	(*DevicesImportResponse)(nil),      // 10: holdfast.v1.DevicesImportResponse
-	(*DevicesGetRequest)(nil),          // 11: holdfast.v1.DevicesGetRequest
-	(*DevicesGetResponse)(nil),         // 12: holdfast.v1.DevicesGetResponse
-	(*DeviceDocument)(nil),             // 13: holdfast.v1.DeviceDocument
-	(*DeviceConnection)(nil),           // 14: holdfast.v1.DeviceConnection
-	(*DeviceSection)(nil),              // 15: holdfast.v1.DeviceSection
-	(*DeviceField)(nil),                // 16: holdfast.v1.DeviceField
-	(*DeviceSelection)(nil),            // 17: holdfast.v1.DeviceSelection
-	(*DevicesListRequest)(nil),         // 18: holdfast.v1.DevicesListRequest
-	(*DevicesListResponse)(nil),        // 19: holdfast.v1.DevicesListResponse
-	(*DevicesFindRequest)(nil),         // 20: holdfast.v1.DevicesFindRequest
-	(*DevicesFindResponse)(nil),        // 21: holdfast.v1.DevicesFindResponse
-	(*DeviceDoubt)(nil),                // 22: holdfast.v1.DeviceDoubt
-	(*DevicesCountRequest)(nil),        // 23: holdfast.v1.DevicesCountRequest
-	(*DevicesCountResponse)(nil),       // 24: holdfast.v1.DevicesCountResponse
-	(*DevicesWatchFleetRequest)(nil),   // 25: holdfast.v1.DevicesWatchFleetRequest
-	(*DevicesWatchFleetResponse)(nil),  // 26: holdfast.v1.DevicesWatchFleetResponse
-	(*FleetChange)(nil),                // 27: holdfast.v1.FleetChange
-	(*DevicesSyncRequest)(nil),         // 28: holdfast.v1.DevicesSyncRequest
-	(*DevicesSyncResponse)(nil),        // 29: holdfast.v1.DevicesSyncResponse
-	(*DevicesWatchRequest)(nil),        // 30: holdfast.v1.DevicesWatchRequest
-	(*DevicesWatchResponse)(nil),       // 31: holdfast.v1.DevicesWatchResponse
-	(*DevicesDeleteRequest)(nil),       // 32: holdfast.v1.DevicesDeleteRequest
-	(*DevicesDeleteResponse)(nil),      // 33: holdfast.v1.DevicesDeleteResponse
-	(*DevicesGetSchemaRequest)(nil),    // 34: holdfast.v1.DevicesGetSchemaRequest
-	(*DevicesGetSchemaResponse)(nil),   // 35: holdfast.v1.DevicesGetSchemaResponse
-	(*DevicesSetSchemaRequest)(nil),    // 36: holdfast.v1.DevicesSetSchemaRequest
-	(*DevicesSetSchemaResponse)(nil),   // 37: holdfast.v1.DevicesSetSchemaResponse
-	nil,                                // 38: holdfast.v1.DeviceDocument.RolloutsEntry
-	nil,                                // 39: holdfast.v1.DeviceSelection.LabelsEntry
-	nil,                                // 40: holdfast.v1.DevicesListRequest.LabelsEntry
-	(*DevicesCountResponse_Group)(nil), // 41: holdfast.v1.DevicesCountResponse.Group
+	(DevicesGetRequest_Level)(0),       // 1: holdfast.v1.DevicesGetRequest.Level
+	(DeviceDoubt_Kind)(0),              // 2: holdfast.v1.DeviceDoubt.Kind
+	(*DevicesUpdateRequest)(nil),       // 3: holdfast.v1.DevicesUpdateRequest
+	(*DeviceConnectionNote)(nil),       // 4: holdfast.v1.DeviceConnectionNote
+	(*DevicesUpdateResponse)(nil),      // 5: holdfast.v1.DevicesUpdateResponse
+	(*DeviceChanges)(nil),              // 6: holdfast.v1.DeviceChanges
+	(*DevicesHistoryRequest)(nil),      // 7: holdfast.v1.DevicesHistoryRequest
+	(*DevicesHistoryResponse)(nil),     // 8: holdfast.v1.DevicesHistoryResponse
+	(*DeviceFieldChange)(nil),          // 9: holdfast.v1.DeviceFieldChange
+	(*DevicesImportRequest)(nil),       // 10: holdfast.v1.DevicesImportRequest
+	(*DevicesImportResponse)(nil),      // 11: holdfast.v1.DevicesImportResponse
+	(*DevicesGetRequest)(nil),          // 12: holdfast.v1.DevicesGetRequest
+	(*DevicesGetResponse)(nil),         // 13: holdfast.v1.DevicesGetResponse
+	(*DeviceDocument)(nil),             // 14: holdfast.v1.DeviceDocument
+	(*DeviceConnection)(nil),           // 15: holdfast.v1.DeviceConnection
+	(*DeviceSection)(nil),              // 16: holdfast.v1.DeviceSection
+	(*DeviceField)(nil),                // 17: holdfast.v1.DeviceField
+	(*DeviceSelection)(nil),            // 18: holdfast.v1.DeviceSelection
+	(*DevicesListRequest)(nil),         // 19: holdfast.v1.DevicesListRequest
+	(*DevicesListResponse)(nil),        // 20: holdfast.v1.DevicesListResponse
+	(*DevicesFindRequest)(nil),         // 21: holdfast.v1.DevicesFindRequest
+	(*DevicesFindResponse)(nil),        // 22: holdfast.v1.DevicesFindResponse
+	(*DeviceDoubt)(nil),                // 23: holdfast.v1.DeviceDoubt
+	(*DevicesCountRequest)(nil),        // 24: holdfast.v1.DevicesCountRequest
+	(*DevicesCountResponse)(nil),       // 25: holdfast.v1.DevicesCountResponse
+	(*DevicesWatchFleetRequest)(nil),   // 26: holdfast.v1.DevicesWatchFleetRequest
+	(*DevicesWatchFleetResponse)(nil),  // 27: holdfast.v1.DevicesWatchFleetResponse
+	(*FleetChange)(nil),                // 28: holdfast.v1.FleetChange
+	(*DevicesSyncRequest)(nil),         // 29: holdfast.v1.DevicesSyncRequest
+	(*DevicesSyncResponse)(nil),        // 30: holdfast.v1.DevicesSyncResponse
+	(*DevicesWatchRequest)(nil),        // 31: holdfast.v1.DevicesWatchRequest
+	(*DevicesWatchResponse)(nil),       // 32: holdfast.v1.DevicesWatchResponse
+	(*DevicesDeleteRequest)(nil),       // 33: holdfast.v1.DevicesDeleteRequest
+	(*DevicesDeleteResponse)(nil),      // 34: holdfast.v1.DevicesDeleteResponse
+	(*DevicesGetSchemaRequest)(nil),    // 35: holdfast.v1.DevicesGetSchemaRequest
+	(*DevicesGetSchemaResponse)(nil),   // 36: holdfast.v1.DevicesGetSchemaResponse
+	(*DevicesSetSchemaRequest)(nil),    // 37: holdfast.v1.DevicesSetSchemaRequest
+	(*DevicesSetSchemaResponse)(nil),   // 38: holdfast.v1.DevicesSetSchemaResponse
+	nil,                                // 39: holdfast.v1.DeviceDocument.RolloutsEntry
+	nil,                                // 40: holdfast.v1.DeviceSelection.LabelsEntry
+	nil,                                // 41: holdfast.v1.DevicesListRequest.LabelsEntry
+	(*DevicesCountResponse_Group)(nil), // 42: holdfast.v1.DevicesCountResponse.Group
 }
 var file_holdfast_v1_devices_proto_depIdxs = []int32{
-	3,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
-	5,  // 1: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
-	13, // 2: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
-	13, // 3: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
-	8,  // 4: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
-	13, // 5: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
+	4,  // 0: holdfast.v1.DevicesUpdateRequest.connection:type_name -> holdfast.v1.DeviceConnectionNote
+	6,  // 1: holdfast.v1.DevicesUpdateResponse.changes:type_name -> holdfast.v1.DeviceChanges
+	14, // 2: holdfast.v1.DevicesUpdateResponse.previous:type_name -> holdfast.v1.DeviceDocument
+	14, // 3: holdfast.v1.DevicesUpdateResponse.current:type_name -> holdfast.v1.DeviceDocument
+	9,  // 4: holdfast.v1.DevicesHistoryResponse.changes:type_name -> holdfast.v1.DeviceFieldChange
+	14, // 5: holdfast.v1.DevicesImportRequest.document:type_name -> holdfast.v1.DeviceDocument
 	0,  // 6: holdfast.v1.DevicesImportResponse.result:type_name -> holdfast.v1.DevicesImportResponse.Result
-	13, // 7: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
-	15, // 8: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
-	15, // 9: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
-	15, // 10: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
-	38, // 11: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
-	14, // 12: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
-	16, // 13: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
-	39, // 14: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
-	40, // 15: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
-	13, // 16: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	17, // 17: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	13, // 18: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
-	22, // 19: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	1,  // 20: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
-	17, // 21: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
-	41, // 22: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
-	22, // 23: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
-	27, // 24: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
-	2,  // 25: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
-	11, // 26: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
-	6,  // 27: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
-	18, // 28: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
-	20, // 29: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
-	23, // 30: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
-	25, // 31: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
-	28, // 32: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
-	30, // 33: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
-	32, // 34: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
-	9,  // 35: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
-	34, // 36: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
-	36, // 37: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
-	4,  // 38: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
-	12, // 39: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
-	7,  // 40: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
-	19, // 41: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
-	21, // 42: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
-	24, // 43: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
-	26, // 44: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
-	29, // 45: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
-	31, // 46: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
-	33, // 47: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
-	10, // 48: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
-	35, // 49: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
-	37, // 50: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
-	38, // [38:51] is the sub-list for method output_type
-	25, // [25:38] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	1,  // 7: holdfast.v1.DevicesGetRequest.level:type_name -> holdfast.v1.DevicesGetRequest.Level
+	14, // 8: holdfast.v1.DevicesGetResponse.document:type_name -> holdfast.v1.DeviceDocument
+	16, // 9: holdfast.v1.DeviceDocument.desired:type_name -> holdfast.v1.DeviceSection
+	16, // 10: holdfast.v1.DeviceDocument.reported:type_name -> holdfast.v1.DeviceSection
+	16, // 11: holdfast.v1.DeviceDocument.labels:type_name -> holdfast.v1.DeviceSection
+	39, // 12: holdfast.v1.DeviceDocument.rollouts:type_name -> holdfast.v1.DeviceDocument.RolloutsEntry
+	15, // 13: holdfast.v1.DeviceDocument.connection:type_name -> holdfast.v1.DeviceConnection
+	17, // 14: holdfast.v1.DeviceSection.fields:type_name -> holdfast.v1.DeviceField
+	40, // 15: holdfast.v1.DeviceSelection.labels:type_name -> holdfast.v1.DeviceSelection.LabelsEntry
+	41, // 16: holdfast.v1.DevicesListRequest.labels:type_name -> holdfast.v1.DevicesListRequest.LabelsEntry
+	14, // 17: holdfast.v1.DevicesListResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	18, // 18: holdfast.v1.DevicesFindRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	14, // 19: holdfast.v1.DevicesFindResponse.documents:type_name -> holdfast.v1.DeviceDocument
+	23, // 20: holdfast.v1.DevicesFindResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	2,  // 21: holdfast.v1.DeviceDoubt.kind:type_name -> holdfast.v1.DeviceDoubt.Kind
+	18, // 22: holdfast.v1.DevicesCountRequest.selection:type_name -> holdfast.v1.DeviceSelection
+	42, // 23: holdfast.v1.DevicesCountResponse.groups:type_name -> holdfast.v1.DevicesCountResponse.Group
+	23, // 24: holdfast.v1.DevicesCountResponse.doubts:type_name -> holdfast.v1.DeviceDoubt
+	28, // 25: holdfast.v1.DevicesWatchFleetResponse.changes:type_name -> holdfast.v1.FleetChange
+	3,  // 26: holdfast.v1.Devices.Update:input_type -> holdfast.v1.DevicesUpdateRequest
+	12, // 27: holdfast.v1.Devices.Get:input_type -> holdfast.v1.DevicesGetRequest
+	7,  // 28: holdfast.v1.Devices.History:input_type -> holdfast.v1.DevicesHistoryRequest
+	19, // 29: holdfast.v1.Devices.List:input_type -> holdfast.v1.DevicesListRequest
+	21, // 30: holdfast.v1.Devices.Find:input_type -> holdfast.v1.DevicesFindRequest
+	24, // 31: holdfast.v1.Devices.Count:input_type -> holdfast.v1.DevicesCountRequest
+	26, // 32: holdfast.v1.Devices.WatchFleet:input_type -> holdfast.v1.DevicesWatchFleetRequest
+	29, // 33: holdfast.v1.Devices.Sync:input_type -> holdfast.v1.DevicesSyncRequest
+	31, // 34: holdfast.v1.Devices.Watch:input_type -> holdfast.v1.DevicesWatchRequest
+	33, // 35: holdfast.v1.Devices.Delete:input_type -> holdfast.v1.DevicesDeleteRequest
+	10, // 36: holdfast.v1.Devices.Import:input_type -> holdfast.v1.DevicesImportRequest
+	35, // 37: holdfast.v1.Devices.GetSchema:input_type -> holdfast.v1.DevicesGetSchemaRequest
+	37, // 38: holdfast.v1.Devices.SetSchema:input_type -> holdfast.v1.DevicesSetSchemaRequest
+	5,  // 39: holdfast.v1.Devices.Update:output_type -> holdfast.v1.DevicesUpdateResponse
+	13, // 40: holdfast.v1.Devices.Get:output_type -> holdfast.v1.DevicesGetResponse
+	8,  // 41: holdfast.v1.Devices.History:output_type -> holdfast.v1.DevicesHistoryResponse
+	20, // 42: holdfast.v1.Devices.List:output_type -> holdfast.v1.DevicesListResponse
+	22, // 43: holdfast.v1.Devices.Find:output_type -> holdfast.v1.DevicesFindResponse
+	25, // 44: holdfast.v1.Devices.Count:output_type -> holdfast.v1.DevicesCountResponse
+	27, // 45: holdfast.v1.Devices.WatchFleet:output_type -> holdfast.v1.DevicesWatchFleetResponse
+	30, // 46: holdfast.v1.Devices.Sync:output_type -> holdfast.v1.DevicesSyncResponse
+	32, // 47: holdfast.v1.Devices.Watch:output_type -> holdfast.v1.DevicesWatchResponse
+	34, // 48: holdfast.v1.Devices.Delete:output_type -> holdfast.v1.DevicesDeleteResponse
+	11, // 49: holdfast.v1.Devices.Import:output_type -> holdfast.v1.DevicesImportResponse
+	36, // 50: holdfast.v1.Devices.GetSchema:output_type -> holdfast.v1.DevicesGetSchemaResponse
+	38, // 51: holdfast.v1.Devices.SetSchema:output_type -> holdfast.v1.DevicesSetSchemaResponse
+	39, // [39:52] is the sub-list for method output_type
+	26, // [26:39] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_devices_proto_init() }
@@ -3486,7 +3663,7 @@ func file_holdfast_v1_devices_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_devices_proto_rawDesc), len(file_holdfast_v1_devices_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      3,
 			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -699,7 +699,7 @@ func (x *Replica) GetAddress() string {
 // of its unit, followed by the key itself. Fixed for as long as the namespace exists.
 type Units struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many parts of a key, separated by `separator`, form its unit. A key with fewer parts is its own unit.
+	// The unit of a key is its prefix up to and including so many separators. A key with fewer is its own unit.
 	// 0: every key is its own unit.
 	Parts uint32 `protobuf:"varint,1,opt,name=parts,proto3" json:"parts,omitempty"`
 	// One byte.

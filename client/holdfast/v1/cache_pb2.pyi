@@ -746,7 +746,7 @@ class KeyValue(_message.Message):
     ttl_ms: _builtins.int
     """Remaining time to live, ms. 0: does not expire."""
     key_text: _builtins.str
-    """Unary calls with `text` only: the same key and value as text. Absent: not UTF-8, or past the 1 MiB of
+    """With `text`: the same key and value as text. Absent: not UTF-8, or past the 1 MiB of
     text that an answer holds.
     """
     value_text: _builtins.str
@@ -1294,7 +1294,7 @@ class Result(_message.Message):
     range.places.start. Absent: repeat the same request.
     """
     value_text: _builtins.str
-    """Unary calls with `text` only: `value` as text. Absent as KeyValue.value_text."""
+    """With `text`: `value` as text. Absent as KeyValue.value_text."""
     @_builtins.property
     def error(self) -> _types_pb2.Error:
         """Absent = success."""
@@ -1706,6 +1706,7 @@ class WatchPrefixRequest(_message.Message):
     TEXT_FIELD_NUMBER: _builtins.int
     PARTIAL_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     EXACT_FIELD_NUMBER: _builtins.int
+    WITH_TOKEN_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Absent: "default"."""
     prefix: _builtins.bytes
@@ -1732,6 +1733,8 @@ class WatchPrefixRequest(_message.Message):
     """
     exact: _builtins.bool
     """Watches only the key that equals the prefix. Nodes up to release 0.3.0 ignore this. Default: false."""
+    with_token: _builtins.bool
+    """Send `token` with the events. Nodes up to release 0.4.0 ignore this. Default: false."""
     def __init__(
         self,
         *,
@@ -1745,10 +1748,11 @@ class WatchPrefixRequest(_message.Message):
         text: _builtins.bool = ...,
         partial_snapshots: _builtins.bool = ...,
         exact: _builtins.bool = ...,
+        with_token: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "prefix_text", b"prefix_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "exact", b"exact", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "partial_snapshots", b"partial_snapshots", "point", b"point", "prefix", b"prefix", "prefix_text", b"prefix_text", "text", b"text", "with_previous", b"with_previous"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text", "exact", b"exact", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "partial_snapshots", b"partial_snapshots", "point", b"point", "prefix", b"prefix", "prefix_text", b"prefix_text", "text", b"text", "with_previous", b"with_previous", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__prefix_text: _TypeAlias = _typing.Literal["prefix_text"]  # noqa: Y015
     _WhichOneofArgType__prefix_text: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text"]  # noqa: Y015
@@ -1769,6 +1773,7 @@ class WatchPrefixResponse(_message.Message):
     CAUGHT_UP_FIELD_NUMBER: _builtins.int
     POINT_FIELD_NUMBER: _builtins.int
     FORGET_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     start_over: _builtins.bool
     """A snapshot begins: forget all keys of the prefix. It can come at any time, also during another snapshot, but only
     with `or_snapshot`. To keep serving the old keys meanwhile, fill a new table and switch to it at `caught_up`.
@@ -1794,6 +1799,12 @@ class WatchPrefixResponse(_message.Message):
         Event.hash followed by the key; compare them as unsigned bytes.
         """
 
+    @_builtins.property
+    def token(self) -> _types_pb2.Token:
+        """With `with_token`: a SESSION read with it is at least as new as this response. Absent: the response tells nothing
+        about keys, or a node of release 0.4.0 or earlier has a part in it.
+        """
+
     def __init__(
         self,
         *,
@@ -1802,10 +1813,11 @@ class WatchPrefixResponse(_message.Message):
         caught_up: _builtins.bool = ...,
         point: _builtins.bytes = ...,
         forget: _abc.Iterable[Global___Places] | None = ...,
+        token: _types_pb2.Token | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "forget", b"forget", "point", b"point", "start_over", b"start_over"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up", b"caught_up", "events", b"events", "forget", b"forget", "point", b"point", "start_over", b"start_over", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2093,6 +2105,683 @@ class GetTimeResponse(_message.Message):
 Global___GetTimeResponse: _TypeAlias = GetTimeResponse  # noqa: Y015
 
 @_typing.final
+class StreamRequest(_message.Message):
+    """---- the stream of operations ----
+
+    A frame. A simple client needs only `operations`, and perhaps `namespace`, `text` and `timeout_ms`.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HELLO_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    OPERATIONS_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    ANSWERED_BELOW_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    PING_FIELD_NUMBER: _builtins.int
+    FORWARDED_FOR_FIELD_NUMBER: _builtins.int
+    TAG_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
+    FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
+    TRACES_FIELD_NUMBER: _builtins.int
+    FORWARDED_WITH_FIELD_NUMBER: _builtins.int
+    FORWARD_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """Namespace of all operations in this frame. Absent: the metadata `holdfast-namespace`, or "default"."""
+    answered_below: _builtins.int
+    """All writes with a lower sequence have their outcome, so the server may drop their records."""
+    timeout_ms: _builtins.int
+    """How long the operations of this frame may take, ms, 1..600 000. 0: 5000."""
+    ping: _builtins.bool
+    """Checks whether the node is alive. It answers `pong` immediately, before pending answers. See
+    Welcome.answers_pings.
+    """
+    forwarded_for: _builtins.str
+    """The caller for whom a node forwards the frame. Ignored unless a node sends it."""
+    tag: _builtins.int
+    """Any number. The answers to this frame repeat it. See Welcome.takes_tags."""
+    session: _builtins.bytes
+    """The session of this frame's writes, 16 bytes. Absent: that of the hello. A node that forwards the writes of
+    many callers sets it, and tells their answers apart by `tag`.
+    """
+    for_consumers: _builtins.bool
+    """Its operations are those of consumers, which wait for no tenant. Ignored unless a node sends it."""
+    forwarded_with: _builtins.str
+    """With `forwarded_for`: the version of the rights that the node has checked by, and the keys of the caller's
+    certificate. Ignored unless a node sends it.
+    """
+    forward: _builtins.bool
+    """In a session: the node takes the operations to their shards, instead of answering NOT_LEADER or WRONG_SHARD. See
+    Welcome.forwards. Without a session it always does.
+    """
+    text: _builtins.bool
+    """Also return keys and values as text. In a session it needs `forward`."""
+    @_builtins.property
+    def hello(self) -> Global___Hello:
+        """Opens a session, in the first frame. Without one the node finds the leaders, and retries."""
+
+    @_builtins.property
+    def operations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Operation]:
+        """At most 4096 operations and 4 MiB. They are independent: a frame is not a transaction."""
+
+    @_builtins.property
+    def token(self) -> _types_pb2.Token:
+        """What the session has seen, for the reads of level SESSION: the cluster, its incarnation, and the entries that cover
+        their keys. Absent: they are served LINEARIZABLE.
+        """
+
+    @_builtins.property
+    def traces(self) -> _containers.RepeatedCompositeFieldContainer[Global___OperationTrace]:
+        """The operations that are traced. A node looks at the first 128. See Welcome.takes_traces."""
+
+    def __init__(
+        self,
+        *,
+        hello: Global___Hello | None = ...,
+        namespace: _builtins.str = ...,
+        operations: _abc.Iterable[Global___Operation] | None = ...,
+        token: _types_pb2.Token | None = ...,
+        answered_below: _builtins.int = ...,
+        timeout_ms: _builtins.int = ...,
+        ping: _builtins.bool = ...,
+        forwarded_for: _builtins.str = ...,
+        tag: _builtins.int = ...,
+        session: _builtins.bytes = ...,
+        for_consumers: _builtins.bool = ...,
+        traces: _abc.Iterable[Global___OperationTrace] | None = ...,
+        forwarded_with: _builtins.str = ...,
+        forward: _builtins.bool = ...,
+        text: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forward", b"forward", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "text", b"text", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StreamRequest: _TypeAlias = StreamRequest  # noqa: Y015
+
+@_typing.final
+class Hello(_message.Message):
+    """Opens a session."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SESSION_FIELD_NUMBER: _builtins.int
+    CLIENT_FIELD_NUMBER: _builtins.int
+    session: _builtins.bytes
+    """The session's id: 16 random bytes. The same on every stream of the session."""
+    client: _builtins.str
+    """A name for the server's logs, at most 128 bytes. May be empty."""
+    def __init__(
+        self,
+        *,
+        session: _builtins.bytes = ...,
+        client: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client", b"client", "session", b"session"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Hello: _TypeAlias = Hello  # noqa: Y015
+
+@_typing.final
+class Operation(_message.Message):
+    """One operation. In a session, its sequence identifies it permanently: a retry sends the same bytes. Unknown fields are
+    refused.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    NOT_AFTER_MS_FIELD_NUMBER: _builtins.int
+    KEY_TEXT_FIELD_NUMBER: _builtins.int
+    VALUE_TEXT_FIELD_NUMBER: _builtins.int
+    PREFIX_TEXT_FIELD_NUMBER: _builtins.int
+    TXN_TEXT_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    COMPARE_AND_SET_FIELD_NUMBER: _builtins.int
+    INCREMENT_FIELD_NUMBER: _builtins.int
+    TOUCH_FIELD_NUMBER: _builtins.int
+    SCAN_FIELD_NUMBER: _builtins.int
+    TXN_FIELD_NUMBER: _builtins.int
+    GET_MANY_FIELD_NUMBER: _builtins.int
+    PUT_MANY_FIELD_NUMBER: _builtins.int
+    TAKE_FIELD_NUMBER: _builtins.int
+    CONFIRM_FIELD_NUMBER: _builtins.int
+    MIRROR_STEP_FIELD_NUMBER: _builtins.int
+    sequence: _builtins.int
+    """Its result has the same. In a session it is required, at least 1, and unique. Otherwise it is any number; absent:
+    the position of the operation in the stream, counted from 1.
+    """
+    key: _builtins.bytes
+    """The key, 1..1024 bytes. Absent for Scan, Txn, GetMany, PutMany and a Delete of a range,
+    which have their own keys.
+    """
+    not_after_ms: _builtins.int
+    """Only for the writes of a session, and required there: the write must not take effect after this time of its group
+    (ms, see Answers.stamp_ms). At most 10 minutes ahead.
+    """
+    key_text: _builtins.str
+    """For people, instead of `key`. In a session, the four text fields need StreamRequest.forward."""
+    value_text: _builtins.str
+    """Instead of put.value or compare_and_set.value. Without a `kind`, the operation is a put."""
+    prefix_text: _builtins.str
+    """Instead of scan.range.prefix or delete.range.prefix."""
+    @_builtins.property
+    def txn_text(self) -> Global___TxnText:
+        """Instead of txn."""
+
+    @_builtins.property
+    def get(self) -> Global___Get: ...
+    @_builtins.property
+    def put(self) -> Global___Put: ...
+    @_builtins.property
+    def delete(self) -> Global___Delete: ...
+    @_builtins.property
+    def compare_and_set(self) -> Global___CompareAndSet: ...
+    @_builtins.property
+    def increment(self) -> Global___Increment: ...
+    @_builtins.property
+    def touch(self) -> Global___Touch: ...
+    @_builtins.property
+    def scan(self) -> Global___Scan: ...
+    @_builtins.property
+    def txn(self) -> Global___Txn: ...
+    @_builtins.property
+    def get_many(self) -> Global___GetMany:
+        """These two only in a session, without `forward`."""
+
+    @_builtins.property
+    def put_many(self) -> Global___PutMany: ...
+    @_builtins.property
+    def take(self) -> Global___Take:
+        """These three only between nodes."""
+
+    @_builtins.property
+    def confirm(self) -> Global___Confirm: ...
+    @_builtins.property
+    def mirror_step(self) -> Global___MirrorStep: ...
+    def __init__(
+        self,
+        *,
+        sequence: _builtins.int = ...,
+        key: _builtins.bytes = ...,
+        not_after_ms: _builtins.int = ...,
+        key_text: _builtins.str | None = ...,
+        value_text: _builtins.str | None = ...,
+        prefix_text: _builtins.str | None = ...,
+        txn_text: Global___TxnText | None = ...,
+        get: Global___Get | None = ...,
+        put: Global___Put | None = ...,
+        delete: Global___Delete | None = ...,
+        compare_and_set: Global___CompareAndSet | None = ...,
+        increment: Global___Increment | None = ...,
+        touch: Global___Touch | None = ...,
+        scan: Global___Scan | None = ...,
+        txn: Global___Txn | None = ...,
+        get_many: Global___GetMany | None = ...,
+        put_many: Global___PutMany | None = ...,
+        take: Global___Take | None = ...,
+        confirm: Global___Confirm | None = ...,
+        mirror_step: Global___MirrorStep | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "value_text", b"value_text"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key_text", b"_key_text", "_prefix_text", b"_prefix_text", "_value_text", b"_value_text", "compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "key_text", b"key_text", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "prefix_text", b"prefix_text", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn", "txn_text", b"txn_text", "value_text", b"value_text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key_text: _TypeAlias = _typing.Literal["key_text"]  # noqa: Y015
+    _WhichOneofArgType__key_text: _TypeAlias = _typing.Literal["_key_text", b"_key_text"]  # noqa: Y015
+    _WhichOneofReturnType__prefix_text: _TypeAlias = _typing.Literal["prefix_text"]  # noqa: Y015
+    _WhichOneofArgType__prefix_text: _TypeAlias = _typing.Literal["_prefix_text", b"_prefix_text"]  # noqa: Y015
+    _WhichOneofReturnType__value_text: _TypeAlias = _typing.Literal["value_text"]  # noqa: Y015
+    _WhichOneofArgType__value_text: _TypeAlias = _typing.Literal["_value_text", b"_value_text"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "take", "confirm", "mirror_step"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key_text) -> _WhichOneofReturnType__key_text | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix_text) -> _WhichOneofReturnType__prefix_text | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__value_text) -> _WhichOneofReturnType__value_text | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
+
+Global___Operation: _TypeAlias = Operation  # noqa: Y015
+
+@_typing.final
+class GetMany(_message.Message):
+    """Reads keys of one shard, at a fraction of the cost of a Get for each. Needs feature level 3."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """1..1000 keys. Each counts as an operation of its frame."""
+
+    @_builtins.property
+    def get(self) -> Global___Get:
+        """How fresh."""
+
+    def __init__(
+        self,
+        *,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        get: Global___Get | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["get", b"get"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["get", b"get", "keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetMany: _TypeAlias = GetMany  # noqa: Y015
+
+@_typing.final
+class PutMany(_message.Message):
+    """Independent puts without conditions to one shard, as columns of 1..1000 rows. Needs feature level 3. Each row counts
+    as an operation of its frame. Operation.sequence only identifies the answer; Operation.not_after_ms is absent.
+
+    If the rows are in several shards, or the caller may not write some, each row is answered as a PutMany of its own,
+    under the row's sequence, and Operation.sequence gets no answer. So rows keep their place among the other writes.
+
+    A row may be retried in a PutMany, or as a Put with its sequence and not_after_ms. A write that was sent as a Put
+    and may have taken effect must be retried as a Put.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
+    SEQUENCES_FIELD_NUMBER: _builtins.int
+    NOT_AFTER_MS_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """As the fields of Operation and Put."""
+
+    @_builtins.property
+    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def sequences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def not_after_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Empty: no key expires."""
+
+    def __init__(
+        self,
+        *,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        values: _abc.Iterable[_builtins.bytes] | None = ...,
+        sequences: _abc.Iterable[_builtins.int] | None = ...,
+        not_after_ms: _abc.Iterable[_builtins.int] | None = ...,
+        ttl_ms: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "not_after_ms", b"not_after_ms", "sequences", b"sequences", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PutMany: _TypeAlias = PutMany  # noqa: Y015
+
+@_typing.final
+class OperationTrace(_message.Message):
+    """Continues a caller's trace. It is not part of the operation, whose bytes stay the same in every attempt."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEQUENCE_FIELD_NUMBER: _builtins.int
+    TRACEPARENT_FIELD_NUMBER: _builtins.int
+    TRACESTATE_FIELD_NUMBER: _builtins.int
+    sequence: _builtins.int
+    """Of the operation. For a row: of its GetMany or PutMany."""
+    traceparent: _builtins.bytes
+    """As the header of W3C Trace Context. Ignored if it is malformed or not sampled."""
+    tracestate: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        sequence: _builtins.int = ...,
+        traceparent: _builtins.bytes = ...,
+        tracestate: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["sequence", b"sequence", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OperationTrace: _TypeAlias = OperationTrace  # noqa: Y015
+
+@_typing.final
+class StreamResponse(_message.Message):
+    """What a server sends."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WELCOME_FIELD_NUMBER: _builtins.int
+    ANSWERS_FIELD_NUMBER: _builtins.int
+    GOODBYE_FIELD_NUMBER: _builtins.int
+    PONG_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
+    goodbye: _builtins.bool
+    """The node is about to shut down: send further operations to another one. Those that were sent still get results."""
+    pong: _builtins.bool
+    """The answer to a ping; nothing else is in this response. It also comes unasked while the node holds back frames."""
+    @_builtins.property
+    def welcome(self) -> Global___Welcome:
+        """The answer to `hello`."""
+
+    @_builtins.property
+    def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Answers]:
+        """Answers, grouped by shard."""
+
+    @_builtins.property
+    def stored(self) -> Global___StoredPrefixes:
+        """With `pong`, unasked: Welcome.stored has changed."""
+
+    def __init__(
+        self,
+        *,
+        welcome: Global___Welcome | None = ...,
+        answers: _abc.Iterable[Global___Answers] | None = ...,
+        goodbye: _builtins.bool = ...,
+        pong: _builtins.bool = ...,
+        stored: Global___StoredPrefixes | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "goodbye", b"goodbye", "pong", b"pong", "stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StreamResponse: _TypeAlias = StreamResponse  # noqa: Y015
+
+@_typing.final
+class Welcome(_message.Message):
+    """The server's first message in a session."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    MAP_FIELD_NUMBER: _builtins.int
+    STAMPS_FIELD_NUMBER: _builtins.int
+    FRAMES_IN_FLIGHT_MAX_FIELD_NUMBER: _builtins.int
+    ANSWERS_PINGS_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    RESTRICTED_FIELD_NUMBER: _builtins.int
+    DIRECT_ADDRESS_FIELD_NUMBER: _builtins.int
+    TAKES_TAGS_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
+    TAKES_TRACES_FIELD_NUMBER: _builtins.int
+    FORWARDS_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Which cluster this is."""
+    node: _builtins.int
+    """The answering node."""
+    frames_in_flight_max: _builtins.int
+    """How many frames of this stream may be unanswered at the same time."""
+    answers_pings: _builtins.bool
+    """Whether the node answers pings."""
+    feature_level: _builtins.int
+    """The active feature level of the cluster. Send nothing that needs a higher one, whatever the node's version."""
+    incarnation: _builtins.int
+    """Changes when a cluster of this name is created again: sessions, tokens, watch points and shard maps of another
+    incarnation mean nothing here. 0: the node runs release 0.1.0.
+    """
+    restricted: _builtins.bool
+    """Maps contain only the namespaces to which the caller has a right."""
+    direct_address: _builtins.str
+    """Where the node serves this stream without gRPC, HOST:PORT (docs/design/direct-path.md). Empty: nowhere."""
+    takes_tags: _builtins.bool
+    """Whether the node knows `tag` and `session` of StreamRequest. Earlier versions ignore both."""
+    takes_traces: _builtins.bool
+    """Whether the node records spans, and so reads StreamRequest.traces."""
+    forwards: _builtins.bool
+    """Whether the node knows StreamRequest.forward. Nodes up to release 0.4.0 ignore it."""
+    @_builtins.property
+    def map(self) -> Global___ShardMap:
+        """The shard map as this node knows it."""
+
+    @_builtins.property
+    def stamps(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStamp]:
+        """Current times of the groups with a replica on this node, to compute `not_after_ms`."""
+
+    @_builtins.property
+    def stored(self) -> Global___StoredPrefixes:
+        """Absent: the cluster is below feature level 4."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        node: _builtins.int = ...,
+        map: Global___ShardMap | None = ...,
+        stamps: _abc.Iterable[Global___GroupStamp] | None = ...,
+        frames_in_flight_max: _builtins.int = ...,
+        answers_pings: _builtins.bool = ...,
+        feature_level: _builtins.int = ...,
+        incarnation: _builtins.int = ...,
+        restricted: _builtins.bool = ...,
+        direct_address: _builtins.str = ...,
+        takes_tags: _builtins.bool = ...,
+        stored: Global___StoredPrefixes | None = ...,
+        takes_traces: _builtins.bool = ...,
+        forwards: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "stored", b"stored"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "forwards", b"forwards", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Welcome: _TypeAlias = Welcome  # noqa: Y015
+
+@_typing.final
+class GroupStamp(_message.Message):
+    """A group's clock."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    STAMP_MS_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    stamp_ms: _builtins.int
+    """ms since 1970 by the group's clock, which never jumps or goes back."""
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        stamp_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "stamp_ms", b"stamp_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupStamp: _TypeAlias = GroupStamp  # noqa: Y015
+
+@_typing.final
+class StoredPrefixes(_message.Message):
+    """The keys that consumers store in databases. A client that caches values there must write them with `cached`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: _builtins.int
+    PREFIXES_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    """As ShardMap.epoch. Of the messages of several nodes, the one with the highest counts."""
+    @_builtins.property
+    def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredPrefix]:
+        """Only namespaces to which the caller has a right."""
+
+    def __init__(
+        self,
+        *,
+        epoch: _builtins.int = ...,
+        prefixes: _abc.Iterable[Global___StoredPrefix] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "prefixes", b"prefixes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredPrefixes: _TypeAlias = StoredPrefixes  # noqa: Y015
+
+@_typing.final
+class StoredPrefix(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    prefix: _builtins.bytes
+    """Absent: all keys."""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        prefix: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredPrefix: _TypeAlias = StoredPrefix  # noqa: Y015
+
+@_typing.final
+class Answers(_message.Message):
+    """Results from one state of one replica."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESULTS_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    STAMP_MS_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    HOT_KEYS_FIELD_NUMBER: _builtins.int
+    TAG_FIELD_NUMBER: _builtins.int
+    BY_LEASE_FIELD_NUMBER: _builtins.int
+    level: _types_pb2.Level.ValueType
+    """The level at which the reads were served. UNSPECIFIED: there are none."""
+    node: _builtins.int
+    """The node that answered."""
+    applied_index: _builtins.int
+    """Index in the group's log whose state was read or written."""
+    age_ms: _builtins.int
+    """The greatest possible age of the state, ms. Absent: not known (ANY without contact to a leader).
+    For ANY after a restart without a leader, it is an estimate by the wall clock.
+    """
+    stamp_ms: _builtins.int
+    """The group's clock, ms. 0: not known."""
+    leader: _builtins.int
+    """The group's leader, as far as this node knows. 0: not known."""
+    tag: _builtins.int
+    """StreamRequest.tag of the frame that had these operations."""
+    by_lease: _builtins.bool
+    """As in Header."""
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]: ...
+    @_builtins.property
+    def token(self) -> _types_pb2.TokenEntry:
+        """What the client sees by these answers: merge it into the session's token. Absent if every
+        result is an error that does not depend on a replica's state.
+        """
+
+    @_builtins.property
+    def hot_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Those of the keys just read that this replica is asked for very often. A near cache keeps them briefly."""
+
+    def __init__(
+        self,
+        *,
+        results: _abc.Iterable[Global___Result] | None = ...,
+        token: _types_pb2.TokenEntry | None = ...,
+        level: _types_pb2.Level.ValueType = ...,
+        node: _builtins.int = ...,
+        applied_index: _builtins.int = ...,
+        age_ms: _builtins.int | None = ...,
+        stamp_ms: _builtins.int = ...,
+        leader: _builtins.int = ...,
+        hot_keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        tag: _builtins.int = ...,
+        by_lease: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "by_lease", b"by_lease", "hot_keys", b"hot_keys", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "tag", b"tag", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
+    _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_ms) -> _WhichOneofReturnType__age_ms | None: ...
+
+Global___Answers: _TypeAlias = Answers  # noqa: Y015
+
+@_typing.final
+class ManyResults(_message.Message):
+    """The result of a GetMany or PutMany, row by row."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVISIONS_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
+    TTL_MS_FIELD_NUMBER: _builtins.int
+    ERRORS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """PutMany: the revision of each write; 0: it was refused.
+        GetMany: the revision of each key; 0: it does not exist. The rows end with the value that reaches 1 MiB.
+        """
+
+    @_builtins.property
+    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """GetMany: as the fields of Result."""
+
+    @_builtins.property
+    def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def errors(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Error]:
+        """PutMany: one for each row that was refused."""
+
+    def __init__(
+        self,
+        *,
+        revisions: _abc.Iterable[_builtins.int] | None = ...,
+        values: _abc.Iterable[_builtins.bytes] | None = ...,
+        ttl_ms: _abc.Iterable[_builtins.int] | None = ...,
+        errors: _abc.Iterable[_types_pb2.Error] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["errors", b"errors", "revisions", b"revisions", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ManyResults: _TypeAlias = ManyResults  # noqa: Y015
+
+@_typing.final
 class Change(_message.Message):
     """---- parts of the services Changes, Mirrors and Placement ----
 
@@ -2325,630 +3014,6 @@ class ShardMap(_message.Message):
 Global___ShardMap: _TypeAlias = ShardMap  # noqa: Y015
 
 @_typing.final
-class StreamRequest(_message.Message):
-    """---- the stream of operations ----
-
-    What a client sends.
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    HELLO_FIELD_NUMBER: _builtins.int
-    NAMESPACE_FIELD_NUMBER: _builtins.int
-    OPERATIONS_FIELD_NUMBER: _builtins.int
-    TOKEN_FIELD_NUMBER: _builtins.int
-    ANSWERED_BELOW_FIELD_NUMBER: _builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
-    PING_FIELD_NUMBER: _builtins.int
-    FORWARDED_FOR_FIELD_NUMBER: _builtins.int
-    TAG_FIELD_NUMBER: _builtins.int
-    SESSION_FIELD_NUMBER: _builtins.int
-    FOR_CONSUMERS_FIELD_NUMBER: _builtins.int
-    TRACES_FIELD_NUMBER: _builtins.int
-    FORWARDED_WITH_FIELD_NUMBER: _builtins.int
-    namespace: _builtins.str
-    """Namespace of all operations in this frame. Absent: "default"."""
-    answered_below: _builtins.int
-    """All writes with a lower sequence have their outcome, so the server may drop their records."""
-    timeout_ms: _builtins.int
-    """How long the operations of this frame may take, ms, 1..600 000. 0: 5000."""
-    ping: _builtins.bool
-    """Checks whether the node is alive. It answers `pong` immediately, before pending answers. See
-    Welcome.answers_pings.
-    """
-    forwarded_for: _builtins.str
-    """The caller for whom a node forwards the frame. Ignored unless a node sends it."""
-    tag: _builtins.int
-    """Any number. The answers to this frame repeat it. See Welcome.takes_tags."""
-    session: _builtins.bytes
-    """The session of this frame's writes, 16 bytes. Absent: that of the hello. A node that forwards the writes of
-    many callers sets it, and tells their answers apart by `tag`.
-    """
-    for_consumers: _builtins.bool
-    """Its operations are those of consumers, which wait for no tenant. Ignored unless a node sends it."""
-    forwarded_with: _builtins.str
-    """With `forwarded_for`: the version of the rights that the node has checked by, and the keys of the caller's
-    certificate. Ignored unless a node sends it.
-    """
-    @_builtins.property
-    def hello(self) -> Global___Hello:
-        """First frame only, required there."""
-
-    @_builtins.property
-    def operations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Operation]:
-        """At most 4096 operations and 4 MiB. They are independent: a frame is not a transaction."""
-
-    @_builtins.property
-    def token(self) -> _types_pb2.Token:
-        """What the session has seen, for the reads of level SESSION. Absent: they are served LINEARIZABLE."""
-
-    @_builtins.property
-    def traces(self) -> _containers.RepeatedCompositeFieldContainer[Global___OperationTrace]:
-        """The operations that are traced. A node looks at the first 128. See Welcome.takes_traces."""
-
-    def __init__(
-        self,
-        *,
-        hello: Global___Hello | None = ...,
-        namespace: _builtins.str = ...,
-        operations: _abc.Iterable[Global___Operation] | None = ...,
-        token: _types_pb2.Token | None = ...,
-        answered_below: _builtins.int = ...,
-        timeout_ms: _builtins.int = ...,
-        ping: _builtins.bool = ...,
-        forwarded_for: _builtins.str = ...,
-        tag: _builtins.int = ...,
-        session: _builtins.bytes = ...,
-        for_consumers: _builtins.bool = ...,
-        traces: _abc.Iterable[Global___OperationTrace] | None = ...,
-        forwarded_with: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "token", b"token"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "for_consumers", b"for_consumers", "forwarded_for", b"forwarded_for", "forwarded_with", b"forwarded_with", "hello", b"hello", "namespace", b"namespace", "operations", b"operations", "ping", b"ping", "session", b"session", "tag", b"tag", "timeout_ms", b"timeout_ms", "token", b"token", "traces", b"traces"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___StreamRequest: _TypeAlias = StreamRequest  # noqa: Y015
-
-@_typing.final
-class Hello(_message.Message):
-    """Opens a stream."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    SESSION_FIELD_NUMBER: _builtins.int
-    CLIENT_FIELD_NUMBER: _builtins.int
-    session: _builtins.bytes
-    """The session's id: 16 random bytes. The same on every stream of the session."""
-    client: _builtins.str
-    """A name for the server's logs, at most 128 bytes. May be empty."""
-    def __init__(
-        self,
-        *,
-        session: _builtins.bytes = ...,
-        client: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client", b"client", "session", b"session"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___Hello: _TypeAlias = Hello  # noqa: Y015
-
-@_typing.final
-class Operation(_message.Message):
-    """One operation. (session, sequence) identifies it permanently: a retry sends the
-    same bytes. Unknown fields are refused.
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    SEQUENCE_FIELD_NUMBER: _builtins.int
-    KEY_FIELD_NUMBER: _builtins.int
-    NOT_AFTER_MS_FIELD_NUMBER: _builtins.int
-    GET_FIELD_NUMBER: _builtins.int
-    PUT_FIELD_NUMBER: _builtins.int
-    DELETE_FIELD_NUMBER: _builtins.int
-    COMPARE_AND_SET_FIELD_NUMBER: _builtins.int
-    INCREMENT_FIELD_NUMBER: _builtins.int
-    TOUCH_FIELD_NUMBER: _builtins.int
-    SCAN_FIELD_NUMBER: _builtins.int
-    TXN_FIELD_NUMBER: _builtins.int
-    GET_MANY_FIELD_NUMBER: _builtins.int
-    PUT_MANY_FIELD_NUMBER: _builtins.int
-    TAKE_FIELD_NUMBER: _builtins.int
-    CONFIRM_FIELD_NUMBER: _builtins.int
-    MIRROR_STEP_FIELD_NUMBER: _builtins.int
-    sequence: _builtins.int
-    """Unique within the session and increasing. Required, >= 1."""
-    key: _builtins.bytes
-    """The key, 1..1024 bytes. Absent for Scan, Txn, GetMany, PutMany and a Delete of a range,
-    which have their own keys.
-    """
-    not_after_ms: _builtins.int
-    """Required for writes, absent for reads: the write must not take effect after this
-    time of its group (ms, see Answers.stamp_ms). At most 10 minutes ahead.
-    """
-    @_builtins.property
-    def get(self) -> Global___Get: ...
-    @_builtins.property
-    def put(self) -> Global___Put: ...
-    @_builtins.property
-    def delete(self) -> Global___Delete: ...
-    @_builtins.property
-    def compare_and_set(self) -> Global___CompareAndSet: ...
-    @_builtins.property
-    def increment(self) -> Global___Increment: ...
-    @_builtins.property
-    def touch(self) -> Global___Touch: ...
-    @_builtins.property
-    def scan(self) -> Global___Scan: ...
-    @_builtins.property
-    def txn(self) -> Global___Txn: ...
-    @_builtins.property
-    def get_many(self) -> Global___GetMany: ...
-    @_builtins.property
-    def put_many(self) -> Global___PutMany: ...
-    @_builtins.property
-    def take(self) -> Global___Take: ...
-    @_builtins.property
-    def confirm(self) -> Global___Confirm: ...
-    @_builtins.property
-    def mirror_step(self) -> Global___MirrorStep: ...
-    def __init__(
-        self,
-        *,
-        sequence: _builtins.int = ...,
-        key: _builtins.bytes = ...,
-        not_after_ms: _builtins.int = ...,
-        get: Global___Get | None = ...,
-        put: Global___Put | None = ...,
-        delete: Global___Delete | None = ...,
-        compare_and_set: Global___CompareAndSet | None = ...,
-        increment: Global___Increment | None = ...,
-        touch: Global___Touch | None = ...,
-        scan: Global___Scan | None = ...,
-        txn: Global___Txn | None = ...,
-        get_many: Global___GetMany | None = ...,
-        put_many: Global___PutMany | None = ...,
-        take: Global___Take | None = ...,
-        confirm: Global___Confirm | None = ...,
-        mirror_step: Global___MirrorStep | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "kind", b"kind", "mirror_step", b"mirror_step", "put", b"put", "put_many", b"put_many", "scan", b"scan", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compare_and_set", b"compare_and_set", "confirm", b"confirm", "delete", b"delete", "get", b"get", "get_many", b"get_many", "increment", b"increment", "key", b"key", "kind", b"kind", "mirror_step", b"mirror_step", "not_after_ms", b"not_after_ms", "put", b"put", "put_many", b"put_many", "scan", b"scan", "sequence", b"sequence", "take", b"take", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["get", "put", "delete", "compare_and_set", "increment", "touch", "scan", "txn", "get_many", "put_many", "take", "confirm", "mirror_step"]  # noqa: Y015
-    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
-
-Global___Operation: _TypeAlias = Operation  # noqa: Y015
-
-@_typing.final
-class GetMany(_message.Message):
-    """Reads keys of one shard, at a fraction of the cost of a Get for each. Needs feature level 3."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    KEYS_FIELD_NUMBER: _builtins.int
-    GET_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """1..1000 keys. Each counts as an operation of its frame."""
-
-    @_builtins.property
-    def get(self) -> Global___Get:
-        """How fresh."""
-
-    def __init__(
-        self,
-        *,
-        keys: _abc.Iterable[_builtins.bytes] | None = ...,
-        get: Global___Get | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["get", b"get"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["get", b"get", "keys", b"keys"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___GetMany: _TypeAlias = GetMany  # noqa: Y015
-
-@_typing.final
-class PutMany(_message.Message):
-    """Independent puts without conditions to one shard, as columns of 1..1000 rows. Needs feature level 3. Each row counts
-    as an operation of its frame. Operation.sequence only identifies the answer; Operation.not_after_ms is absent.
-
-    If the rows are in several shards, or the caller may not write some, each row is answered as a PutMany of its own,
-    under the row's sequence, and Operation.sequence gets no answer. So rows keep their place among the other writes.
-
-    A row may be retried in a PutMany, or as a Put with its sequence and not_after_ms. A write that was sent as a Put
-    and may have taken effect must be retried as a Put.
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    KEYS_FIELD_NUMBER: _builtins.int
-    VALUES_FIELD_NUMBER: _builtins.int
-    SEQUENCES_FIELD_NUMBER: _builtins.int
-    NOT_AFTER_MS_FIELD_NUMBER: _builtins.int
-    TTL_MS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """As the fields of Operation and Put."""
-
-    @_builtins.property
-    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
-    @_builtins.property
-    def sequences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
-    @_builtins.property
-    def not_after_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
-    @_builtins.property
-    def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Empty: no key expires."""
-
-    def __init__(
-        self,
-        *,
-        keys: _abc.Iterable[_builtins.bytes] | None = ...,
-        values: _abc.Iterable[_builtins.bytes] | None = ...,
-        sequences: _abc.Iterable[_builtins.int] | None = ...,
-        not_after_ms: _abc.Iterable[_builtins.int] | None = ...,
-        ttl_ms: _abc.Iterable[_builtins.int] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "not_after_ms", b"not_after_ms", "sequences", b"sequences", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___PutMany: _TypeAlias = PutMany  # noqa: Y015
-
-@_typing.final
-class OperationTrace(_message.Message):
-    """Continues a caller's trace. It is not part of the operation, whose bytes stay the same in every attempt."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    SEQUENCE_FIELD_NUMBER: _builtins.int
-    TRACEPARENT_FIELD_NUMBER: _builtins.int
-    TRACESTATE_FIELD_NUMBER: _builtins.int
-    sequence: _builtins.int
-    """Of the operation. For a row: of its GetMany or PutMany."""
-    traceparent: _builtins.bytes
-    """As the header of W3C Trace Context. Ignored if it is malformed or not sampled."""
-    tracestate: _builtins.bytes
-    def __init__(
-        self,
-        *,
-        sequence: _builtins.int = ...,
-        traceparent: _builtins.bytes = ...,
-        tracestate: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["sequence", b"sequence", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___OperationTrace: _TypeAlias = OperationTrace  # noqa: Y015
-
-@_typing.final
-class StreamResponse(_message.Message):
-    """What a server sends."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    WELCOME_FIELD_NUMBER: _builtins.int
-    ANSWERS_FIELD_NUMBER: _builtins.int
-    GOODBYE_FIELD_NUMBER: _builtins.int
-    PONG_FIELD_NUMBER: _builtins.int
-    STORED_FIELD_NUMBER: _builtins.int
-    goodbye: _builtins.bool
-    """The node is about to shut down: send no more operations on this stream."""
-    pong: _builtins.bool
-    """The answer to a ping; nothing else is in this response. It also comes unasked while the node holds back frames."""
-    @_builtins.property
-    def welcome(self) -> Global___Welcome:
-        """First frame only."""
-
-    @_builtins.property
-    def answers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Answers]:
-        """Answers, grouped by shard."""
-
-    @_builtins.property
-    def stored(self) -> Global___StoredPrefixes:
-        """With `pong`, unasked: Welcome.stored has changed."""
-
-    def __init__(
-        self,
-        *,
-        welcome: Global___Welcome | None = ...,
-        answers: _abc.Iterable[Global___Answers] | None = ...,
-        goodbye: _builtins.bool = ...,
-        pong: _builtins.bool = ...,
-        stored: Global___StoredPrefixes | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "goodbye", b"goodbye", "pong", b"pong", "stored", b"stored", "welcome", b"welcome"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___StreamResponse: _TypeAlias = StreamResponse  # noqa: Y015
-
-@_typing.final
-class Welcome(_message.Message):
-    """The server's first message."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    CLUSTER_ID_FIELD_NUMBER: _builtins.int
-    NODE_FIELD_NUMBER: _builtins.int
-    MAP_FIELD_NUMBER: _builtins.int
-    STAMPS_FIELD_NUMBER: _builtins.int
-    FRAMES_IN_FLIGHT_MAX_FIELD_NUMBER: _builtins.int
-    ANSWERS_PINGS_FIELD_NUMBER: _builtins.int
-    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
-    INCARNATION_FIELD_NUMBER: _builtins.int
-    RESTRICTED_FIELD_NUMBER: _builtins.int
-    DIRECT_ADDRESS_FIELD_NUMBER: _builtins.int
-    TAKES_TAGS_FIELD_NUMBER: _builtins.int
-    STORED_FIELD_NUMBER: _builtins.int
-    TAKES_TRACES_FIELD_NUMBER: _builtins.int
-    cluster_id: _builtins.str
-    """Which cluster this is."""
-    node: _builtins.int
-    """The answering node."""
-    frames_in_flight_max: _builtins.int
-    """How many frames of this stream may be unanswered at the same time."""
-    answers_pings: _builtins.bool
-    """Whether the node answers pings."""
-    feature_level: _builtins.int
-    """The active feature level of the cluster. Send nothing that needs a higher one, whatever the node's version."""
-    incarnation: _builtins.int
-    """Changes when a cluster of this name is created again: sessions, tokens, watch points and shard maps of another
-    incarnation mean nothing here. 0: the node runs release 0.1.0.
-    """
-    restricted: _builtins.bool
-    """Maps contain only the namespaces to which the caller has a right."""
-    direct_address: _builtins.str
-    """Where the node serves this stream without gRPC, HOST:PORT (docs/design/direct-path.md). Empty: nowhere."""
-    takes_tags: _builtins.bool
-    """Whether the node knows `tag` and `session` of StreamRequest. Earlier versions ignore both."""
-    takes_traces: _builtins.bool
-    """Whether the node records spans, and so reads StreamRequest.traces."""
-    @_builtins.property
-    def map(self) -> Global___ShardMap:
-        """The shard map as this node knows it."""
-
-    @_builtins.property
-    def stamps(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStamp]:
-        """Current times of the groups with a replica on this node, to compute `not_after_ms`."""
-
-    @_builtins.property
-    def stored(self) -> Global___StoredPrefixes:
-        """Absent: the cluster is below feature level 4."""
-
-    def __init__(
-        self,
-        *,
-        cluster_id: _builtins.str = ...,
-        node: _builtins.int = ...,
-        map: Global___ShardMap | None = ...,
-        stamps: _abc.Iterable[Global___GroupStamp] | None = ...,
-        frames_in_flight_max: _builtins.int = ...,
-        answers_pings: _builtins.bool = ...,
-        feature_level: _builtins.int = ...,
-        incarnation: _builtins.int = ...,
-        restricted: _builtins.bool = ...,
-        direct_address: _builtins.str = ...,
-        takes_tags: _builtins.bool = ...,
-        stored: Global___StoredPrefixes | None = ...,
-        takes_traces: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "stored", b"stored"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers_pings", b"answers_pings", "cluster_id", b"cluster_id", "direct_address", b"direct_address", "feature_level", b"feature_level", "frames_in_flight_max", b"frames_in_flight_max", "incarnation", b"incarnation", "map", b"map", "node", b"node", "restricted", b"restricted", "stamps", b"stamps", "stored", b"stored", "takes_tags", b"takes_tags", "takes_traces", b"takes_traces"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___Welcome: _TypeAlias = Welcome  # noqa: Y015
-
-@_typing.final
-class GroupStamp(_message.Message):
-    """A group's clock."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    GROUP_FIELD_NUMBER: _builtins.int
-    STAMP_MS_FIELD_NUMBER: _builtins.int
-    group: _builtins.int
-    stamp_ms: _builtins.int
-    """ms since 1970 by the group's clock, which never jumps or goes back."""
-    def __init__(
-        self,
-        *,
-        group: _builtins.int = ...,
-        stamp_ms: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "stamp_ms", b"stamp_ms"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___GroupStamp: _TypeAlias = GroupStamp  # noqa: Y015
-
-@_typing.final
-class StoredPrefixes(_message.Message):
-    """The keys that consumers store in databases. A client that caches values there must write them with `cached`."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    EPOCH_FIELD_NUMBER: _builtins.int
-    PREFIXES_FIELD_NUMBER: _builtins.int
-    epoch: _builtins.int
-    """As ShardMap.epoch. Of the messages of several nodes, the one with the highest counts."""
-    @_builtins.property
-    def prefixes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredPrefix]:
-        """Only namespaces to which the caller has a right."""
-
-    def __init__(
-        self,
-        *,
-        epoch: _builtins.int = ...,
-        prefixes: _abc.Iterable[Global___StoredPrefix] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "prefixes", b"prefixes"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___StoredPrefixes: _TypeAlias = StoredPrefixes  # noqa: Y015
-
-@_typing.final
-class StoredPrefix(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAMESPACE_FIELD_NUMBER: _builtins.int
-    PREFIX_FIELD_NUMBER: _builtins.int
-    namespace: _builtins.str
-    prefix: _builtins.bytes
-    """Absent: all keys."""
-    def __init__(
-        self,
-        *,
-        namespace: _builtins.str = ...,
-        prefix: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "prefix", b"prefix"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___StoredPrefix: _TypeAlias = StoredPrefix  # noqa: Y015
-
-@_typing.final
-class Answers(_message.Message):
-    """Results from one state of one replica."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    RESULTS_FIELD_NUMBER: _builtins.int
-    TOKEN_FIELD_NUMBER: _builtins.int
-    LEVEL_FIELD_NUMBER: _builtins.int
-    NODE_FIELD_NUMBER: _builtins.int
-    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
-    AGE_MS_FIELD_NUMBER: _builtins.int
-    STAMP_MS_FIELD_NUMBER: _builtins.int
-    LEADER_FIELD_NUMBER: _builtins.int
-    HOT_KEYS_FIELD_NUMBER: _builtins.int
-    TAG_FIELD_NUMBER: _builtins.int
-    BY_LEASE_FIELD_NUMBER: _builtins.int
-    level: _types_pb2.Level.ValueType
-    """The level at which the reads were served. UNSPECIFIED: there are none."""
-    node: _builtins.int
-    """The node that answered."""
-    applied_index: _builtins.int
-    """Index in the group's log whose state was read or written."""
-    age_ms: _builtins.int
-    """The greatest possible age of the state, ms. Absent: not known (ANY without contact to a leader).
-    For ANY after a restart without a leader, it is an estimate by the wall clock.
-    """
-    stamp_ms: _builtins.int
-    """The group's clock, ms. 0: not known."""
-    leader: _builtins.int
-    """The group's leader, as far as this node knows. 0: not known."""
-    tag: _builtins.int
-    """StreamRequest.tag of the frame that had these operations."""
-    by_lease: _builtins.bool
-    """As in Header."""
-    @_builtins.property
-    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___Result]: ...
-    @_builtins.property
-    def token(self) -> _types_pb2.TokenEntry:
-        """What the client sees by these answers: merge it into the session's token. Absent if every
-        result is an error that does not depend on a replica's state.
-        """
-
-    @_builtins.property
-    def hot_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Those of the keys just read that this replica is asked for very often. A near cache keeps them briefly."""
-
-    def __init__(
-        self,
-        *,
-        results: _abc.Iterable[Global___Result] | None = ...,
-        token: _types_pb2.TokenEntry | None = ...,
-        level: _types_pb2.Level.ValueType = ...,
-        node: _builtins.int = ...,
-        applied_index: _builtins.int = ...,
-        age_ms: _builtins.int | None = ...,
-        stamp_ms: _builtins.int = ...,
-        leader: _builtins.int = ...,
-        hot_keys: _abc.Iterable[_builtins.bytes] | None = ...,
-        tag: _builtins.int = ...,
-        by_lease: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "token", b"token"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms", "age_ms", b"age_ms", "applied_index", b"applied_index", "by_lease", b"by_lease", "hot_keys", b"hot_keys", "leader", b"leader", "level", b"level", "node", b"node", "results", b"results", "stamp_ms", b"stamp_ms", "tag", b"tag", "token", b"token"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__age_ms: _TypeAlias = _typing.Literal["age_ms"]  # noqa: Y015
-    _WhichOneofArgType__age_ms: _TypeAlias = _typing.Literal["_age_ms", b"_age_ms"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_ms) -> _WhichOneofReturnType__age_ms | None: ...
-
-Global___Answers: _TypeAlias = Answers  # noqa: Y015
-
-@_typing.final
-class ManyResults(_message.Message):
-    """The result of a GetMany or PutMany, row by row."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    REVISIONS_FIELD_NUMBER: _builtins.int
-    VALUES_FIELD_NUMBER: _builtins.int
-    TTL_MS_FIELD_NUMBER: _builtins.int
-    ERRORS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """PutMany: the revision of each write; 0: it was refused.
-        GetMany: the revision of each key; 0: it does not exist. The rows end with the value that reaches 1 MiB.
-        """
-
-    @_builtins.property
-    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """GetMany: as the fields of Result."""
-
-    @_builtins.property
-    def ttl_ms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
-    @_builtins.property
-    def errors(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Error]:
-        """PutMany: one for each row that was refused."""
-
-    def __init__(
-        self,
-        *,
-        revisions: _abc.Iterable[_builtins.int] | None = ...,
-        values: _abc.Iterable[_builtins.bytes] | None = ...,
-        ttl_ms: _abc.Iterable[_builtins.int] | None = ...,
-        errors: _abc.Iterable[_types_pb2.Error] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["errors", b"errors", "revisions", b"revisions", "ttl_ms", b"ttl_ms", "values", b"values"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ManyResults: _TypeAlias = ManyResults  # noqa: Y015
-
-@_typing.final
 class WatchRequest(_message.Message):
     """---- the stream of watches ----
 
@@ -3005,6 +3070,7 @@ class WatchStart(_message.Message):
     START_TEXT_FIELD_NUMBER: _builtins.int
     END_TEXT_FIELD_NUMBER: _builtins.int
     TEXT_FIELD_NUMBER: _builtins.int
+    WITH_TOKEN_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Absent: "default"."""
     or_snapshot: _builtins.bool
@@ -3024,6 +3090,8 @@ class WatchStart(_message.Message):
     end_text: _builtins.str
     text: _builtins.bool
     """Also send keys and values as text. Default: false."""
+    with_token: _builtins.bool
+    """As in WatchPrefixRequest."""
     @_builtins.property
     def range(self) -> Global___KeyRange:
         """The keys to watch, in one shard. If they are in several shards, the answer is CROSS_SHARD with the map
@@ -3042,10 +3110,11 @@ class WatchStart(_message.Message):
         start_text: _builtins.str | None = ...,
         end_text: _builtins.str | None = ...,
         text: _builtins.bool = ...,
+        with_token: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "end_text", b"end_text", "from", b"from", "prefix_text", b"prefix_text", "range", b"range", "start_text", b"start_text"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "end_text", b"end_text", "from", b"from", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "prefix_text", b"prefix_text", "range", b"range", "start_text", b"start_text", "text", b"text", "with_previous", b"with_previous"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_end_text", b"_end_text", "_prefix_text", b"_prefix_text", "_start_text", b"_start_text", "end_text", b"end_text", "from", b"from", "keys_only", b"keys_only", "namespace", b"namespace", "or_snapshot", b"or_snapshot", "prefix_text", b"prefix_text", "range", b"range", "start_text", b"start_text", "text", b"text", "with_previous", b"with_previous", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__end_text: _TypeAlias = _typing.Literal["end_text"]  # noqa: Y015
     _WhichOneofArgType__end_text: _TypeAlias = _typing.Literal["_end_text", b"_end_text"]  # noqa: Y015
@@ -3153,6 +3222,7 @@ class WatchResponse(_message.Message):
     PROBE_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
     ACCESS_VERSION_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     watch: _builtins.int
     started: _builtins.bool
     """Set in the first response to a start."""
@@ -3187,6 +3257,12 @@ class WatchResponse(_message.Message):
         has set WatchRequest.packed. It saves messages, which cost more than their content.
         """
 
+    @_builtins.property
+    def token(self) -> _types_pb2.TokenEntry:
+        """With `with_token`: the state of the replica, which is at least as new as this response. Absent: the response tells
+        nothing about keys, or the node is of release 0.4.0 or earlier.
+        """
+
     def __init__(
         self,
         *,
@@ -3201,10 +3277,11 @@ class WatchResponse(_message.Message):
         probe: _builtins.int = ...,
         age_ms: _builtins.int = ...,
         access_version: _builtins.int = ...,
+        token: _types_pb2.TokenEntry | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "point", b"point"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "point", b"point", "token", b"token"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_version", b"access_version", "age_ms", b"age_ms", "also", b"also", "cancelled", b"cancelled", "caught_up", b"caught_up", "events", b"events", "feature_level", b"feature_level", "point", b"point", "probe", b"probe", "started", b"started", "token", b"token", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

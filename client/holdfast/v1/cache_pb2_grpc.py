@@ -217,8 +217,11 @@ class CacheServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Stream(self, request_iterator, context):
-        """For the Python SDK and for nodes: many operations in each frame. The client's first frame has `hello`, the server's
-        first has `welcome`. Answers come in any order. The client must follow NOT_LEADER and WRONG_SHARD itself.
+        """Many operations on one call, at any node. Send frames, and read while you send: each operation gets one result with
+        its sequence, in any order. Operations on one key take effect in the order in which they were sent. A bad one gets
+        an error, and the stream continues. If the stream breaks, its unanswered writes may have taken effect.
+
+        Client libraries begin with `hello`, which lets them route and retry: see docs/reference/stream.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

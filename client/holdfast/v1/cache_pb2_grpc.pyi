@@ -86,8 +86,11 @@ class CacheStub:
     GetTime: _grpc.UnaryUnaryMultiCallable[_cache_pb2.GetTimeRequest, _cache_pb2.GetTimeResponse]
     """The cluster's time, for RequestId.not_after_ms. Any user may ask. Older nodes answer UNIMPLEMENTED."""
     Stream: _grpc.StreamStreamMultiCallable[_cache_pb2.StreamRequest, _cache_pb2.StreamResponse]
-    """For the Python SDK and for nodes: many operations in each frame. The client's first frame has `hello`, the server's
-    first has `welcome`. Answers come in any order. The client must follow NOT_LEADER and WRONG_SHARD itself.
+    """Many operations on one call, at any node. Send frames, and read while you send: each operation gets one result with
+    its sequence, in any order. Operations on one key take effect in the order in which they were sent. A bad one gets
+    an error, and the stream continues. If the stream breaks, its unanswered writes may have taken effect.
+
+    Client libraries begin with `hello`, which lets them route and retry: see docs/reference/stream.md.
     """
 
 @_typing.type_check_only
@@ -141,8 +144,11 @@ class CacheAsyncStub(CacheStub):
     GetTime: _aio.UnaryUnaryMultiCallable[_cache_pb2.GetTimeRequest, _cache_pb2.GetTimeResponse]  # type: ignore[assignment]
     """The cluster's time, for RequestId.not_after_ms. Any user may ask. Older nodes answer UNIMPLEMENTED."""
     Stream: _aio.StreamStreamMultiCallable[_cache_pb2.StreamRequest, _cache_pb2.StreamResponse]  # type: ignore[assignment]
-    """For the Python SDK and for nodes: many operations in each frame. The client's first frame has `hello`, the server's
-    first has `welcome`. Answers come in any order. The client must follow NOT_LEADER and WRONG_SHARD itself.
+    """Many operations on one call, at any node. Send frames, and read while you send: each operation gets one result with
+    its sequence, in any order. Operations on one key take effect in the order in which they were sent. A bad one gets
+    an error, and the stream continues. If the stream breaks, its unanswered writes may have taken effect.
+
+    Client libraries begin with `hello`, which lets them route and retry: see docs/reference/stream.md.
     """
 
 class CacheServicer(metaclass=_abc_1.ABCMeta):
@@ -271,8 +277,11 @@ class CacheServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_cache_pb2.StreamRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cache_pb2.StreamResponse], _abc.AsyncIterator[_cache_pb2.StreamResponse]]:
-        """For the Python SDK and for nodes: many operations in each frame. The client's first frame has `hello`, the server's
-        first has `welcome`. Answers come in any order. The client must follow NOT_LEADER and WRONG_SHARD itself.
+        """Many operations on one call, at any node. Send frames, and read while you send: each operation gets one result with
+        its sequence, in any order. Operations on one key take effect in the order in which they were sent. A bad one gets
+        an error, and the stream continues. If the stream breaks, its unanswered writes may have taken effect.
+
+        Client libraries begin with `hello`, which lets them route and retry: see docs/reference/stream.md.
         """
 
 def add_CacheServicer_to_server(servicer: CacheServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

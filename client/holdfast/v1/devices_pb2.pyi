@@ -41,6 +41,7 @@ class DevicesUpdateRequest(_message.Message):
     FROM_DEVICE_FIELD_NUMBER: _builtins.int
     UNHEARD_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
+    WITH_TOKEN_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     desired: _builtins.str
@@ -86,6 +87,8 @@ class DevicesUpdateRequest(_message.Message):
     """
     unheard: _builtins.bool
     """The report is no sign of life, as it may be a last will. It does not count for `heard_ms` or as a rollout's answer."""
+    with_token: _builtins.bool
+    """See Devices."""
     @_builtins.property
     def replace_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Inner objects of the patches that replace the stored ones instead of being merged, such as "desired/net/wifi": a
@@ -119,10 +122,11 @@ class DevicesUpdateRequest(_message.Message):
         from_device: _builtins.bool = ...,
         unheard: _builtins.bool = ...,
         connection: Global___DeviceConnectionNote | None = ...,
+        with_token: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "connection", b"connection", "desired", b"desired", "device", b"device", "first_attempt", b"first_attempt", "from_device", b"from_device", "if_revision", b"if_revision", "if_version", b"if_version", "labels", b"labels", "namespace", b"namespace", "replace", b"replace", "replace_paths", b"replace_paths", "reported", b"reported", "request_id", b"request_id", "resend", b"resend", "sequence", b"sequence", "unheard", b"unheard", "waited_ms", b"waited_ms", "with_documents", b"with_documents", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -191,6 +195,7 @@ class DevicesUpdateResponse(_message.Message):
     REPEATED_FIELD_NUMBER: _builtins.int
     PREVIOUS_FIELD_NUMBER: _builtins.int
     CURRENT_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The highest revision of these sections afterwards. It stays the same if the patches change nothing."""
     version: _builtins.int
@@ -199,6 +204,8 @@ class DevicesUpdateResponse(_message.Message):
     """There was no document."""
     repeated: _builtins.bool
     """An earlier attempt with this `request_id` has taken effect. `revision` and `created` are those of its answer."""
+    token: _builtins.bytes
+    """See Devices."""
     @_builtins.property
     def changes(self) -> Global___DeviceChanges:
         """Absent: the node is of an earlier release, or this is a repeat."""
@@ -219,10 +226,11 @@ class DevicesUpdateResponse(_message.Message):
         repeated: _builtins.bool = ...,
         previous: Global___DeviceDocument | None = ...,
         current: Global___DeviceDocument | None = ...,
+        token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "current", b"current", "previous", b"previous"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "created", b"created", "current", b"current", "previous", b"previous", "repeated", b"repeated", "revision", b"revision", "token", b"token", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -465,11 +473,44 @@ Global___DevicesImportResponse: _TypeAlias = DevicesImportResponse  # noqa: Y015
 class DevicesGetRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    class _Level:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _LevelEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[DevicesGetRequest._Level.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        LEVEL_UNSPECIFIED: DevicesGetRequest._Level.ValueType  # 0
+        LEVEL_LINEARIZABLE: DevicesGetRequest._Level.ValueType  # 1
+        LEVEL_SESSION: DevicesGetRequest._Level.ValueType  # 2
+        LEVEL_BOUNDED: DevicesGetRequest._Level.ValueType  # 3
+        LEVEL_ANY: DevicesGetRequest._Level.ValueType  # 4
+
+    class Level(_Level, metaclass=_LevelEnumTypeWrapper):
+        """As holdfast.v1.Level."""
+
+    LEVEL_UNSPECIFIED: DevicesGetRequest.Level.ValueType  # 0
+    LEVEL_LINEARIZABLE: DevicesGetRequest.Level.ValueType  # 1
+    LEVEL_SESSION: DevicesGetRequest.Level.ValueType  # 2
+    LEVEL_BOUNDED: DevicesGetRequest.Level.ValueType  # 3
+    LEVEL_ANY: DevicesGetRequest.Level.ValueType  # 4
+
     NAMESPACE_FIELD_NUMBER: _builtins.int
     DEVICE_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    BOUND_MS_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    WITH_TOKEN_FIELD_NUMBER: _builtins.int
     FETCH_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
+    level: Global___DevicesGetRequest.Level.ValueType
+    """How fresh. Absent: LINEARIZABLE. Nodes up to release 0.4.0 ignore it and the next three fields."""
+    bound_ms: _builtins.int
+    """Required for BOUNDED, otherwise absent: the greatest age of the answer, ms, 1..3 600 000."""
+    token: _builtins.bytes
+    """For SESSION. Absent: the read is served LINEARIZABLE."""
+    with_token: _builtins.bool
+    """See Devices."""
     fetch: _builtins.bool
     """The caller passes the settings on to the device. For rollouts, the device has then fetched them, as after a Sync,
     a Watch of `desired`, or its own Get. Needs the rights of Sync.
@@ -479,11 +520,15 @@ class DevicesGetRequest(_message.Message):
         *,
         namespace: _builtins.str = ...,
         device: _builtins.str = ...,
+        level: Global___DevicesGetRequest.Level.ValueType = ...,
+        bound_ms: _builtins.int = ...,
+        token: _builtins.bytes = ...,
+        with_token: _builtins.bool = ...,
         fetch: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "fetch", b"fetch", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bound_ms", b"bound_ms", "device", b"device", "fetch", b"fetch", "level", b"level", "namespace", b"namespace", "token", b"token", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -495,8 +540,10 @@ class DevicesGetResponse(_message.Message):
 
     DOCUMENT_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     age_ms: _builtins.int
     """See Devices."""
+    token: _builtins.bytes
     @_builtins.property
     def document(self) -> Global___DeviceDocument:
         """Absent: there is none."""
@@ -506,10 +553,11 @@ class DevicesGetResponse(_message.Message):
         *,
         document: Global___DeviceDocument | None = ...,
         age_ms: _builtins.int = ...,
+        token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "document", b"document"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "document", b"document", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1317,11 +1365,14 @@ class DevicesWatchRequest(_message.Message):
     DEVICE_FIELD_NUMBER: _builtins.int
     SINCE_FIELD_NUMBER: _builtins.int
     SECTION_FIELD_NUMBER: _builtins.int
+    WITH_TOKEN_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     since: _builtins.str
     section: _builtins.str
     """"desired", "reported" or "labels". Absent: "desired"."""
+    with_token: _builtins.bool
+    """See Devices."""
     def __init__(
         self,
         *,
@@ -1329,10 +1380,11 @@ class DevicesWatchRequest(_message.Message):
         device: _builtins.str = ...,
         since: _builtins.str = ...,
         section: _builtins.str = ...,
+        with_token: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "namespace", b"namespace", "section", b"section", "since", b"since"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["device", b"device", "namespace", b"namespace", "section", b"section", "since", b"since", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1348,6 +1400,7 @@ class DevicesWatchResponse(_message.Message):
     MISSING_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     patch: _builtins.str
     """As in Sync, each since the response before."""
     point: _builtins.str
@@ -1358,6 +1411,8 @@ class DevicesWatchResponse(_message.Message):
     """See Devices."""
     version: _builtins.int
     """Of the document, if there is a `patch`."""
+    token: _builtins.bytes
+    """See Devices."""
     def __init__(
         self,
         *,
@@ -1367,10 +1422,11 @@ class DevicesWatchResponse(_message.Message):
         missing: _builtins.bool = ...,
         age_ms: _builtins.int = ...,
         version: _builtins.int = ...,
+        token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "missing", b"missing", "patch", b"patch", "point", b"point", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "full", b"full", "missing", b"missing", "patch", b"patch", "point", b"point", "token", b"token", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1385,6 +1441,7 @@ class DevicesDeleteRequest(_message.Message):
     IF_REVISION_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     IF_VERSION_FIELD_NUMBER: _builtins.int
+    WITH_TOKEN_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     device: _builtins.str
     if_revision: _builtins.int
@@ -1393,6 +1450,8 @@ class DevicesDeleteRequest(_message.Message):
     """Only the document that was created then. This makes the call safe to repeat. 0: any."""
     if_version: _builtins.int
     """As in Update."""
+    with_token: _builtins.bool
+    """See Devices."""
     def __init__(
         self,
         *,
@@ -1401,10 +1460,11 @@ class DevicesDeleteRequest(_message.Message):
         if_revision: _builtins.int | None = ...,
         created_ms: _builtins.int = ...,
         if_version: _builtins.int | None = ...,
+        with_token: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "if_revision", b"if_revision", "if_version", b"if_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "created_ms", b"created_ms", "device", b"device", "if_revision", b"if_revision", "if_version", b"if_version", "namespace", b"namespace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_if_version", b"_if_version", "created_ms", b"created_ms", "device", b"device", "if_revision", b"if_revision", "if_version", b"if_version", "namespace", b"namespace", "with_token", b"with_token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -1423,19 +1483,23 @@ class DevicesDeleteResponse(_message.Message):
 
     DELETED_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
     deleted: _builtins.bool
     """False: there was none."""
     version: _builtins.int
     """The last one of the document."""
+    token: _builtins.bytes
+    """See Devices."""
     def __init__(
         self,
         *,
         deleted: _builtins.bool = ...,
         version: _builtins.int = ...,
+        token: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "token", b"token", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -37,12 +37,15 @@ class DevicesStub(object):
 
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
-    Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
+    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict; absent: "default". `device` has
     1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
     Watch, and has the age 2^32 - 1.
+
+    A `token` is an encoded holdfast.v1.Token: what the caller has seen, for reads of the level SESSION. A response has
+    one if its request has `with_token`, unless a node of release 0.4.0 or earlier has answered.
     """
 
     def __init__(self, channel):
@@ -125,12 +128,15 @@ class DevicesServicer(object):
 
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
-    Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
+    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict; absent: "default". `device` has
     1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
     Watch, and has the age 2^32 - 1.
+
+    A `token` is an encoded holdfast.v1.Token: what the caller has seen, for reads of the level SESSION. A response has
+    one if its request has `with_token`, unless a node of release 0.4.0 or earlier has answered.
     """
 
     def Update(self, request, context):
@@ -313,12 +319,15 @@ class Devices(object):
 
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
-    Call any node. Each call is atomic and linearizable. `namespace` must not evict; absent: "default". `device` has
+    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict; absent: "default". `device` has
     1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
     Watch, and has the age 2^32 - 1.
+
+    A `token` is an encoded holdfast.v1.Token: what the caller has seen, for reads of the level SESSION. A response has
+    one if its request has `with_token`, unless a node of release 0.4.0 or earlier has answered.
     """
 
     @staticmethod

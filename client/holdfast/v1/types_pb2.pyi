@@ -393,7 +393,7 @@ class Units(_message.Message):
     PARTS_FIELD_NUMBER: _builtins.int
     SEPARATOR_FIELD_NUMBER: _builtins.int
     parts: _builtins.int
-    """How many parts of a key, separated by `separator`, form its unit. A key with fewer parts is its own unit.
+    """The unit of a key is its prefix up to and including so many separators. A key with fewer is its own unit.
     0: every key is its own unit.
     """
     separator: _builtins.bytes

@@ -79,6 +79,8 @@ _new = tuple.__new__
 _AFTER_REVISION, _ENDS_WITH_REVISION = defaults("presence"), defaults("presence", ends_with_revision=True)
 _BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("bound_ms")
 _NOT_AFTER_TAG = b"\x18"
+TEXT_FIELDS = ("key_text", "value_text", "prefix_text", "txn_text")
+"""The node that receives them converts them. They must not reach a log: older replicas would refuse them."""
 
 
 def decode_operation(data: bytes, units: Units | None = None) -> Op:
@@ -191,6 +193,8 @@ def _decode(message: pb.Operation, data: bytes, units: Units | None) -> Op:
     if len(data) > limits.OPERATION_BYTES_MAX:
         _check_size(data)
     check_known("", message)
+    for name in filter(message.HasField, TEXT_FIELDS):
+        raise DecodeError(name, "needs `forward` in its frame")
     sequence = message.sequence
     if not 1 <= sequence <= limits.SEQUENCE_MAX:
         raise DecodeError("sequence", "is required, at least 1 and below 2^63")

@@ -29,9 +29,9 @@ from holdfast_node.feature_levels import IDEMPOTENCY_LEVEL
 from holdfast_node.quotas.tenants.queue import CALL_COST, PIECE_COST, Piece, Work
 from holdfast_node.quotas.tenants.tenants import Tenant
 from holdfast_node.requests import admission
-from holdfast_node.requests.batches import BATCH_OPERATIONS_MAX
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import REFUSAL_S, Gateway
+from holdfast_node.requests.request import BATCH_OPERATIONS_MAX
 from holdfast_node.requests.stages import COLLECT
 from holdfast_node.rpc.cache.write_attempts import CallGroup, KeyWrite, Responder, WriteAttempts
 

@@ -51,6 +51,7 @@ class Frame(Batch):
     """A frame with unanswered operations.
 
     Attributes:
+        position: how many operations its stream has had before it.
         left: operations whose results have not been sent.
         working: operations that have no result yet, each row of columns counted as one.
         pays_for_bytes: its answers count against a limit of its tenant.
@@ -59,7 +60,8 @@ class Frame(Batch):
     """
 
     __slots__ = (
-        "access_table", "left", "pays_for_bytes", "ready_at", "size_bytes", "started_at", "tenant", "working",
+        "access_table", "left", "pays_for_bytes", "position", "ready_at", "size_bytes", "started_at",
+        "tenant", "working",
     )  # fmt: skip
     started_at: float
     ready_at: float
@@ -72,11 +74,12 @@ class Frame(Batch):
         session: bytes,
         reply: Callable[[Reply], None],
         now: float,
+        position: int,
     ) -> None:
         super().__init__(
             caller,
             raw.namespace or DEFAULT_NAMESPACE,
-            raw.session or session,
+            session and (raw.session or session),
             reply,
             began=now,
             deadline=now + (raw.timeout_ms or limits.TIMEOUT_MS_DEFAULT) / 1000,
@@ -85,9 +88,14 @@ class Frame(Batch):
             tag=raw.tag,
         )
         self.tenant = tenant
+        self.position = position
         self.size_bytes = self.left = self.working = 0
         self.pays_for_bytes = False
         self.access_table: object = None
+
+    def sequence_at(self, at: int, given: int) -> int:
+        """The sequence for the result of its operation with this index. Only a session must give one."""
+        return given if given or self.session else self.position + at + 1
 
 
 def note_reply(context: NodeContext, reply: Reply, now: float) -> None:

@@ -1,4 +1,4 @@
-"""The service holdfast.v1.Cache: one stream for SDK clients, and a unary method for each operation.
+"""The service holdfast.v1.Cache: a stream of operations, and a unary method for each operation.
 
 Any node accepts any unary call. unary.py converts the request, the gateway carries it out on this node or
 another one, and this module builds the response. many.py runs the rows of GetMany and PutMany, and ranges.py
@@ -27,6 +27,7 @@ from holdfast_node.requests.request import Answered, Asked
 from holdfast_node.rpc import errors
 from holdfast_node.rpc.cache import idempotency, many, ranges, unary
 from holdfast_node.rpc.cache.history import HistoryCalls
+from holdfast_node.rpc.cache.relay import Relays
 from holdfast_node.rpc.cache.stream import CacheStream
 from holdfast_node.rpc.cache.unary_gets import UnaryGets
 from holdfast_node.rpc.cache.unary_writes import WRITE_METHODS, UnaryWrites
@@ -52,6 +53,7 @@ class CacheService:
         self._last_answers: pb.Answers | None = None
         self._last_header = b""
         self._rows = many.Runner(context, gateway, self._header)
+        self._relays = Relays(context, gateway, self._rows.pacer_of)
 
     def methods(self) -> list[Method]:
         """What the ports serve."""
@@ -78,7 +80,8 @@ class CacheService:
     async def stream(self, _: None, call: Call, *, is_direct: bool = False) -> None:
         """Serves one stream to its end."""
         await self._context.formed()
-        stream, traffic = CacheStream(self._context, call, is_direct=is_direct), self._context.traffic
+        stream = CacheStream(self._context, call, self._relays, is_direct=is_direct)
+        traffic = self._context.traffic
         self._streams[stream] = None
         traffic.streams += 1
         traffic.direct_streams += is_direct

@@ -91,12 +91,7 @@ def _many_result(sequence: int, found: list[Found]) -> bytes:
 
 def answers_field(context: NodeContext, gets: Gets, tag: int) -> bytes:
     """One element of StreamResponse.answers. The rows are as frame_gets.py makes them."""
-    shard = gets.shard
-    origin = _origin(
-        context.node, shard.span, shard.entry.group, gets.applied_index, gets.level, gets.by_lease,
-        shard.group.leader,
-    )  # fmt: skip
-    parts = [origin, _answers_times(gets.age_ms, gets.stamp_ms)]
+    shard, parts = gets.shard, [origin_of(context, gets)]
     if type(gets.rows[0]) is bytes:
         for encoded in map(result, gets.rows, gets.found):
             size = len(encoded)
@@ -110,6 +105,27 @@ def answers_field(context: NodeContext, gets: Gets, tag: int) -> bytes:
         parts.append(pb.Answers(tag=tag, hot_keys=hot_keys).SerializeToString())
     content = b"".join(parts)
     return b"\x12" + varint(len(content)) + content
+
+
+def relayed_field(origin: bytes, results: Sequence[bytes], tag: int) -> bytes:
+    """One element of StreamResponse.answers, from its encoded parts."""
+    parts = [origin]
+    if tag:
+        parts += (b"\x50", varint(tag))  # `tag`
+    for encoded in results:
+        parts += (b"\x0a", varint(len(encoded)), encoded)  # `results`
+    content = b"".join(parts)
+    return b"\x12" + varint(len(content)) + content
+
+
+def origin_of(context: NodeContext, gets: Gets) -> bytes:
+    """The fields of `Answers` that describe the state which these gets have read."""
+    shard = gets.shard
+    origin = _origin(
+        context.node, shard.span, shard.entry.group, gets.applied_index, gets.level, gets.by_lease,
+        shard.group.leader,
+    )  # fmt: skip
+    return origin + _answers_times(gets.age_ms, gets.stamp_ms)
 
 
 @lru_cache(CACHED_MAX)

@@ -83,7 +83,7 @@ def check_request_id(
         )
 
 
-def _fill_value(part: Any, request: Any, field: str) -> None:
+def fill_value(part: Any, request: Any, field: str) -> None:
     """Takes the value from `value_text`, if that is given."""
     if request.HasField("value_text"):
         if part.value:
@@ -94,11 +94,11 @@ def _fill_value(part: Any, request: Any, field: str) -> None:
 def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
     """The token of a SESSION read; empty for other levels.
 
-    An empty token contains nothing that the caller has seen, so the read becomes linearizable.
+    Without a token the read becomes linearizable. One that names only its cluster says that nothing was seen.
     """
     if part.level != types.LEVEL_SESSION:
         return b""
-    if not token.entries:
+    if not (token.entries or token.cluster_id):
         part.level = types.LEVEL_LINEARIZABLE
     data: bytes = token.SerializeToString()
     if len(data) > limits.TOKEN_BYTES_MAX:
@@ -116,7 +116,7 @@ def _get(request: pb.GetRequest) -> Asked:
 def _put(request: pb.PutRequest) -> Asked:
     namespace, key = _key(request.key)
     operation = pb.Operation(key=key, put=request.put)
-    _fill_value(operation.put, request, "put")
+    fill_value(operation.put, request, "put")
     return _named(namespace, operation, request)
 
 
@@ -142,7 +142,7 @@ def _delete(request: pb.DeleteRequest) -> Asked:
 def _compare_and_set(request: pb.CompareAndSetRequest) -> Asked:
     namespace, key = _key(request.key)
     operation = pb.Operation(key=key, compare_and_set=request.compare_and_set)
-    _fill_value(operation.compare_and_set, request, "compare_and_set")
+    fill_value(operation.compare_and_set, request, "compare_and_set")
     return _named(namespace, operation, request)
 
 
@@ -168,13 +168,14 @@ def _txn(request: pb.TxnRequest) -> Asked:
     if request.HasField("txn_text"):
         if request.HasField("txn"):
             raise messages.invalid("txn_text", "excludes txn")
-        operation.txn.CopyFrom(_plain_txn(request.txn_text))
+        operation.txn.CopyFrom(plain_txn(request.txn_text))
     elif not request.HasField("txn"):
         raise messages.invalid("txn", "is required: txn, or txn_text")
     return _named(request.namespace or DEFAULT_NAMESPACE, operation, request)
 
 
-def _plain_txn(txn: pb.TxnText) -> pb.Txn:
+def plain_txn(txn: pb.TxnText) -> pb.Txn:
+    """The transaction with keys and values as bytes. Raises INVALID."""
     plain = pb.Txn()
     for at, compare in enumerate(txn.compares):
         added = plain.compares.add(key=_text_key(compare, f"txn_text.compares[{at}]"))
@@ -313,7 +314,7 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
     if row.put.return_previous:
         raise messages.invalid("put.return_previous", "is not possible in a row: call Put")
     operation = pb.Operation(key=row.key or row.key_text.encode(), put=row.put)
-    _fill_value(operation.put, row, "put")
+    fill_value(operation.put, row, "put")
     if name.session:
         operation.sequence, operation.not_after_ms = name.sequence + at, name.not_after_ms
     return _checked_row(
@@ -322,9 +323,14 @@ def _put_row(namespace: str, request: pb.PutManyRequest, at: int) -> Asked:
 
 
 def _checked_row(row: Asked) -> Asked:
-    if row.operation.ByteSize() > limits.OPERATION_BYTES_MAX:
-        raise _too_large(row.operation)
+    check_size(row.operation)
     return row
+
+
+def check_size(operation: pb.Operation) -> None:
+    """Raises INVALID if the operation is too large."""
+    if operation.ByteSize() > limits.OPERATION_BYTES_MAX:
+        raise _too_large(operation)
 
 
 def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:

@@ -1,0 +1,113 @@
+"""Keeps consecutive writes of one key in their order, through all their attempts in the gateway.
+
+A shard applies the writes of one batch in order. So a run needs no round trip for each write: those that are
+due travel together, and the others wait for the outcome of that batch.
+
+Invariants:
+- At most one batch has writes of the run, and no earlier write is waiting outside it.
+- A write gets no further attempt once the shard has decided about a later one. It fails instead.
+- A write that has ended with an unknown outcome has no place in the order.
+"""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+from collections.abc import Hashable
+from typing import Final, Generic, Protocol, TypeVar
+
+from holdfast.errors import HoldfastError, Reason, error
+
+VERDICTS: Final = frozenset((Reason.CONDITION_FAILED, Reason.WRONG_TYPE, Reason.PREVIOUS_NOT_KEPT))
+"""Like a success, these errors depend on the state of the key."""
+
+W = TypeVar("W", bound=Hashable)
+
+
+class OpenBatch(Protocol):
+    """What a run needs to know of a batch."""
+
+    def has_room(self) -> bool:
+        """Whether a further operation can join it."""
+
+
+B = TypeVar("B", bound=OpenBatch)
+
+
+class WriteRun(Generic[W, B]):
+    """The unfinished writes of a run.
+
+    Attributes:
+        batch: has the writes that are in an attempt; None: no write is.
+        refusal: if it is set, no further write is attempted, and each fails with it.
+    """
+
+    __slots__ = ("_decided", "_due", "_numbers", "_positions", "_sent", "_waiting", "batch", "refusal")
+
+    def __init__(self) -> None:
+        self.batch: B | None = None
+        self.refusal: HoldfastError | None = None
+        self._numbers = itertools.count()
+        self._positions: dict[W, int] = {}
+        self._waiting: list[tuple[int, W]] = []  # a heap; it may still have writes that have ended
+        self._due: set[W] = set()  # waiting writes that wait for nothing but their place
+        self._sent: set[W] = set()
+        self._decided = -1  # the latest position that has a success or a verdict
+
+    def add(self, write: W) -> None:
+        """Appends a write."""
+        position = self._positions[write] = next(self._numbers)
+        heapq.heappush(self._waiting, (position, write))
+
+    def mark_due(self, write: W) -> None:
+        """The write has passed its queue, or its backoff is over."""
+        self._due.add(write)
+
+    @property
+    def has_next(self) -> bool:
+        """Whether the earliest waiting write may have an attempt now."""
+        waiting = self._waiting
+        while waiting and waiting[0][1] not in self._positions:
+            heapq.heappop(waiting)
+        if not waiting or waiting[0][1] not in self._due:
+            return False
+        return self.batch is None or self.batch.has_room()
+
+    def take_next(self) -> W:
+        """Removes that write from the waiting ones. It must then be sent, or end."""
+        _, write = heapq.heappop(self._waiting)
+        self._due.remove(write)
+        return write
+
+    def refusal_of(self, write: W) -> HoldfastError | None:
+        """Why the write must have no further attempt."""
+        if self._positions[write] < self._decided:
+            return error(
+                Reason.BUSY, "a later write of this key has taken effect, so this one is not retried"
+            )
+        return self.refusal
+
+    def mark_sent(self, write: W, batch: B) -> None:
+        """The write has joined the batch."""
+        self._sent.add(write)
+        self.batch = batch
+
+    def mark_decided(self, write: W) -> None:
+        """The write has succeeded, or has got one of the VERDICTS."""
+        self._decided = max(self._decided, self._positions[write])
+
+    def mark_failed(self, write: W) -> None:
+        """Its attempt has failed. It waits again, and is not due yet."""
+        self._leave_batch(write)
+        heapq.heappush(self._waiting, (self._positions[write], write))
+
+    def remove(self, write: W) -> None:
+        """The write has ended."""
+        del self._positions[write]
+        self._due.discard(write)
+        self._leave_batch(write)
+
+    def _leave_batch(self, write: W) -> None:
+        self._sent.discard(write)
+        if not self._sent:
+            self.batch = None

@@ -1,0 +1,116 @@
+"""Reads one operation of a frame that the node forwards, as unary.py reads a request.
+
+Text fields become bytes here. The gateway validates everything else.
+
+Pure: no clock, network, files. Raises nothing but HoldfastError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.message import DecodeError as WireError
+from holdfast.v1 import cache_pb2 as pb
+
+from holdfast_node import limits
+from holdfast_node.cache.bounds import DecodeError, check_known
+from holdfast_node.cache.encoding.operations import TEXT_FIELDS
+from holdfast_node.requests import messages
+from holdfast_node.requests.field_count import parse
+from holdfast_node.rpc.cache import unary
+from holdfast_node.rpc.cache.key_order import Access
+
+_OF_ONE_KEY: Final = {
+    "get": Access.READ,
+    "put": Access.WRITE,
+    "delete": Access.WRITE,
+    "compare_and_set": Access.WRITE,
+    "increment": Access.WRITE,
+    "touch": Access.WRITE,
+}
+
+
+class Parsed(NamedTuple):
+    """An operation without text fields. keys: empty for a range. had_text: it differs from its bytes."""
+
+    operation: pb.Operation
+    access: Access
+    keys: Collection[bytes]
+    had_text: bool
+
+
+def message_of(data: bytes) -> pb.Operation:
+    """Raises INVALID."""
+    try:
+        return parse(pb.Operation, data)
+    except WireError as problem:
+        raise messages.invalid("", f"the bytes are not a holdfast.v1.Operation: {problem}") from None
+
+
+def parsed(operation: pb.Operation, *, has_session: bool) -> Parsed:
+    """Converts the operation in place, and finds what it reads or writes. Raises INVALID."""
+    try:
+        check_known("", operation)
+    except DecodeError as problem:
+        raise messages.refusal_of(problem) from None
+    if has_session and not 1 <= operation.sequence <= limits.SEQUENCE_MAX:
+        raise messages.invalid("sequence", "is required, at least 1 and below 2^63")
+    if operation.not_after_ms and not has_session:
+        raise messages.invalid(
+            "not_after_ms", "needs a session: leave it out, or begin the stream with `hello`"
+        )
+    if had_text := any(map(operation.HasField, TEXT_FIELDS)):
+        _convert_text(operation)
+    unary.check_size(operation)
+    return Parsed(operation, *_access_of(operation), had_text)
+
+
+def _access_of(operation: pb.Operation) -> tuple[Access, Collection[bytes]]:
+    kind = operation.WhichOneof("kind")
+    if kind == "delete" and operation.delete.HasField("range"):
+        return Access.WRITE_RANGE, ()
+    if kind in _OF_ONE_KEY:
+        return _OF_ONE_KEY[kind], (operation.key,)
+    if kind == "scan":
+        return Access.READ_RANGE, ()
+    if kind == "txn":
+        txn = operation.txn
+        parts: tuple[Any, ...] = (*txn.compares, *txn.then, *txn.otherwise)
+        return Access.TRANSACTION, {part.key for part in parts}
+    if kind is None:
+        raise messages.invalid("kind", "is required: one of get, put, delete, ...")
+    raise messages.invalid(kind, "cannot be forwarded: send an operation for each key, in one frame")
+
+
+def _convert_text(operation: pb.Operation) -> None:
+    kind = operation.WhichOneof("kind")
+    if operation.HasField("key_text"):
+        if operation.key:
+            raise messages.invalid("key_text", "excludes key")
+        operation.key = operation.key_text.encode()
+    if operation.HasField("value_text"):
+        if kind not in (None, "put", "compare_and_set"):
+            raise messages.invalid("value_text", f"is for a put or a compare_and_set, this is a {kind}")
+        part = getattr(operation, kind or "put")
+        part.SetInParent()
+        unary.fill_value(part, operation, kind or "put")
+    if operation.HasField("prefix_text"):
+        _convert_prefix(operation, kind)
+    if operation.HasField("txn_text"):
+        if other := operation.WhichOneof("kind"):
+            raise messages.invalid("txn_text", f"excludes {other}")
+        operation.txn.CopyFrom(unary.plain_txn(operation.txn_text))
+    for name in TEXT_FIELDS:
+        operation.ClearField(name)
+
+
+def _convert_prefix(operation: pb.Operation, kind: str | None) -> None:
+    if kind not in ("scan", "delete"):
+        raise messages.invalid("prefix_text", "needs a scan or a delete")
+    if kind == "delete" and not operation.prefix_text:  # an empty variable must not delete everything
+        raise messages.invalid("prefix_text", "is empty; to delete every key give an empty delete.range")
+    keys = getattr(operation, kind).range
+    if keys.prefix or keys.start or keys.end:
+        raise messages.invalid("prefix_text", f"excludes {kind}.range.prefix, start and end")
+    keys.prefix = operation.prefix_text.encode()
