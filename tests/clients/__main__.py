@@ -1,4 +1,4 @@
-"""Runs the faults at full length and measures what a package costs. Prints each figure beside its target.
+"""Runs the faults at full length, and measures cost and overload. Prints each figure beside its target.
 
 The variable CLIENTS selects among python, go, node, java, rust and curl. Exit status 1: a target was missed,
 or a client could not be installed.
@@ -21,12 +21,16 @@ from tests.clients import faults
 from tests.clients.driving import PACKAGES, Client, Driver, chosen, install
 from tests.integration.example_programs import Missing
 from tests.integration.process_cluster import running
+from tests.integration.secured_cluster import command
 
-PARTS = (*faults.FAULTS, "cost")
+PARTS = (*faults.FAULTS, "cost", "burst", "flood")
 BARE = ("python", "rust", "curl")
 PAIRS = 40
 CALLS = 50
 WARM_UP_CALLS = 3000
+BURST_PUTS = 20_000
+FLOOD_S = 8
+VALUE = "v" * 256
 
 missed: list[str] = []
 
@@ -73,6 +77,13 @@ async def run_faults(home: Path, commands: dict[str, list[str]], titles: list[st
             for name, load in (await stage.run(faults.FAULTS[title])).items():
                 for figure in figures(faults.FAULTS[title], stage, name, load):
                     report(title, name, *figure)
+            problems = stage.history.problems()
+            counts = ", ".join(
+                f"{stage.history.succeeded(name)} {name}" for name in (*packages, faults.BARE_STREAM)
+            )
+            report(title, "history", counts, "valid", not problems)
+            for problem in problems[:3]:
+                report(title, "history", problem, "", False)
 
 
 def call_us(client: Client, call: str, count: int = CALLS) -> float:
@@ -99,6 +110,51 @@ def measure_cost(name: str, command: list[str], endpoint: str) -> None:
             report("cost", name, figure, "at most +10%", more <= 0.1)
 
 
+def measure_burst(name: str, driver: Driver) -> float:
+    """Returns the rate of the second burst, when the client has warmed up."""
+    client = driver.connect(30_000, namespace="load")
+    for which in ("first", "second"):
+        began = time.perf_counter()
+        found = client("burst", count=BURST_PUTS, prefix="burst/", value=VALUE)
+        took_s = time.perf_counter() - began
+        figure = (
+            f"{which}: {found['succeeded']} of {BURST_PUTS} puts in {took_s:.1f} s {found['failed'] or ''}"
+        )
+        report("burst", name, figure, "all", found["succeeded"] == BURST_PUTS)
+    return BURST_PUTS / took_s
+
+
+def measure_flood(name: str, driver: Driver, peak: float) -> None:
+    """Offers ten times the peak rate, with the default timeout."""
+    client = driver.connect(None, namespace="load")
+    found = client(
+        "flood", rate=int(10 * peak), seconds=FLOOD_S, prefix="burst/", value=VALUE, keys=BURST_PUTS
+    )
+    share = found["in_time"] / FLOOD_S / peak
+    offered = (found["succeeded"] + sum(found["failed"].values())) / FLOOD_S / peak
+    report(
+        "flood",
+        name,
+        f"{share:.2f} of {peak:.0f} puts/s, offered {offered:.1f}",
+        "at least 0.8",
+        share >= 0.8,
+    )
+    figure = (
+        f"refusals take {found['refusal_p50_ms']:.0f} ms, {found['peak_rss_mb']:.0f} MB, {found['failed']}"
+    )
+    report("flood", name, figure, "at most 100 ms", found["refusal_p50_ms"] <= 100)
+
+
+def measure_overload(home: Path, commands: dict[str, list[str]], *, with_flood: bool) -> None:
+    with running(home) as cluster:
+        command(cluster, "namespace create load --hashed --shards 48 --timeout 60s")
+        for name, words in commands.items():
+            with Driver(words, cluster.endpoints) as driver:
+                peak = measure_burst(name, driver)
+                if with_flood and name in PACKAGES:
+                    measure_flood(name, driver, peak)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog="make clients ARGS=", description=__doc__)
     parser.add_argument("parts", nargs="*", help=f"of {', '.join(PARTS)}; default: all")
@@ -107,7 +163,7 @@ def main() -> None:
         parser.error(f"{', '.join(unknown)}: the parts are {', '.join(PARTS)}")
     titles = [title for title in faults.FAULTS if title in parts]
     home, commands = Path(tempfile.mkdtemp(prefix="holdfast-clients-")), {}
-    for name in chosen(*PACKAGES, *(BARE if titles else ())):
+    for name in chosen(*PACKAGES, *(BARE if titles else ("python",))):
         try:
             commands[name] = install(name, home).driver
         except Missing as missing:
@@ -118,6 +174,9 @@ def main() -> None:
         with running(home / "cost", nodes=1) as cluster:
             for name in filter(commands.__contains__, PACKAGES):
                 measure_cost(name, commands[name], cluster.endpoints)
+    if {"burst", "flood"} & set(parts):
+        clients = {name: words for name, words in commands.items() if name in ("python", *PACKAGES)}
+        measure_overload(home / "overload", clients, with_flood="flood" in parts)
     if missed:
         raise SystemExit(f"{len(missed)} missed. The logs of the nodes are in {home}")
     shutil.rmtree(home)

@@ -1,5 +1,7 @@
 """The faults, through which all clients go together while they increment counters and watch them.
 
+Beside that they make a history for the checkers of the chaos harness (histories.py).
+
 A fault lasts until every package has served calls and its watch has shown them, so none passes by waiting for
 the end. At full length it also lasts its stated time, and the clients have their default timeouts.
 """
@@ -12,7 +14,8 @@ import os
 import time
 import uuid
 from collections import Counter, defaultdict
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from functools import partial
 
 import holdfast
 from holdfast_chaos.cluster.cluster import Cluster
@@ -21,8 +24,10 @@ from holdfast_chaos.cluster.links import between
 from holdfast_chaos.cluster.node_process import eventually
 
 from tests.clients.driving import ANSWER_S, PATIENT_MS, Client, Driver, Failed
+from tests.clients.histories import BareStream, History
 
 NAMESPACE = "counters"
+BARE_STREAM = "bare stream"
 KEYS = 48
 CALLERS = 4
 PACE_S = 0.15  # of a caller: a package makes 26 calls a second
@@ -120,13 +125,14 @@ async def asked(client: Client, op: str, **fields):
 
 
 class Stage:
-    """A cluster with its clients. began, ended: of the last fault."""
+    """A cluster with its clients. history, began, ended: of the last fault."""
 
     def __init__(self, cluster: Cluster, *, is_full: bool) -> None:
         self.cluster, self.is_full = cluster, is_full
         self.loads: dict[str, Load] = {}
         self.drivers: dict[str, Driver] = {}
         self.stubs: dict[str, Client] = {}
+        self.history = History()
         self.began = self.ended = 0.0
 
     async def progress(self, calls: int = KEYS) -> None:
@@ -151,9 +157,16 @@ class Stage:
             client = await asyncio.to_thread(driver.connect, timeout_ms, namespace=NAMESPACE, **settings)
             self.loads[name] = Load(client, is_bare=False)
         loads = self.loads.values()
-        async with holdfast.connect(self.cluster.endpoints, namespace=NAMESPACE, timeout_s=60) as judge:
+        history = self.history = History()
+        async with (
+            holdfast.connect(self.cluster.endpoints, namespace=NAMESPACE, timeout_s=60) as judge,
+            aclosing(BareStream(self.cluster.endpoints, NAMESPACE)) as stream,
+        ):
             await asyncio.gather(*(load.prepare(judge) for load in loads))
             async with asyncio.TaskGroup() as callers:
+                callers.create_task(history.call_in_turn(BARE_STREAM, stream.ask))
+                for name in self.drivers:
+                    callers.create_task(history.call_in_turn(name, partial(asked, self.loads[name].client)))
                 for load in loads:
                     for number in range(1 if load.is_bare else CALLERS):
                         callers.create_task(load.call_in_turn(number * PACE_S / CALLERS))
@@ -163,6 +176,8 @@ class Stage:
                 )
                 await fault(self)
                 await self.progress()
+                await eventually(lambda: history.succeeded(BARE_STREAM), "the bare stream is served")
+                history.is_over = True
                 for load in loads:
                     load.is_over = True
             await asyncio.gather(*(load.check(judge) for load in loads))

@@ -28,10 +28,10 @@ from holdfast_chaos.cluster import node_process, releases
 from holdfast_chaos.cluster.cluster import Cluster
 from holdfast_chaos.cluster.host_network import obstacle
 from holdfast_chaos.cluster.layout import free_ports
-from holdfast_chaos.cluster.links import CLIENTS
+from holdfast_chaos.cluster.links import CLIENTS, between
 
 from tests.certificates import Certificates, variables
-from tests.clients import faults
+from tests.clients import faults, routes
 from tests.clients.driving import PACKAGES, Driver, Failed, chosen, environment, install
 from tests.clients.languages import readme_program
 from tests.integration.example_programs import ROOT, Missing, run
@@ -44,6 +44,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first installat
 
 NAMES = chosen("python", *PACKAGES)
 packages = pytest.mark.parametrize("name", chosen(*PACKAGES))
+NAMESPACES = (
+    "shop --hashed --shards 16 --unit 2",
+    "slow --max-rate 20",
+    "ordered --cut b --cut m",
+    "fleet --noevict",
+)
 HOUR = 3_600_000
 INT64_MAX = 2**63 - 1
 LEVELS = [
@@ -92,9 +98,9 @@ def commands(installed, names):
 def cluster(tmp_path_factory):
     """With TLS and rights. The tenant has none to `default`."""
     with secured(tmp_path_factory.mktemp("secured"), nodes=1) as started:
-        for words in ("shop --hashed --shards 16 --unit 2", "slow --max-rate 20", "ordered --cut b --cut m"):
+        for words in NAMESPACES:
             started.run(f"namespace create {words} --replicas 1")
-        rights = ("shop", "slow", "ordered --prefix a", "ordered --prefix z")
+        rights = ("shop", "slow", "fleet", "ordered --prefix a", "ordered --prefix z")
         token = started.user("tenant", *(f"read write -n {right}" for right in rights))
         started.tenant = variables(started.certificates.client("nobody")._asdict()) | {
             "HOLDFAST_TOKEN": token
@@ -217,6 +223,37 @@ def test_concurrent_writes_take_effect_once(client, key):
     assert sorted(int(answer.result()) for answer in answers) == [*range(1, 201)]
 
 
+def test_a_burst_of_puts_succeeds(client, stored, key):
+    assert client("burst", count=3000, prefix=key, value="v") == {"succeeded": 3000, "failed": {}}
+    assert stored.delete_range(prefix=key) == 3000
+
+
+@pytest.mark.parametrize("name", chosen("node", "java"))  # their programs can make calls without waiting
+def test_the_calls_of_a_key_take_effect_in_the_order_in_which_they_were_made(client, key):
+    """The model is a dict."""
+    rng, model, calls, expected = random.Random(1), {}, [], []
+    for number in range(400):
+        one, op = f"{key}{rng.randrange(3)}", rng.choice(("get", "get", "put", "increment", "delete"))
+        fields = {"get": rng.choice(LEVELS[:3]), "put": {"value": str(number)}, "increment": {"by": "1"}}
+        calls.append({"op": op, "key": one, **fields.get(op, {})})
+        if op == "delete":
+            expected.append(model.pop(one, None) is not None)
+            continue
+        if op != "get":
+            model[one] = str(number if op == "put" else int(model.get(one, 0)) + 1)
+        expected.append(None if op == "put" else model.get(one))
+
+    answers = client("pipeline", calls=calls)
+
+    assert [answer for answer in answers if "error" in answer] == []
+    found = [answer.get("ok") for answer in answers]
+    for call, result, wanted in zip(calls, found, expected, strict=True):
+        if call["op"] == "get":
+            assert (result and result["value"]) == wanted, call
+        elif call["op"] != "put":
+            assert result == wanted, call
+
+
 def test_a_transaction_takes_one_branch(client, stored, key):
     """Keys of several shards are refused."""
     old, new, count = (f"{key}unit/{last}" for last in "abc")
@@ -287,7 +324,7 @@ def give(client, token):
 
 
 def test_a_session_continues_in_another_client(driver, client, key):
-    """The token has an entry for each shard. One that is ahead of the replica gets no older value."""
+    """The token has an entry for each shard."""
     for _ in range(2):
         client("put_many", items={f"{key}{number}": "v" for number in range(400)})
     token, other = token_of(client), driver.connect(namespace="shop")
@@ -296,10 +333,19 @@ def test_a_session_continues_in_another_client(driver, client, key):
     assert token_of(other) == token
     assert other("get", key=f"{key}0", level="SESSION")["value"] == "v"
     assert refusal(other, "import_token", token="/w==") in {"BAD_TOKEN", "INVALID"}
-    for entry in token.entries:
-        entry.index += 10**9
-    give(ahead := driver.connect(500, namespace="shop"), token)
-    assert refusal(ahead, "get", key=f"{key}0", level="SESSION")
+
+
+@pytest.mark.parametrize("raised", ["index", "group"])
+def test_a_false_token_gives_the_latest_value_and_is_forgotten(client, stored, key, raised):
+    client("put", key=key, value="old")
+    token = token_of(client)
+    setattr(token.entries[0], raised, 10**9)
+    stored.put(key, "new")
+
+    give(client, token)
+
+    assert client("get", key=key, level="SESSION")["value"] == "new"
+    assert [getattr(entry, raised) < 10**9 for entry in token_of(client).entries] == [True]
 
 
 @packages
@@ -339,7 +385,54 @@ def test_a_token_keeps_the_latest_of_each_range(client, key):
 @packages
 def test_other_services_are_reached_on_the_channel(client):
     """With the tenant's token, so without the shard of `default`."""
-    assert client("shards") == 16 + 1 + 3
+    assert client("shards") == 16 + 1 + 3 + 1
+
+
+@packages
+def test_a_stub_on_the_channel_works_in_the_namespace_of_the_client(client, stored, key):
+    stored.put(key, "in the shop")
+    assert client("stub_get", key=key) == "in the shop"
+
+
+# ---- device settings ----
+
+
+@pytest.fixture
+def fleet(driver):
+    client = driver.connect(namespace="fleet")
+    yield client
+    client("close")
+
+
+def test_device_settings_are_updated_and_deleted_under_a_condition(fleet, cluster, key):
+    assert fleet("device_get", device=key) is None
+    assert fleet("device_update", device=key, desired='{"mode": "eco", "é": [1]}', if_version=0) == 1
+    assert (
+        refusal(fleet, "device_update", device=key, desired='{"mode": "x"}', if_version=0)
+        == "CONDITION_FAILED"
+    )
+    assert fleet("device_update", device=key, desired='{"mode": null}', if_version=1) == 2
+
+    with cluster.connect(cluster.token, namespace="fleet") as judge:
+        assert judge.devices.get(key).desired == {"é": [1]}
+    for level in LEVELS:
+        found = fleet("device_get", device=key, **level)
+        assert (json.loads(found["desired"]), found["version"]) == ({"é": [1]}, 2)
+    assert refusal(fleet, "device_delete", device=key, if_version=1) == "CONDITION_FAILED"
+    assert [fleet("device_delete", device=key) for _ in range(2)] == [True, False]
+
+
+def test_a_watch_of_a_device_resumes_with_what_was_missed(fleet, key):
+    fleet("device_update", device=key, desired='{"a": 1}')
+    first = fleet.send("device_watch", device=key)
+    eventually(lambda: first.events, "the settings")
+    fleet("device_update", device=key, desired='{"b": 2}')
+
+    resumed = fleet.send("device_watch", device=key, since=first.events[0]["point"])
+
+    eventually(lambda: len(first.events) == 2 and resumed.events, "the change")
+    shown = [(event["kind"], json.loads(event["value"])) for event in (*first.events, *resumed.events)]
+    assert shown == [("FULL", {"a": 1}), ("PATCH", {"b": 2}), ("PATCH", {"b": 2})]
 
 
 # ---- bad arguments, limits and rights ----
@@ -625,14 +718,42 @@ def test_a_count_of_deleted_keys_says_if_it_is_too_low(installed, start, plain, 
     asyncio.run(go_through())
 
 
+@pytest.mark.parametrize("release", ["", "0.4.0"])
+def test_one_reachable_address_is_enough(installed, start, plain, tmp_path, release):
+    """The nodes that lead all shards are silent. With old nodes only the packages get through."""
+    if release and not releases.exists(release):
+        pytest.skip(releases.why_missing(release))
+    names = commands(installed, chosen(*PACKAGES) if release else NAMES)
+
+    async def go_through():
+        async with routes.three_nodes(tmp_path, release) as three:
+            three.links.cut(between({CLIENTS}, {2, 3}))
+            address = three.specs[0].public_address
+            await asyncio.gather(*(routes.use(name, start(name, plain.endpoints), address) for name in names))
+
+    asyncio.run(go_through())
+
+
+def test_a_session_read_is_never_older_than_what_its_client_has_learned(installed, start, plain, tmp_path):
+    """By a write, a read, a failed condition or a watch; of a key, or of a device."""
+    drivers = {name: start(name, plain.endpoints) for name in commands(installed, NAMES)}
+
+    async def go_through():
+        async with routes.three_nodes(tmp_path) as three:
+            assert await routes.older_reads(three, drivers) == []
+
+    asyncio.run(go_through())
+
+
 def test_faults_fail_no_call_and_lose_no_change(installed, tmp_path):
-    """Counters are exact, also those of a bare stub and of curl, and watches have no gap."""
+    """Counters are exact, also of a bare stub and of curl. Watches have no gap, and histories are valid."""
 
     async def go_through(packages, bare):
         async with faults.staged(Cluster(tmp_path), packages, bare) as stage:
             for title, fault in faults.FAULTS.items():
                 for name, load in (await stage.run(fault)).items():
                     assert faults.problems(name, load) == [], f"{name}, {title}"
+                assert stage.history.problems() == [], title
 
     asyncio.run(go_through(commands(installed, NAMES), commands(installed, chosen("python", "curl"))))
 

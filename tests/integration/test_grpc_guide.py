@@ -36,13 +36,22 @@ def blocks_of(language: str, cluster: ProcessCluster) -> list[str]:
 
 def test_the_program_of_the_guide_counts(cluster: ProcessCluster) -> None:
     """Each run has a new idempotency key."""
-    (program,) = blocks_of("python", cluster)
+    program, _ = blocks_of("python", cluster)
 
     printed = [
         run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"}) for _ in range(2)
     ]
 
     assert printed == ["1\n", "2\n"]
+
+
+def test_the_streaming_program_of_the_guide_reads_what_it_has_written(cluster: ProcessCluster) -> None:
+    _, program = blocks_of("python", cluster)
+
+    printed = run(sys.executable, "-c", program, cwd=ROOT, environment={"no_proxy": "127.0.0.1"})
+
+    values = {int(sequence): value for sequence, _, *value in map(str.split, printed.splitlines())}
+    assert values == {1: [], 2: ["eco"], 3: [], 4: ["eco"], 5: [], 6: ["eco"]}
 
 
 def commands(cluster: ProcessCluster) -> list[list[str]]:
@@ -67,6 +76,14 @@ def test_the_commands_of_the_guide_work(cluster: ProcessCluster) -> None:
 
     assert "eco" in answers[1]
     assert len(answers) > 5
+
+
+def test_the_stream_of_the_readme_reads_what_it_has_written(cluster: ProcessCluster) -> None:
+    (line,) = re.findall(r"(?m)^\$ (grpcurl.*\n .*Cache/Stream)$", (ROOT / "README.md").read_text())
+
+    printed = answer(runnable(shlex.split(line.replace("127.0.0.1:7402", cluster.nodes[3].address))))
+
+    assert re.search(r'"value_?[Tt]ext": "off"', printed)
 
 
 def answer(words: list[str]) -> str:

@@ -71,7 +71,7 @@ class UnaryBackend:
     def __init__(self, endpoints: str, new_channel: NewChannel | None = None) -> None:
         self.token = Token()
         credentials = find_credentials(None, endpoints)
-        new_channel = new_channel or partial(_channel, credentials=credentials and credentials())
+        new_channel = new_channel or partial(grpcio_channel, credentials=credentials and credentials())
         self._channels = [new_channel(address) for address in endpoints.split(",")]
         self._session = system.random_bytes(16)
         self._writes = itertools.count(1)
@@ -139,7 +139,7 @@ class UnaryBackend:
             await channel.close(None)
 
 
-def _channel(address: str, credentials: Credentials | None) -> grpc.aio.Channel:
+def grpcio_channel(address: str, credentials: Credentials | None) -> grpc.aio.Channel:
     """One of grpcio, as users of stubs have. The SDK's own channels cannot be told to connect."""
     if credentials is None:
         return grpc.aio.insecure_channel(address, CHANNEL_OPTIONS)
