@@ -38,8 +38,8 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.keys import position
-from holdfast.token import Standing, Token
+from holdfast.keys import KeyRange
+from holdfast.token import Token
 from holdfast.types import Level
 from holdfast.units import HASH_BYTES
 from holdfast_raft.errors import DeadlinePassed, RaftError
@@ -492,9 +492,12 @@ class Reads:
         if all(known.group <= entry.group for known in token.entries):
             return
         for i, op in enumerate(ops):
-            keys, index = op.keys() if op.range is None else (op.range.start,), self._group.applied_index
-            standings = [token.standing(position(entry.namespace, key), entry.group, index) for key in keys]
-            if Standing.SUPERSEDED in standings:
+            if op.range is None:
+                places = op.keys()
+                spans = [KeyRange(place, place + b"\0") for place in places]
+            else:
+                spans = [op.range.intersect(entry.range)]
+            if any(token.needed(*entry._replace(range=span).span(), entry.group) is None for span in spans):
                 results[i] = error(Reason.WRONG_SHARD, f"a later group than {entry.group} has served the key")
 
     # ---- refusals ------------------------------------------------------------
