@@ -16,12 +16,12 @@ from holdfast import Level, Reason
 from holdfast._shared.cached_values import LOADING
 from holdfast._shared.protocol import wire
 from holdfast.patterns import Cached
-from holdfast.v1 import cache_pb2, changes_pb2
+from holdfast.v1 import cache_pb2, changes_pb2, devices_pb2
 from holdfast.v1 import mirrors_pb2 as pb
 from holdfast.v1.types_pb2 import Mirror
 
 from tests.virtual.scenarios import with_cluster
-from tests.virtual.stubs import error_in
+from tests.virtual.stubs import error_in, error_of
 from tests.virtual.world import until
 
 pytestmark = pytest.mark.slow
@@ -265,6 +265,32 @@ async def test_devices_miss_nothing_in_the_mirror_or_on_the_way_back(cluster):
     await back.call("Promote")
     assert await content(pair.source) == await content(pair.mirror)
     assert (await valve.sync(eu)).full
+
+
+@with_cluster(1)
+async def test_a_device_has_the_age_of_its_mirror_at_every_level(cluster):
+    """A fetch is served LINEARIZABLE, but keeps its bound."""
+    pair = await pair_in(cluster, eviction="noevict")
+    await pair.follow()
+    await pair.source.devices.update("valve", {"mode": 1})
+    await pair.round()
+    await asyncio.sleep(2)
+
+    def get(namespace, **fields):
+        request = devices_pb2.DevicesGetRequest(namespace=namespace, device="valve", **fields)
+        return cluster.stubs(1).devices.Get(request)
+
+    token = (await get("us", with_token=True)).token
+    levels = {"level": Level.SESSION, "token": token}, {"level": Level.ANY}
+    for fields in (*levels, {"level": Level.BOUNDED, "bound_ms": 60_000}):
+        copy, original = await get("us", **fields), await get("eu", **fields)
+        assert (copy.age_ms >= 2000, original.age_ms) == (True, 0)
+        assert copy.document.version == original.document.version
+    for fetch in (False, True):
+        too_old = await error_of(get("us", level=Level.BOUNDED, bound_ms=1000, fetch=fetch))
+        assert too_old.reason == Reason.LAGGING
+    await pair.call("SetSuccessor", namespace="eu", peer="us")
+    assert [(await get("eu", **fields)).age_ms for fields in levels] == [2**32 - 1] * 2
 
 
 @with_cluster()

@@ -16,7 +16,8 @@ from holdfast.errors import BusyError, HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
-from holdfast_node.cache.policy import NO_MIRROR
+from holdfast_node.cache.policy import NO_MIRROR, Mirror
+from holdfast_node.devices import levels
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.reads import DeviceReads
@@ -43,6 +44,7 @@ PAUSE_S_MAX: Final = 3.0
 """Of an open watch, while the queue is full."""
 BEHIND_LOCKS_MAX: Final = 512
 """Calls that wait for another one to the same device. Beyond it: BUSY."""
+_WITH_TOKENS: Final = frozenset(("Get", "Update", "Delete"))
 
 
 class _DeviceLock(asyncio.Lock):
@@ -169,12 +171,19 @@ class DevicesService:
             store = self.store(namespace, call)
             if is_device and method == "Get":
                 request.fetch = True
+            if with_token := method in _WITH_TOKENS and request.with_token:
+                store.follow(request.device.encode())
             if method in methods.WRITES:
                 response = await self._run_alone(queue, ticket, store, method, request)
+            elif method == "Get" and (request.level or request.bound_ms):
+                asking = levels.asking_of(request, self._context)
+                response = await levels.get(store, request, asking, self._mirror_of(namespace))
             else:
                 response = await _run(store, method, request)
             if store.age_ms:
                 self._add_age(namespace, method, store.age_ms, response)
+            if with_token:
+                response.token = store.token(is_narrow=is_device)
             if is_device and method != "Sync":
                 _hide_from_device(response)
             done(response.SerializeToString())
@@ -200,10 +209,13 @@ class DevicesService:
         if method in ("Update", "Import", "Delete") or (
             age_ms == UNKNOWN_AGE_MS and method in ("Sync", "Watch")
         ):
-            space = self._core.namespaces.get(namespace)
-            raise error(Reason.READ_ONLY, (space.mirror if space else NO_MIRROR).refusal_text())
+            raise error(Reason.READ_ONLY, self._mirror_of(namespace).refusal_text())
         if method != "GetSchema":
             response.age_ms = age_ms
+
+    def _mirror_of(self, namespace: str) -> Mirror:
+        space = self._core.namespaces.get(namespace)
+        return space.mirror if space else NO_MIRROR
 
     def _group_of(self, request: Any) -> int:
         entry = self._context.routing.map.locate(request.namespace, getattr(request, "device", "").encode())
@@ -289,10 +301,13 @@ class DevicesService:
             self._context.traffic.watches -= 1
             self._context.gate.listeners.discard(check_again)
 
-    async def _changes(self, call: Call, request: Any) -> pb.DevicesWatchResponse:
+    async def _changes(self, call: Call, request: Any, *, is_device: bool) -> pb.DevicesWatchResponse:
         store, gate = self.store(request.namespace, call), self._context.gate
         observes = gate.is_active and only_observes(call.caller, request.namespace, request.device)
+        if request.with_token:
+            store.follow(request.device.encode())
         response = await methods.missed(store, request, for_device=not observes)
+        response.token = store.token(is_narrow=is_device)
         if store.age_ms:
             self._add_age(request.namespace, "Watch", store.age_ms, response)
         return response
@@ -307,8 +322,8 @@ class DevicesService:
                 queue.enter(ticket, reserves=is_first)
                 if refusal := await turn:
                     raise refusal
-                self._check(watch.caller, "Watch", request)
-                return await self._changes(step, request)
+                is_device = self._check(watch.caller, "Watch", request)
+                return await self._changes(step, request, is_device=is_device)
             except BusyError as busy:
                 if is_first:
                     raise

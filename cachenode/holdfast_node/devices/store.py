@@ -11,16 +11,22 @@ from typing import Final, NamedTuple
 from holdfast._shared.documents import methods, schema
 from holdfast._shared.documents.home import Home
 from holdfast._shared.documents.store import read_bridge_run
+from holdfast._shared.protocol import wire
 from holdfast.errors import ConditionFailedError, DeadlineError, HoldfastError, Reason, error
+from holdfast.keys import position
+from holdfast.token import Token
+from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1.types_pb2 import LEVEL_LINEARIZABLE
 
+from holdfast_node.cache.policy import NO_MIRROR, Mirror
+from holdfast_node.devices.reads import asking_at
 from holdfast_node.feature_levels import CONNECTIONS_LEVEL, DEVICE_SEARCH_LEVEL, QUEUES_LEVEL
 from holdfast_node.requests.call import Call
 from holdfast_node.requests.context import NodeContext
 from holdfast_node.requests.gateway import Gateway
 from holdfast_node.requests.request import Asked
-from holdfast_node.rpc.cache.call_gets import Origin
+from holdfast_node.rpc.cache.call_gets import Asking, Origin
+from holdfast_node.shard.gets import Gets
 
 SCHEMA_VALID_S: Final = 0.5
 """From the start of its read. SetSchema answers this much later, when no node uses the old schema."""
@@ -36,7 +42,7 @@ class Shared(NamedTuple):
     """What all calls use.
 
     Attributes:
-        read: takes namespace, key and call. Gives value, revision and what else the shard has answered.
+        read: takes what to ask for, key and call. Gives value, revision and what else the shard has answered.
         schemas: by namespace, each with the time until which it is valid.
         large: held by the call whose turn it is to work on a large document.
         scanning: the calls that wait for a scan, or for their turn to start one.
@@ -45,7 +51,7 @@ class Shared(NamedTuple):
 
     context: NodeContext
     gateway: Gateway
-    read: Callable[[str, bytes, Call], Awaitable[tuple[bytes, int, Origin]]]
+    read: Callable[[Asking, bytes, Call], Awaitable[tuple[bytes, int, Origin]]]
     schemas: dict[str, tuple[float, str]]
     large: asyncio.Lock
     scanning: set[ClusterStore]
@@ -63,6 +69,8 @@ class ClusterStore:
         self._call, self._answered_at = call, call.began
         self._has_begun, self._is_large, self._rules = False, False, ""
         self.now_ms, self.home, self.age_ms = 0, home, 0
+        self._followed = b""
+        self._origin: Origin | None = None  # of the latest answer about that key
 
     @property
     def has_queues(self) -> bool:
@@ -113,9 +121,29 @@ class ClusterStore:
             raise error(Reason.DEADLINE, "the deadline passed while other calls changed the document")
         return step
 
-    def _answered(self, answers: Origin) -> None:
+    def follow(self, key: bytes) -> None:
+        """Makes `token` cover the later reads and writes of this key."""
+        self._followed = key
+
+    def token(self, *, is_narrow: bool) -> bytes:
+        """An encoded holdfast.v1.Token. is_narrow: without the shard's bounds, which may name devices."""
+        origin = self._origin
+        if origin is None:
+            return b""
+        if isinstance(origin, Gets):
+            entry = origin.shard.token_entry(origin.applied_index)
+        else:
+            entry = wire.token_entry(origin.token)
+        if is_narrow:
+            start = position(self._namespace, self.place_of(self._followed))
+            entry = entry._replace(start=start, end=start + b"\0")
+        return wire.token_bytes(Token(self._context.cluster_id, [entry], self._context.incarnation))
+
+    def _answered(self, key: bytes, answers: Origin, *, is_primary: bool) -> None:
         self.now_ms, self._answered_at = answers.stamp_ms or self._context.wall_ms(), self._context.now()
-        if answers.level <= LEVEL_LINEARIZABLE:  # a write, or a read of the primary
+        if self._followed and key == self._followed:
+            self._origin = answers
+        if is_primary:
             self.age_ms = 0
         else:
             self.age_ms = max(self.age_ms, answers.age_ms or UNKNOWN_AGE_MS)
@@ -123,12 +151,16 @@ class ClusterStore:
             self.home = self.home._replace(is_mirror=self.age_ms > 0)
 
     async def read(self, key: bytes) -> tuple[bytes, int]:
+        return await self.read_at(key, asking_at(self._namespace, Level.LINEARIZABLE), NO_MIRROR)
+
+    async def read_at(self, key: bytes, asking: Asking, mirror: Mirror) -> tuple[bytes, int]:
+        """As `read`, at any level. mirror: as in `_is_primary`."""
         step = self._step()
         try:
-            value, revision, answers = await self._read(self._namespace, key, step)
+            value, revision, answers = await self._read(asking, key, step)
         finally:
             step.end()
-        self._answered(answers)
+        self._answered(key, answers, is_primary=_is_primary(answers, asking.how.level, mirror))
         await self.make_way(len(value))
         return value, revision
 
@@ -155,7 +187,7 @@ class ClusterStore:
             raise
         finally:
             step.end()
-        self._answered(answers)
+        self._answered(operation.key, answers, is_primary=answers.level <= Level.LINEARIZABLE)
         if operation.HasField("scan"):
             await self.make_way(result.ByteSize())
         elif self._is_large:
@@ -176,6 +208,10 @@ class ClusterStore:
         return text
 
     async def bridge_run(self) -> int:
+        if (
+            self.age_ms
+        ):  # a mirror knows no connections, and another shard's age must not count for a document
+            return 0
         now, (until, run) = self._context.now(), self._runs.get(self._namespace, (0.0, 0))
         if now >= until:
             try:
@@ -191,3 +227,17 @@ class ClusterStore:
     def place_of(self, key: bytes) -> bytes:
         units = self._context.routing.hashed_by(self._namespace)
         return key if units is None else units.placed(key)
+
+
+def _is_primary(answers: Origin, asked: Level, mirror: Mirror) -> bool:
+    """Whether a read was served by the primary of its namespace.
+
+    Any other lowers the level to BOUNDED, or to ANY without an age. A read that has asked for so little
+    cannot tell by that, and relies on what this node knows of the namespace's part in a mirror.
+    """
+    if answers.level <= Level.SESSION:
+        return True
+    if answers.level > asked or mirror.is_copy:
+        return False
+    has_age = answers.age_ms is not None if isinstance(answers, Gets) else answers.HasField("age_ms")
+    return has_age or not mirror.role

@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from holdfast.token import TokenEntry
+
 from holdfast_node.requests.call import StatusError
 from holdfast_node.v1.frame_pb2 import RawWatchResponse
 
 EVENT_BYTES: Final = 48
 """The memory of an encoded event besides its content."""
+
+Seen = frozenset[TokenEntry | None]
+"""The states of the replicas that have told about some keys. None: one of release 0.4.0 has not named its."""
+NOTHING_SEEN: Final[Seen] = frozenset()
 
 
 class Events:
@@ -17,6 +23,7 @@ class Events:
 
     Attributes:
         size_bytes: their memory, without the forms.
+        seen: where they come from; only for watchers that want tokens.
         json, printer: the items of the JSON array, and what is making them: web/connect.py.
         rewritten: for each event so far, what devices/fleet_watch.py sends instead.
         holders, counted_bytes: see outbox.py.
@@ -30,11 +37,13 @@ class Events:
         "json",
         "printer",
         "rewritten",
+        "seen",
         "size_bytes",
     )
 
-    def __init__(self, encoded: list[bytes]) -> None:
+    def __init__(self, encoded: list[bytes], seen: Seen = NOTHING_SEEN) -> None:
         self.encoded = encoded
+        self.seen = seen
         self.size_bytes = sum(map(len, encoded)) + EVENT_BYTES * len(encoded)
         self._field = self.json = b""
         self.printer: Any = None

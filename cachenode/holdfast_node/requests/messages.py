@@ -9,6 +9,7 @@ Pure: no clock, network or files. Invariant: only HoldfastError is raised, for a
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Any
 
 from google.protobuf.message import DecodeError as WireError
@@ -100,6 +101,19 @@ def token_of(data: bytes, cluster_id: str, incarnation: int = 0) -> Token:
         return Token(cluster_id, [TokenEntry(e.start, e.end, e.group, e.index) for e in found.entries])
     except BadTokenError as problem:
         raise _bad_token(str(problem)) from None
+
+
+def check_token_size(data: bytes) -> None:
+    """Raises BAD_TOKEN if a frame to another node would have no room for the token of a unary read."""
+    if len(data) > limits.TOKEN_BYTES_MAX:
+        raise _bad_token(f"it has {len(data)} bytes, at most {limits.TOKEN_BYTES_MAX}")
+
+
+@lru_cache(256)
+def entry_bytes(entry: TokenEntry) -> bytes:
+    """Encodes a token entry, once for all watchers of a shard."""
+    message = types.TokenEntry(start=entry.start, end=entry.end, group=entry.group, index=entry.index)
+    return message.SerializeToString()
 
 
 def _bad_token(message: str) -> HoldfastError:

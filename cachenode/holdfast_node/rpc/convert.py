@@ -29,7 +29,7 @@ from holdfast_node.cache.encoding.operations import decode_each, decode_operatio
 from holdfast_node.cache.keyspace.history import Event
 from holdfast_node.cache.op import Op
 from holdfast_node.requests.field_count import TooManyFieldsError, parse
-from holdfast_node.requests.messages import error_message, invalid, refusal_of, say_places
+from holdfast_node.requests.messages import entry_bytes, error_message, invalid, refusal_of, say_places
 from holdfast_node.shard.watch_hub import Encode
 from holdfast_node.shard.watcher import WatchBatch
 from holdfast_node.v1 import frame_pb2 as private
@@ -216,6 +216,8 @@ def _watch_response(
     )
     if part.probe:
         response.probe, response.age_ms = part.probe, part.age_ms
+    if part.token is not None:
+        response.token = entry_bytes(part.token)
     if part.started:
         response.feature_level = feature_level
     if part.cancelled is not None:

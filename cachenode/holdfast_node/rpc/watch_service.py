@@ -120,17 +120,27 @@ class _Published:
 class _Watch:
     """One watch of a stream. `watcher` is None until the hub has accepted it."""
 
-    __slots__ = ("counted_in", "has_text", "number", "scan", "sent", "shard", "watcher")
+    __slots__ = ("counted_in", "has_text", "has_token", "number", "scan", "sent", "shard", "watcher")
 
-    def __init__(self, number: int, shard: Shard, scan: Op, *, has_text: bool) -> None:
-        """scan: needs the same rights. has_text: its events get text fields."""
+    def __init__(self, number: int, shard: Shard, scan: Op, start: pb.WatchStart) -> None:
+        """scan: needs the same rights."""
         self.scan = scan
         self.number = number
         self.shard = shard
-        self.has_text = has_text
+        self.has_text = start.text
+        self.has_token = start.with_token
         self.watcher: Watcher | None = None
         self.counted_in: Watches | None = None
         self.sent: tuple[int, int | None] = (0, None)  # the group and revision of its last point
+
+    def with_token(self, part: WatchBatch) -> WatchBatch:
+        """Adds the replica's present state to a batch that tells about keys.
+
+        Call it when the batch leaves: the hub delivers events before their entry counts as applied.
+        """
+        if part.cancelled is not None or not (part.events or part.started or part.caught_up):
+            return part
+        return part._replace(token=self.shard.token_entry(self.shard.group.applied_index))
 
 
 class _Unsent(NamedTuple):
@@ -259,7 +269,7 @@ class WatchStream:
         if start.or_snapshot:
             shard.check_complete()
         point = self._point_of(start, shard)
-        watch = _Watch(number, shard, scan, has_text=start.text)
+        watch = _Watch(number, shard, scan, start)
         if counted_in is not None:
             self._context.check_watch(counted_in, namespace, resumes=start.HasField("from"))
         watch.watcher = shard.hub.subscribe(
@@ -411,6 +421,8 @@ class WatchStream:
         while self._queue and room > 0 and (self._packed or not leaving):
             watch, number, part, events = self._queue[0]
             is_wanted = self._is_wanted(self._queue[0])
+            if watch is not None and watch.has_token:
+                part = watch.with_token(part)
             if is_wanted and events and events.size_bytes >= UNCOPIED_BYTES:
                 if leaving:
                     break

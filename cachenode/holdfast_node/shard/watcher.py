@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 
 from holdfast.errors import HoldfastError
 from holdfast.keys import KeyRange
+from holdfast.token import TokenEntry
 from holdfast.units import is_among
 
 from holdfast_node import limits
@@ -30,7 +31,7 @@ class WatchBatch(NamedTuple):
         caught_up: the snapshot ends with this batch.
         cancelled: why the watch has ended; no batch follows.
         group: the group that counts `revision`: the hub's own, or an ancestor while its events are replayed.
-        probe, age_ms: as in holdfast.v1.WatchResponse.
+        probe, age_ms, token: as in holdfast.v1.WatchResponse.
     """
 
     events: list[bytes]
@@ -42,6 +43,7 @@ class WatchBatch(NamedTuple):
     group: int = 0
     probe: int = 0
     age_ms: int = 0
+    token: TokenEntry | None = None
 
 
 class Source(Protocol):

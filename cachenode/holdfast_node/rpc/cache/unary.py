@@ -101,9 +101,7 @@ def _session_token(part: pb.Get | pb.Scan, token: types.Token) -> bytes:
     if not (token.entries or token.cluster_id):
         part.level = types.LEVEL_LINEARIZABLE
     data: bytes = token.SerializeToString()
-    if len(data) > limits.TOKEN_BYTES_MAX:
-        message = f"the token cannot be used: it has {len(data)} bytes, at most {limits.TOKEN_BYTES_MAX}"
-        raise error(Reason.BAD_TOKEN, message, field="token")
+    messages.check_token_size(data)
     return data
 
 

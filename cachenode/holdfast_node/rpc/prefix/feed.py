@@ -29,13 +29,14 @@ from holdfast._shared.protocol import wire
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import Shard as MapEntry
+from holdfast.token import TokenEntry
 from holdfast.units import hash_of
 from holdfast.v1 import cache_pb2 as pb
 
 from holdfast_node import limits
 from holdfast_node.requests.call import Stream
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.events import Events
+from holdfast_node.requests.events import NOTHING_SEEN, Events
 from holdfast_node.requests.unsent import STALLED_S
 from holdfast_node.requests.watch_link import WatchLink
 from holdfast_node.rpc.prefix import point
@@ -68,17 +69,24 @@ class Topic(NamedTuple):
     keys_only: bool
     text: bool
     with_hashes: bool
+    with_token: bool
 
     def of_prefix(self, prefix: bytes) -> Topic:
         return self._replace(subject=self.subject._replace(prefix=prefix, is_exact=False))
 
 
 class Stand(NamedTuple):
-    """How far the readers have the events of a part. quiet_since: no event had a later revision."""
+    """How far the readers have the events of a part.
+
+    Attributes:
+        quiet_since: no event had a later revision.
+        token: a read with it is at least as new as these events. None: no replica has sent one.
+    """
 
     places: KeyRange
     position: Position | None
     quiet_since: int
+    token: TokenEntry | None = None
 
 
 class Reader(Protocol):
@@ -105,7 +113,7 @@ class _Part:
 
     Attributes:
         position: None: its snapshot is incomplete, or a watch from now has not started.
-        quiet_since: as in Stand. heard_at, proven_at: as in Feed.
+        quiet_since, token: as in Stand. heard_at, proven_at: as in Feed.
         hints: map entries from refusals. The node's own map may not have them yet.
         has_events: some have been passed on.
         shard, node, link, number: its last watch. link is None if that has ended.
@@ -117,6 +125,7 @@ class _Part:
     places: KeyRange
     position: Position | None = None
     quiet_since: int = 0
+    token: TokenEntry | None = None
     hints: tuple[MapEntry, ...] = ()
     heard_at: float = -math.inf
     proven_at: float = -math.inf
@@ -169,7 +178,7 @@ class Feed:
         self._index: WatchIndex[KeyRange] = WatchIndex()
         self._parts: list[_Part] = []
         self._links: dict[int, WatchLink] = {}  # by node
-        self._events: list[pb.Event] = []  # that the readers have yet to get
+        self._responses: list[pb.WatchResponse] = []  # whose events the readers have yet to get
         self._size_bytes = 0
         self._body = b""  # of the point at `stands`
         self._is_held = False
@@ -306,7 +315,7 @@ class Feed:
             shard = self._shard_of(part)
             if not shard.range.covers(part.places):
                 rest = KeyRange(shard.range.end, part.places.end)
-                self._parts.insert(at + 1, _Part(rest, part.position, part.quiet_since, part.hints))
+                self._parts.insert(at + 1, _Part(rest, part.position, part.quiet_since, hints=part.hints))
                 part.places = KeyRange(part.places.start, shard.range.end)
             if part.shard is not None and part.shard.group != shard.group:
                 part.tried = ()
@@ -368,6 +377,7 @@ class Feed:
             with_previous=topic.with_previous,
             keys_only=topic.keys_only,
             text=topic.text,
+            with_token=topic.with_token,
         )
         if part.position is not None:
             resumed = getattr(message, "from")  # `from` is a Python keyword
@@ -383,7 +393,7 @@ class Feed:
                 left.leave()
                 right.leave()
                 places = KeyRange(left.places.start, right.places.end)
-                joined[-1] = _Part(places, left.position, left.position[1], left.hints)
+                joined[-1] = _Part(places, left.position, left.position[1], hints=left.hints)
             else:
                 joined.append(right)
         self._parts = joined
@@ -475,10 +485,12 @@ class Feed:
         now = self._now()
         if response.events:
             part.has_events = True
-            self._events += response.events
+            self._responses.append(response)
             self._size_bytes += response.ByteSize()
             if self._size_bytes >= RESPONSE_BYTES:
                 self._has_room.clear()
+        if self.topic.with_token and _tells_about_keys(response):
+            part.token = _token_of(response)
         if response.HasField("point"):
             group, revision = response.point.group, response.point.revision
             if response.events or part.position is None or part.position[0] != group:
@@ -496,16 +508,16 @@ class Feed:
 
     def _publish(self) -> int:
         """Gives the readers what has come. Returns how many got events."""
-        parts, events, count = self._parts, self._events, 0
-        self._events, self._size_bytes = [], 0
+        parts, responses, count = self._parts, self._responses, 0
+        self._responses, self._size_bytes = [], 0
         self._has_room.set()
-        stands = [Stand(part.places, part.position, part.quiet_since) for part in parts]
+        stands = [Stand(part.places, part.position, part.quiet_since, part.token) for part in parts]
         if stands != self.stands:
             self.stands, self._body = stands, b""
         self.heard_at = min(part.heard_at if part.position else -math.inf for part in parts)
         self.proven_at = min(part.proven_at for part in parts)
-        for keys, encoded in self._by_keys(events).items():
-            shared, readers = Events(encoded), list(self._readers[keys])
+        for keys, shared in self._by_keys(responses).items():
+            readers = list(self._readers[keys])
             count += len(readers)
             for reader in readers:
                 reader.take(self, shared)
@@ -514,16 +526,36 @@ class Feed:
             reader.review()
         return count
 
-    def _by_keys(self, events: Sequence[pb.Event]) -> dict[KeyRange, list[bytes]]:
+    def _by_keys(self, responses: Sequence[pb.WatchResponse]) -> dict[KeyRange, Events]:
         found: dict[KeyRange, list[bytes]] = {}
-        for event in events:
-            if wanted := self._index.match(event.key):
-                if self.topic.with_hashes:
-                    event.hash = hash_of(self._subject.units.unit_of(event.key))
-                encoded = event.SerializeToString()
-                for keys in wanted:
-                    found.setdefault(keys, []).append(encoded)
-        return found
+        seen: dict[KeyRange, set[TokenEntry | None]] = {}
+        with_token = self.topic.with_token
+        for response in responses:
+            token = _token_of(response) if with_token else None
+            for event in response.events:
+                if wanted := self._index.match(event.key):
+                    if self.topic.with_hashes:
+                        event.hash = hash_of(self._subject.units.unit_of(event.key))
+                    encoded = event.SerializeToString()
+                    for keys in wanted:
+                        found.setdefault(keys, []).append(encoded)
+                        if with_token:
+                            seen.setdefault(keys, set()).add(token)
+        return {
+            keys: Events(encoded, frozenset(seen[keys]) if with_token else NOTHING_SEEN)
+            for keys, encoded in found.items()
+        }
+
+
+def _tells_about_keys(response: pb.WatchResponse) -> bool:
+    """A start does: its replica has reached the position from which the part continues."""
+    return not response.HasField("cancelled") and bool(
+        response.events or response.started or response.caught_up
+    )
+
+
+def _token_of(response: pb.WatchResponse) -> TokenEntry | None:
+    return wire.token_entry(response.token) if response.HasField("token") else None
 
 
 def _share_a_shard(left: _Part, right: _Part) -> bool:

@@ -6,6 +6,7 @@ when both have given the same events.
 Invariants:
 - Only the events of `_feed` are sent. A response gets its point when it is closed, from the `stands` of that
   feed. So the point covers exactly what was sent.
+- The token of a response covers the parts of its events. With `caught_up` it covers all parts.
 - A call holds back only its own feed. On a shared one a slow client is ended.
 - A client that does not know the places of its keys gets only snapshots of the whole prefix.
 
@@ -16,20 +17,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
+from holdfast._shared.protocol import wire
 from holdfast._shared.protocol.arguments import checked_namespace
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import DEFAULT_NAMESPACE, KeyRange
+from holdfast.token import Token
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2
 
 from holdfast_node import limits
 from holdfast_node.cache.op import SCAN, Op
 from holdfast_node.feature_levels import PROBES_LEVEL
 from holdfast_node.requests.call import Call, Code
 from holdfast_node.requests.context import NodeContext
-from holdfast_node.requests.events import Events
+from holdfast_node.requests.events import NOTHING_SEEN, Events, Seen
 from holdfast_node.requests.messages import invalid
 from holdfast_node.requests.outbox import Outbox
 from holdfast_node.rpc import errors
@@ -51,8 +55,8 @@ class PrefixWatch:
     __slots__ = (
         "_began", "_caller", "_closed", "_context", "_end", "_events", "_feed", "_feeds", "_fields",
         "_has_caught_up", "_head", "_is_due", "_is_own", "_is_partial", "_namespace", "_next", "_outbox",
-        "_places", "_point", "_point_of", "_quiet", "_request", "_rewrite", "_size_bytes", "_topic",
-        "_waiter", "keys",
+        "_places", "_point", "_point_of", "_quiet", "_request", "_rewrite", "_seen", "_size_bytes",
+        "_topic", "_waiter", "keys",
     )  # fmt: skip
 
     def __init__(
@@ -82,6 +86,7 @@ class PrefixWatch:
         self._closed: list[tuple[bytes, Sequence[Events]]] = []  # responses, as for Outbox.send
         self._events: list[Events] = []  # of the open response
         self._fields = b""  # of the open response, encoded, without events and point
+        self._seen = NOTHING_SEEN  # what its `caught_up` rests on
         self._size_bytes = 0
         self._is_due = False  # the open response must be sent
         self._point, self._point_of = b"", list[Stand]()  # the last one as a field, and what it was made of
@@ -133,7 +138,9 @@ class PrefixWatch:
             context.cluster_id, context.incarnation, self._namespace, prefix, units, request.exact
         )
         with_hashes = request.partial_snapshots and units.hashed
-        self._topic = Topic(subject, request.with_previous, request.keys_only, request.text, with_hashes)
+        self._topic = Topic(
+            subject, request.with_previous, request.keys_only, request.text, with_hashes, request.with_token
+        )
         self._places = subject.places
 
     def _start(self, *, is_partial: bool) -> None:
@@ -201,6 +208,8 @@ class PrefixWatch:
         if not self._has_caught_up and feed.proven_at >= self._began:
             self._has_caught_up = self._is_due = True
             self._fields += _CAUGHT_UP
+            if self._topic.with_token:
+                self._seen = frozenset(stand.token for stand in feed.stands_in(self._places))
             self._wake()
         if self._has_caught_up and not self._is_own:
             feed.waiting.pop(self, None)
@@ -279,7 +288,12 @@ class PrefixWatch:
 
     def _response(self) -> tuple[bytes, Sequence[Events]]:
         """Ends the open response."""
-        response = self._fields + self._point_field(), self._events
+        rest = self._fields + self._point_field()
+        if self._topic.with_token and (self._fields or self._events):
+            subject, seen = self._topic.subject, self._seen.union(*[each.seen for each in self._events])
+            rest += _token_field(subject.cluster_id, subject.incarnation, seen)
+            self._seen = NOTHING_SEEN
+        response = rest, self._events
         self._fields, self._events, self._size_bytes, self._is_due = b"", [], 0, False
         return response
 
@@ -362,6 +376,7 @@ class PrefixWatch:
             for events in held:
                 self._outbox.release(events)
         self._closed, self._events, self._fields, self._size_bytes, self._is_due = [], [], b"", 0, False
+        self._seen = NOTHING_SEEN
 
 
 def _overlapping(ours: Sequence[Stand], theirs: Sequence[Stand]) -> list[tuple[Stand, Stand]]:
@@ -376,6 +391,16 @@ def _overlapping(ours: Sequence[Stand], theirs: Sequence[Stand]) -> list[tuple[S
             at += 1
             pairs.append((stand, theirs[at]))
     return pairs
+
+
+@lru_cache(64)
+def _token_field(cluster_id: str, incarnation: int, seen: Seen) -> bytes:
+    """Encoded once for the calls that got the same events. Empty if a state is unknown, or too many are."""
+    token = Token(cluster_id, incarnation=incarnation)
+    if None in seen or not all(map(token.raise_to, sorted(filter(None, seen)))):
+        return b""
+    message = types_pb2.Token.FromString(wire.token_bytes(token))
+    return pb.WatchPrefixResponse(token=message).SerializeToString()
 
 
 def _forget(ranges: Sequence[KeyRange]) -> bytes:

@@ -12,10 +12,10 @@ import pytest
 from holdfast.errors import HoldfastError, Reason, error
 from holdfast.keys import KeyRange
 from holdfast.shardmap import ShardMap
-from holdfast.types import Outcome
+from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
-from holdfast_node.devices.reads import DeviceReads
+from holdfast_node.devices.reads import DeviceReads, asking_at
 from holdfast_node.quotas.tenants.queue import CALL_COST, PIECE_COST
 from holdfast_node.requests.call import Call, Code, StatusError
 from holdfast_node.requests.caller import Credentials
@@ -251,7 +251,8 @@ def test_reads_of_documents_without_time_fail_with_the_answer_of_their_shard() -
         calls = [Call(context.caller(Credentials()), context.now(), 1.0) for _ in range(3)]
         async with asyncio.timeout(5):
             return await asyncio.gather(
-                *(reads.read("default", b"k", c) for c in calls), return_exceptions=True
+                *(reads.read(asking_at("default", Level.LINEARIZABLE), b"k", c) for c in calls),
+                return_exceptions=True,
             )
 
     found = counted_time.run(main())

@@ -1,0 +1,63 @@
+"""Serves Devices.Get at the read levels SESSION, BOUNDED and ANY.
+
+Invariant: nothing is written on the strength of such a read. A Get that must write is served LINEARIZABLE:
+a fetch, and the first one of a copied document, which fixes its version.
+"""
+
+from __future__ import annotations
+
+from holdfast._shared.documents import methods
+from holdfast._shared.documents.document import Document
+from holdfast._shared.documents.store import shown
+from holdfast._shared.retry import MIRROR
+from holdfast.errors import Reason, error
+from holdfast.types import Level
+from holdfast.v1 import cache_pb2, types_pb2
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_node.cache.bounds import DecodeError, checked_level
+from holdfast_node.cache.policy import Mirror
+from holdfast_node.devices.reads import asking_at
+from holdfast_node.devices.store import ClusterStore
+from holdfast_node.requests import messages
+from holdfast_node.requests.context import NodeContext
+from holdfast_node.rpc.cache.call_gets import Asking
+from holdfast_node.shard.gets import How
+
+
+def asking_of(request: pb.DevicesGetRequest, context: NodeContext) -> Asking:
+    """How fresh the document must be. Raises INVALID or BAD_TOKEN."""
+    try:
+        number, bound_ms, _ = checked_level("", request.level, request.bound_ms, False)
+    except DecodeError as problem:
+        raise messages.refusal_of(problem) from None
+    level = Level(number)
+    if level is not Level.SESSION:
+        return asking_at(request.namespace, level, bound_ms)
+    messages.check_token_size(request.token)
+    token = messages.token_of(request.token, context.cluster_id, context.incarnation)
+    if not (token.entries or types_pb2.Token.FromString(request.token).cluster_id):
+        return asking_at(request.namespace, Level.LINEARIZABLE)
+    get = cache_pb2.Get(level=types_pb2.LEVEL_SESSION)
+    return Asking(request.namespace, How(level, token=token), get, request.token)
+
+
+async def get(
+    store: ClusterStore, request: pb.DevicesGetRequest, asking: Asking, mirror: Mirror
+) -> pb.DevicesGetResponse:
+    """mirror: the part that the namespace has in one, as far as this node knows."""
+    if asking.how.level is not Level.LINEARIZABLE and not request.fetch:
+        value, revision = await store.read_at(request.device.encode(), asking, mirror)
+        document = Document(request.device, value, revision, store.now_ms, store.home)
+        if not revision:
+            return pb.DevicesGetResponse()
+        if not document.has_leapt:
+            return pb.DevicesGetResponse(document=await shown(store, document, with_fields=True))
+    response = await methods.get(store, request)
+    if 0 < request.bound_ms < store.age_ms:
+        message = (
+            f"the namespace is not the primary, and up to {store.age_ms} ms behind;"
+            f" the bound is {request.bound_ms} ms"
+        )
+        raise error(Reason.LAGGING, message, field=MIRROR)
+    return response
