@@ -8,12 +8,13 @@ import json
 import grpc
 import holdfast
 import pytest
+from holdfast import Outcome, Reason
 from holdfast._shared.documents.store import DELETED_PREFIX
 from holdfast.v1 import devices_pb2 as pb
 from holdfast.v1.devices_pb2_grpc import DevicesStub
 
 from tests.virtual.scenarios import paused, with_cluster
-from tests.virtual.stubs import StubChannel
+from tests.virtual.stubs import StubChannel, error_of
 
 SPACE = "fleet"
 DEVICE_PORT = 7600
@@ -81,6 +82,38 @@ async def test_a_repeat_does_not_undo_a_later_update(cluster):
         await call(stubs[2], "Update", "twice", **request, waited_ms=58_000)
     answer = await call(stubs[3], "Sync", "twice", request_id="mine")
     assert (answer.patch, answer.request_id) == ('{"a":69}', "mine")
+
+
+def repeat(stub, method, **fields):
+    """As the retry policy of a gRPC client sends it."""
+    request = getattr(pb, f"Devices{method}Request")(namespace=SPACE, device="lamp", **fields)
+    return getattr(stub, method)(request, metadata=[("grpc-previous-rpc-attempts", "1")])
+
+
+@with_cluster(1, settings=WITH_DEVICE_PORT)
+async def test_the_repeat_of_a_retry_policy_is_served_only_if_it_cannot_count_twice(cluster):
+    devices, (stub,) = (await fleet(cluster)).devices, device_stubs(cluster)
+    update = {"desired": '{"a":0}', "request_id": "x", "first_attempt": True}
+    await call(stub, "Update", "lamp", **update)
+    await devices.update("lamp", {"a": 1})
+
+    unsafe = [
+        await error_of(repeat(stub, "Update", desired='{"a":0}')),
+        await error_of(repeat(stub, "Sync", reported='{"a":0}')),
+        await error_of(repeat(stub, "Import", overwrite=True)),
+        await error_of(repeat(stub, "Delete")),
+    ]
+    assert [problem.field for problem in unsafe] == [*["request_id"] * 3, "created_ms"]
+    assert {(problem.reason, problem.outcome) for problem in unsafe} == {(Reason.INVALID, Outcome.UNKNOWN)}
+    assert (await repeat(stub, "Update", **update)).repeated
+    assert (await repeat(stub, "Sync")).patch == '{"a":1}'
+    failed = await error_of(repeat(stub, "Update", desired="{}", request_id="y", if_revision=99))
+    assert (failed.reason, failed.outcome) == (Reason.CONDITION_FAILED, Outcome.UNKNOWN)
+
+    for number in range(2, 70):
+        await devices.update("lamp", {"a": number})
+    assert (await error_of(repeat(stub, "Update", **update))).reason == Reason.TOO_LATE
+    assert (await repeat(stub, "Delete", created_ms=(await repeat(stub, "Get")).document.created_ms)).deleted
 
 
 @with_cluster(1, settings=WITH_DEVICE_PORT)

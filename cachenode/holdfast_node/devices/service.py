@@ -17,7 +17,7 @@ from holdfast.keys import DEFAULT_NAMESPACE
 from holdfast.v1 import devices_pb2 as pb
 
 from holdfast_node.cache.policy import NO_MIRROR, Mirror
-from holdfast_node.devices import levels
+from holdfast_node.devices import levels, repeats
 from holdfast_node.devices.fleet_watch import watch_fleet
 from holdfast_node.devices.history import device_history
 from holdfast_node.devices.reads import DeviceReads
@@ -71,9 +71,17 @@ class DevicesService:
     def methods(self) -> list[Method]:
         """What the ports serve."""
         queued = methods.UNARY.keys() - {"SetSchema"}
-        quick: dict[str, QuickHandler] = {name: partial(self._enter, name) for name in queued}
+        quick: dict[str, QuickHandler] = {
+            name: partial(self._enter_write if name in repeats.METHODS else self._enter, name)
+            for name in queued
+        }
         others = {"SetSchema": self._set_schema, "Watch": self._watch, "WatchFleet": self._watch_fleet}
-        return methods_of(pb, "Devices", others, quick)
+        return [
+            method._replace(refusal=repeats.status_of)
+            if method.path.split("/")[-1] in repeats.METHODS
+            else method
+            for method in methods_of(pb, "Devices", others, quick)
+        ]
 
     def history_methods(self, key_history: Handler) -> list[Method]:
         """What only the main port serves: a history names users. key_history: serves Cache.History."""
@@ -128,6 +136,15 @@ class DevicesService:
             response = await methods.set_schema(self.store(request.namespace, call), request)
         await asyncio.sleep(1.1 * SCHEMA_VALID_S)
         return response
+
+    def _enter_write(self, method: str, request: Any, call: Call, done: Done) -> None:
+        finish = partial(repeats.finish, request, call, done)
+        try:
+            if call.is_repeated:
+                repeats.accept(request)
+            self._enter(method, request, call, finish)
+        except HoldfastError as refusal:
+            finish(refusal.with_traceback(None))
 
     def _enter(self, method: str, request: Any, call: Call, done: Done) -> None:
         is_device = self._check(call.caller, method, request)

@@ -1,0 +1,58 @@
+"""Handles the writes that the retry policy of a gRPC client sends again by itself, with the same bytes.
+
+Invariant: such a repeat is served only if it cannot count twice. Any other write tells the policy not to
+retry, so that its caller sees the first error.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from holdfast.errors import HoldfastError, Reason
+from holdfast.types import Outcome
+from holdfast.v1 import devices_pb2 as pb
+
+from holdfast_node.requests import messages
+from holdfast_node.requests.call import Call, StatusError
+from holdfast_node.requests.methods import Done
+from holdfast_node.rpc import errors
+
+METHODS: Final = frozenset(("Update", "Sync", "Delete", "Import"))
+ASSUMED_WAIT_MS: Final = 45_000
+"""A repeat does not say how old its first attempt is. The policy of service_config.json ends after 10 s."""
+
+
+def _lacking_field(request: Any) -> str:
+    """What the request would need to be safe to repeat; empty: nothing."""
+    match request:
+        case pb.DevicesDeleteRequest():
+            return "" if request.created_ms else "created_ms"
+        case pb.DevicesSyncRequest():
+            is_harmless = not request.reported
+        case pb.DevicesUpdateRequest():
+            is_harmless = request.HasField("connection")  # notes are numbered
+        case _:
+            is_harmless = request.dry_run
+    return "" if is_harmless or request.request_id else "request_id"
+
+
+def accept(request: Any) -> None:
+    """Makes a repeat look like one that its caller has declared. Raises INVALID if it is not safe."""
+    if field := _lacking_field(request):
+        why = "the gRPC client repeats this write by itself, and an earlier attempt may have taken effect"
+        raise messages.invalid(field, f"is needed: {why}").under(Outcome.UNKNOWN)
+    if isinstance(request, pb.DevicesUpdateRequest | pb.DevicesSyncRequest) and request.request_id:
+        request.waited_ms, request.first_attempt = max(request.waited_ms, ASSUMED_WAIT_MS), False
+
+
+def status_of(request: Any, call: Call, problem: HoldfastError) -> StatusError:
+    """The status of a failed write. Its outcome covers the earlier attempts of the policy."""
+    code = errors.code_of(problem)
+    if call.is_repeated and problem.reason is not Reason.INVALID:
+        problem = problem.under(Outcome.UNKNOWN)
+    return errors.status_of(problem, code, may_repeat=not _lacking_field(request))
+
+
+def finish(request: Any, call: Call, done: Done, outcome: bytes | Exception) -> None:
+    """As `done`, for a write."""
+    done(status_of(request, call, outcome) if isinstance(outcome, HoldfastError) else outcome)
