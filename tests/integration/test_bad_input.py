@@ -121,12 +121,12 @@ def test_a_message_above_the_limit_of_grpc_only_ends_its_call(node: Node) -> Non
         still_works(stream)
 
 
-def test_a_stream_must_start_with_hello(node: Node) -> None:
-    """The hello has a session of 16 bytes. Frames before it are refused, and it can still follow."""
+def test_a_session_must_start_with_hello(node: Node) -> None:
+    """The hello has a session of 16 bytes. It can still follow frames that were refused for its lack."""
     with node.stream(greets=False) as stream:
         operation = stream.operation(b"k", get=pb.Get())
-        stream.send(pb.StreamRequest(operations=[operation]).SerializeToString())
-        is_refused(stream.receive()[1], R.REASON_INVALID, "hello")
+        stream.send(pb.StreamRequest(operations=[operation], session=bytes(16)).SerializeToString())
+        is_refused(stream.receive()[1], R.REASON_INVALID, "session", "hello")
         stream.send(pb.StreamRequest(hello=pb.Hello(session=b"short")).SerializeToString())
         is_refused(stream.receive()[1], R.REASON_INVALID, "hello.session", "16")
         hello = pb.Hello(session=bytes(16))

@@ -119,3 +119,34 @@ UNARY_WRITE_BUGS = (
     ),
 )
 """These need idempotency keys, which virtual/test_unary_writes.py sends."""
+
+RELAY_BUGS = (
+    Bug(
+        name="run-retries-overtaken-write",
+        what="a write of a stream is retried although a later one of its key has succeeded",
+        rule="Order",
+        shown_by="a leader refuses the first write of a batch, and applies the second",
+        edits=(Edit("holdfast_node.requests.write_run", "< self._decided:", "< self._decided - 1:"),),
+    ),
+    Bug(
+        name="run-takes-any-write",
+        what="a write with a condition shares its batch with the next write of its key",
+        rule="Order",
+        shown_by="the condition fails, the next write makes it true, and the answer to both is lost",
+        edits=(
+            Edit(
+                "holdfast_node.rpc.cache.frame_operations",
+                "        return Access.INCREMENT\n    return Access.WRITE\n",
+                "        return Access.INCREMENT\n    return Access.PUT\n",
+            ),
+        ),
+    ),
+    Bug(
+        name="range-waits-for-nothing",
+        what="a scan or the delete of a range starts before the earlier operations of its stream have ended",
+        rule="Order",
+        shown_by="a write and a scan are in one frame",
+        edits=(Edit("holdfast_node.rpc.cache.key_order", "[last, *self._last.values()]", "[last]"),),
+    ),
+)
+"""virtual/test_relay.py finds these."""

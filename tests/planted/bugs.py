@@ -7,7 +7,7 @@ the first.
 
 from __future__ import annotations
 
-from tests.planted.batch_bugs import BATCH_BUGS, UNARY_WRITE_BUGS
+from tests.planted.batch_bugs import BATCH_BUGS, RELAY_BUGS, UNARY_WRITE_BUGS
 from tests.planted.cache_bugs import CACHE_BUGS
 from tests.planted.disk_bugs import DISK_BUGS
 from tests.planted.eviction_bugs import EVICTION_BUGS
@@ -38,6 +38,7 @@ EVERY_BUG = BUGS | {
     for bug in (
         *BATCH_BUGS,
         *UNARY_WRITE_BUGS,
+        *RELAY_BUGS,
         *GET_BUGS,
         *PUT_BUGS,
         *PUT_QUEUE_BUGS,

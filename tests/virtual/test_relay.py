@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+import subprocess
+import sys
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -12,10 +15,14 @@ from holdfast.types import Level, Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
+from holdfast_node.requests.gateway import Gateway
+from holdfast_node.rpc.cache import relay
 from holdfast_node.shard.shard import Shard
 
+from tests.planted.batch_bugs import RELAY_BUGS
 from tests.virtual.scenarios import FIRST_GROUP, SEED, paused, with_cluster
 from tests.virtual.test_puts import Stream, hold_nothing, put
+from tests.virtual.test_unary_writes import writer_of
 from tests.virtual.world import until
 
 
@@ -229,6 +236,54 @@ async def test_a_write_is_not_retried_after_a_later_one_of_its_key_has_succeeded
     assert (second.number, read.value) == (1, b"1")
 
 
+def losing_first_answers():
+    """The leader carries out each write, but the outcome of its first attempt is unknown."""
+    write, known = Shard.write, set()
+
+    def writing(shard, session, answered_below, data, ops, deadline, done, author=""):
+        is_first = known.isdisjoint(data)
+        known.update(data)
+        lost = error(Reason.LEADERSHIP_LOST, "on purpose", outcome=Outcome.UNKNOWN)
+        return write(
+            shard, session, answered_below, data, ops, deadline,
+            lambda outcome, index: done(lost if is_first else outcome, index), author,
+        )  # fmt: skip
+
+    return patch.object(Shard, "write", writing)
+
+
+FAILING_FIRST = {
+    b"absent": ({"put": {"value": b"1", "if_absent": True}}, {"delete": {}}, b""),
+    b"number": ({"increment": {"by": 1}}, {"put": {"value": b"5"}}, b"5"),
+}
+
+
+@with_cluster(1)
+async def test_a_write_that_has_failed_unseen_is_not_applied_after_a_later_one(cluster):
+    """A shard records no failure. The later write makes the condition of the earlier one true."""
+    stream = Bare(cluster, 1)
+    for key, (first, second, expected) in FAILING_FIRST.items():
+        await stream.ask(put(key, b"text"))
+
+        with losing_first_answers():
+            failed, later, read = await stream.ask({"key": key} | first, {"key": key} | second, get(key))
+
+        assert (failed.HasField("error"), later.HasField("error"), read.value) == (True, False, expected)
+
+
+@with_cluster(splits=["m"])
+async def test_the_answers_to_a_range_have_the_tokens_of_all_its_shards(cluster):
+    call = cluster.stubs(1).cache.Stream()
+    await Bare(cluster, 1).ask(put(b"a"), put(b"z"))
+
+    for kind in ({"delete": {"range": {}, "paged": True}}, {"scan": {}}):
+        await call.write(pb.StreamRequest(operations=[kind | {"sequence": 1 << 63}]))
+        *passed, last = (await call.read()).answers
+
+        assert [result.error.message for result in last.results] == [""]
+        assert [answers.token.start for answers in (*passed, last)] == [b"default\0", b"default\0m"]
+
+
 @with_cluster(5, splits=["m"])
 async def test_a_stuck_shard_holds_up_no_other_key_and_its_operations_end_by_their_deadlines(
     cluster, contexts
@@ -268,6 +323,68 @@ async def test_a_stream_is_not_read_beyond_its_limit_and_leaves_nothing_behind(c
         assert in_flight() < limits.BARE_IN_FLIGHT_OPERATIONS + 100
         stream.cancel()
         await hold_nothing(contexts)
+
+
+@with_cluster(1)
+async def test_a_client_that_does_not_read_holds_little_memory_and_later_gets_all_results(cluster, contexts):
+    stream, value = Bare(cluster, 1), bytes(100_000)
+    await stream.ask(put(b"k", value))
+
+    with patch.object(relay, "UNSENT_BYTES_MAX", limits.MIB // 4):
+        sent = await stream.send(*[get(b"k")] * 300, put(b"k", b"later"), timeout_ms=60_000)
+        await asyncio.sleep(1)
+        (context,) = contexts
+        assert limits.MIB // 8 <= context.traffic.in_flight_bytes + context.unsent.bytes < limits.MIB
+        *reads, written = await stream.receive(sent)
+
+    assert all(read.value == value for read in reads)
+    assert written.revision
+    await hold_nothing(contexts)
+
+
+@with_cluster()
+async def test_operations_that_give_up_behind_a_patient_one_do_not_pile_up(cluster, contexts):
+    await cluster.lead(1, FIRST_GROUP)
+    stream, (context,) = Bare(cluster, 1), [each for each in contexts if each.node == 1]
+
+    with patch.object(relay, "ORDERED_KEYS_MAX", 20):
+        with paused(cluster.nodes[2], cluster.nodes[3]):
+            await stream.send(put(b"k"), timeout_ms=30_000)
+            before = context.traffic.frames
+            for _ in range(30):
+                last = await stream.send(get(b"k"), put(b"k"), timeout_ms=10)
+                await asyncio.sleep(0.02)
+            assert context.traffic.frames - before <= 11
+        await stream.receive(range(1, last.stop))
+
+    await hold_nothing(contexts)
+
+
+@with_cluster(1)
+async def test_the_keys_of_transactions_count_against_the_room_of_the_node(cluster, contexts):
+    wide = {"txn": {"then": [put(b"%d" % number) for number in range(128)]}}
+
+    with patch.object(limits, "NODE_IN_FLIGHT_OPERATIONS_A_SECOND", 20):
+        results = await Bare(cluster, 1).ask(*[wide] * 10)
+
+    assert {result.error.reason for result in results} == {0, Reason.BUSY}
+    await hold_nothing(contexts)
+
+
+@pytest.mark.usefixtures("_permissions_without_tls")
+@with_cluster(1)
+async def test_a_stranger_is_refused_by_the_frame_and_a_user_by_the_key(cluster, contexts):
+    await cluster.create("hashed", hashed=True, shards=2)
+    user = Bare(cluster, 1, await writer_of(cluster))
+
+    with patch.object(relay.Relay, "start", autospec=True, side_effect=relay.Relay.start) as start:
+        unknown = await Bare(cluster, 1).ask(put(b"a"), get(b"a"), namespace="hashed")
+    known = await user.ask(put(b"a"), put(b"b"), get(b"b"), {"scan": {}}, namespace="hashed")
+
+    assert not start.called
+    assert [result.error.reason for result in unknown] == [Reason.UNAUTHENTICATED] * 2
+    assert [result.error.reason for result in known] == [0, *[Reason.PERMISSION_DENIED] * 3]
+    await hold_nothing(contexts)
 
 
 @with_cluster()
@@ -355,6 +472,22 @@ async def test_in_a_session_no_write_passes_one_that_the_client_may_send_again(c
     assert not (await cluster.stubs(1).get("k")).found
 
 
+@with_cluster(1)
+async def test_in_a_session_a_refusal_outlasts_the_write_that_got_it(cluster):
+    """The first write has ended before the second one is read."""
+    stream = await Stream.open(cluster, 1)
+    submit = Gateway.submit
+
+    def refuse_once(*_):
+        Gateway.submit = submit
+        raise error(Reason.BUSY, "on purpose")
+
+    with patch.object(Gateway, "submit", refuse_once):
+        results = await stream.ask(put(b"k"), put(b"k"), put(b"other"), forward=True)
+
+    assert [result.error.reason for result in results] == [Reason.BUSY, Reason.BUSY, 0]
+
+
 @pytest.mark.parametrize("raised", ["index", "group"])
 @with_cluster()
 async def test_a_token_beyond_the_log_of_the_leader_makes_a_read_linearizable(cluster, raised):
@@ -365,3 +498,17 @@ async def test_a_token_beyond_the_log_of_the_leader_makes_a_read_linearizable(cl
         found = await cluster.stubs(node).get("k", level=types.LEVEL_SESSION, token=token)
 
         assert (found.item.value, found.header.level) == (b"1", Level.LINEARIZABLE)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", [bug.name for bug in RELAY_BUGS])
+def test_these_tests_find_a_planted_bug(bug):
+    chosen = "later_one or all_kinds"
+    command = [sys.executable, "-m", "tests.planted", bug, "pytest", "-x", __file__, "-k", chosen]
+
+    ended = subprocess.run(
+        command, cwd=Path(__file__).parents[2], check=False, capture_output=True, text=True
+    )
+
+    assert ended.returncode == pytest.ExitCode.TESTS_FAILED, ended.stdout + ended.stderr
+    assert "AssertionError" in ended.stdout

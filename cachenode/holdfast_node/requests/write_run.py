@@ -7,12 +7,16 @@ Invariants:
 - At most one batch has writes of the run, and no earlier write is waiting outside it.
 - A write gets no further attempt once the shard has decided about a later one. It fails instead.
 - A write that has ended with an unknown outcome has no place in the order.
+
+A shard keeps no record of a failure. If the answer to a batch is lost, its retry could therefore apply a
+write that had failed, after a later one that had succeeded. So a run must have only writes that succeed or
+fail together: rpc/cache/key_order.py chooses them.
 """
 
 from __future__ import annotations
 
-import heapq
 import itertools
+from bisect import bisect_left, insort
 from collections.abc import Hashable
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -49,15 +53,15 @@ class WriteRun(Generic[W, B]):
         self.refusal: HoldfastError | None = None
         self._numbers = itertools.count()
         self._positions: dict[W, int] = {}
-        self._waiting: list[tuple[int, W]] = []  # a heap; it may still have writes that have ended
+        self._waiting: list[W] = []  # in order
         self._due: set[W] = set()  # waiting writes that wait for nothing but their place
         self._sent: set[W] = set()
         self._decided = -1  # the latest position that has a success or a verdict
 
     def add(self, write: W) -> None:
         """Appends a write."""
-        position = self._positions[write] = next(self._numbers)
-        heapq.heappush(self._waiting, (position, write))
+        self._positions[write] = next(self._numbers)
+        self._waiting.append(write)
 
     def mark_due(self, write: W) -> None:
         """The write has passed its queue, or its backoff is over."""
@@ -66,16 +70,13 @@ class WriteRun(Generic[W, B]):
     @property
     def has_next(self) -> bool:
         """Whether the earliest waiting write may have an attempt now."""
-        waiting = self._waiting
-        while waiting and waiting[0][1] not in self._positions:
-            heapq.heappop(waiting)
-        if not waiting or waiting[0][1] not in self._due:
+        if not self._waiting or self._waiting[0] not in self._due:
             return False
         return self.batch is None or self.batch.has_room()
 
     def take_next(self) -> W:
         """Removes that write from the waiting ones. It must then be sent, or end."""
-        _, write = heapq.heappop(self._waiting)
+        write = self._waiting.pop(0)
         self._due.remove(write)
         return write
 
@@ -99,10 +100,13 @@ class WriteRun(Generic[W, B]):
     def mark_failed(self, write: W) -> None:
         """Its attempt has failed. It waits again, and is not due yet."""
         self._leave_batch(write)
-        heapq.heappush(self._waiting, (self._positions[write], write))
+        insort(self._waiting, write, key=self._positions.__getitem__)
 
     def remove(self, write: W) -> None:
         """The write has ended."""
+        at = bisect_left(self._waiting, self._positions[write], key=self._positions.__getitem__)
+        if write in self._waiting[at : at + 1]:
+            del self._waiting[at]
         del self._positions[write]
         self._due.discard(write)
         self._leave_batch(write)

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterable
+from typing import Literal
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast._shared.consumers import LEASE_MS_MAX, READER_BYTES_MAX
@@ -79,7 +80,9 @@ _new = tuple.__new__
 _AFTER_REVISION, _ENDS_WITH_REVISION = defaults("presence"), defaults("presence", ends_with_revision=True)
 _BEFORE_LEVEL, _AFTER_LEVEL = defaults("not_after", "level"), defaults("bound_ms")
 _NOT_AFTER_TAG = b"\x18"
-TEXT_FIELDS = ("key_text", "value_text", "prefix_text", "txn_text")
+TEXT_FIELDS: tuple[Literal["key_text", "value_text", "prefix_text", "txn_text"], ...] = (
+    "key_text", "value_text", "prefix_text", "txn_text",
+)  # fmt: skip
 """The node that receives them converts them. They must not reach a log: older replicas would refuse them."""
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError as WireError
 from holdfast.v1 import cache_pb2 as pb
+from holdfast.v1 import types_pb2 as types
 
 from holdfast_node import limits
 from holdfast_node.cache.bounds import DecodeError, check_known
@@ -21,23 +22,17 @@ from holdfast_node.requests.field_count import parse
 from holdfast_node.rpc.cache import unary
 from holdfast_node.rpc.cache.key_order import Access
 
-_OF_ONE_KEY: Final = {
-    "get": Access.READ,
-    "put": Access.WRITE,
-    "delete": Access.WRITE,
-    "compare_and_set": Access.WRITE,
-    "increment": Access.WRITE,
-    "touch": Access.WRITE,
-}
+_OF_ONE_KEY: Final = frozenset(("get", "put", "delete", "compare_and_set", "increment", "touch"))
+_TXN_PARTS_MAX: Final = limits.TXN_COMPARES_MAX + limits.TXN_OPERATIONS_MAX
 
 
 class Parsed(NamedTuple):
-    """An operation without text fields. keys: empty for a range. had_text: it differs from its bytes."""
+    """An operation without text fields. keys: empty for a range. is_changed: it differs from its bytes."""
 
     operation: pb.Operation
     access: Access
     keys: Collection[bytes]
-    had_text: bool
+    is_changed: bool
 
 
 def message_of(data: bytes) -> pb.Operation:
@@ -48,7 +43,7 @@ def message_of(data: bytes) -> pb.Operation:
         raise messages.invalid("", f"the bytes are not a holdfast.v1.Operation: {problem}") from None
 
 
-def parsed(operation: pb.Operation, *, has_session: bool) -> Parsed:
+def parsed(operation: pb.Operation, *, has_session: bool, has_token: bool) -> Parsed:
     """Converts the operation in place, and finds what it reads or writes. Raises INVALID."""
     try:
         check_known("", operation)
@@ -60,10 +55,15 @@ def parsed(operation: pb.Operation, *, has_session: bool) -> Parsed:
         raise messages.invalid(
             "not_after_ms", "needs a session: leave it out, or begin the stream with `hello`"
         )
-    if had_text := any(map(operation.HasField, TEXT_FIELDS)):
+    if not has_session:
+        operation.sequence = 0  # the gateway gives it one
+    if is_changed := any(map(operation.HasField, TEXT_FIELDS)):
         _convert_text(operation)
+    read = operation.scan if operation.HasField("scan") else operation.get
+    if read.level == types.LEVEL_SESSION and not has_token:  # a replica of release 0.4.0 would just answer
+        read.level, is_changed = types.LEVEL_LINEARIZABLE, True
     unary.check_size(operation)
-    return Parsed(operation, *_access_of(operation), had_text)
+    return Parsed(operation, *_access_of(operation), is_changed)
 
 
 def _access_of(operation: pb.Operation) -> tuple[Access, Collection[bytes]]:
@@ -71,16 +71,30 @@ def _access_of(operation: pb.Operation) -> tuple[Access, Collection[bytes]]:
     if kind == "delete" and operation.delete.HasField("range"):
         return Access.WRITE_RANGE, ()
     if kind in _OF_ONE_KEY:
-        return _OF_ONE_KEY[kind], (operation.key,)
+        return _access_to_key(operation, kind), (operation.key,)
     if kind == "scan":
         return Access.READ_RANGE, ()
     if kind == "txn":
         txn = operation.txn
+        if len(txn.compares) + len(txn.then) + len(txn.otherwise) > _TXN_PARTS_MAX:
+            return Access.WRITE, ()  # so the gateway refuses it at once
         parts: tuple[Any, ...] = (*txn.compares, *txn.then, *txn.otherwise)
-        return Access.TRANSACTION, {part.key for part in parts}
+        return Access.WRITE, {part.key for part in parts}
     if kind is None:
         raise messages.invalid("kind", "is required: one of get, put, delete, ...")
     raise messages.invalid(kind, "cannot be forwarded: send an operation for each key, in one frame")
+
+
+def _access_to_key(operation: pb.Operation, kind: str) -> Access:
+    if kind == "get":
+        return Access.READ
+    if kind == "put" and not (unary.has_condition(operation.put) or operation.put.cached):
+        return Access.PUT
+    if kind == "increment":
+        part = operation.increment
+        if not (part.HasField("minimum") or part.HasField("maximum") or part.cached):
+            return Access.INCREMENT
+    return Access.WRITE
 
 
 def _convert_text(operation: pb.Operation) -> None:

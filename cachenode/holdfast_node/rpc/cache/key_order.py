@@ -1,6 +1,7 @@
 """Decides when each operation of a stream may start, so that those of one key take effect in their order.
 
-Consecutive reads of a key share a turn, and so do consecutive writes, which the gateway keeps in order.
+Consecutive reads of a key share a turn. So do consecutive puts, or increments, that have no condition: the
+gateway keeps those in order (requests/write_run.py). Any other write has a turn of its own.
 A turn begins when the earlier turns of its keys have ended. A range counts as all keys.
 
 Invariant: every turn begins once, after all earlier turns that have one of its keys have ended.
@@ -13,24 +14,28 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Hashable, Iterable
 from enum import Enum, auto
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from holdfast.errors import HoldfastError
 
 from holdfast_node.requests.request import Request, RequestBatch
 from holdfast_node.requests.write_run import WriteRun
 
-T = TypeVar("T")
+T = TypeVar("T", bound=Hashable)
 
 
 class Access(Enum):
-    """What an operation does to its keys."""
+    """What an operation does to its keys. PUT and INCREMENT have no condition, WRITE is any other write."""
 
     READ = auto()
+    PUT = auto()
+    INCREMENT = auto()
     WRITE = auto()
-    TRANSACTION = auto()
     READ_RANGE = auto()
     WRITE_RANGE = auto()
+
+
+_IN_RUNS: Final = (Access.PUT, Access.INCREMENT)
 
 
 class Turn(Generic[T]):
@@ -38,43 +43,42 @@ class Turn(Generic[T]):
 
     Attributes:
         run: orders them, if they are writes of one key.
-        refusal: for the writes of this turn and of all that wait for it.
         blockers: how many earlier turns have not ended. followers: the turns that wait for this one.
         waiting: its operations, until it begins. unfinished: how many have not ended.
     """
 
-    __slots__ = ("access", "blockers", "followers", "keys", "refusal", "run", "unfinished", "waiting")
+    __slots__ = ("access", "blockers", "followers", "keys", "run", "unfinished", "waiting")
 
     def __init__(self, access: Access, keys: Collection[Hashable], earlier: Iterable[Turn[T] | None]) -> None:
         self.access = access
         self.keys = keys
-        self.run: WriteRun[Request, RequestBatch] | None = WriteRun() if access is Access.WRITE else None
-        self.refusal: HoldfastError | None = None
+        self.run: WriteRun[Request, RequestBatch] | None = WriteRun() if access in _IN_RUNS else None
         self.followers: list[Turn[T]] = []
-        self.waiting: list[T] = []
+        self.waiting: dict[T, None] = {}
         self.blockers = self.unfinished = 0
         for turn in earlier:
             if turn is not None:
                 turn.followers.append(self)
                 self.blockers += 1
 
-    def refuse_writes(self, refusal: HoldfastError) -> None:
-        """No further write of these keys is attempted."""
-        self.refusal = refusal
-        if self.run is not None:
-            self.run.refusal = refusal
-
 
 class KeyOrder(Generic[T]):
-    """The unfinished operations of a stream or of a frame."""
+    """The unfinished operations of a stream or of a frame.
 
-    __slots__ = ("_last", "_last_range", "_ready")
+    Attributes:
+        size: the keys of all its turns. A turn whose operations have given up stays until it has begun.
+    """
+
+    __slots__ = ("_last", "_last_range", "_range_refusal", "_ready", "_refusals", "size")
 
     def __init__(self, ready: deque[T]) -> None:
         """ready: receives the operations whose turn begins after they have waited."""
         self._ready = ready
         self._last: dict[Hashable, Turn[T]] = {}  # of each key, if it is later than `_last_range`
         self._last_range: Turn[T] | None = None
+        self._refusals: dict[Hashable, HoldfastError] = {}  # by key
+        self._range_refusal: HoldfastError | None = None
+        self.size = 0
 
     def add(self, operation: T, access: Access, keys: Collection[Hashable]) -> Turn[T]:
         """Appends an operation. It may start now unless its turn has `blockers`. Call `end` in any case."""
@@ -84,14 +88,15 @@ class KeyOrder(Generic[T]):
             turn = self._turn_of_keys(access, keys)
         turn.unfinished += 1
         if turn.blockers:
-            turn.waiting.append(operation)
+            turn.waiting[operation] = None
         return turn
 
     def _turn_of_keys(self, access: Access, keys: Collection[Hashable]) -> Turn[T]:
         earlier = [self._last.get(key, self._last_range) for key in keys]
-        if access is not Access.TRANSACTION and earlier[0] is not None and earlier[0].access is access:
+        if access is not Access.WRITE and earlier[0] is not None and earlier[0].access is access:
             return earlier[0]
         turn = Turn(access, keys, earlier)
+        self.size += len(keys) or 1
         for key in keys:
             self._last[key] = turn
         return turn
@@ -102,10 +107,29 @@ class KeyOrder(Generic[T]):
             return last
         turn = self._last_range = Turn(access, (), [last, *self._last.values()])
         self._last.clear()
+        self.size += 1
         return turn
 
-    def end(self, turn: Turn[T]) -> None:
-        """One of its operations has ended, perhaps without having started."""
+    def refuse_writes(self, turn: Turn[T], refusal: HoldfastError) -> None:
+        """No further write of its keys may be attempted. It lasts, so this is for the order of one frame."""
+        self._refusals.update(dict.fromkeys(turn.keys, refusal))
+        if turn.access is Access.WRITE_RANGE:
+            self.refuse_all_writes(refusal)
+        if turn.run is not None:
+            turn.run.refusal = refusal
+
+    def refuse_all_writes(self, refusal: HoldfastError) -> None:
+        """No further write may start."""
+        self._range_refusal = refusal
+
+    def refusal_of(self, turn: Turn[T]) -> HoldfastError | None:
+        """Why the writes of a turn must not start."""
+        keys = self._refusals if turn.access is Access.WRITE_RANGE else turn.keys
+        return next((self._refusals[key] for key in keys if key in self._refusals), self._range_refusal)
+
+    def end(self, operation: T, turn: Turn[T]) -> None:
+        """An operation has ended, perhaps without having started."""
+        turn.waiting.pop(operation, None)
         turn.unfinished -= 1
         ended = [] if turn.unfinished or turn.blockers else [turn]
         while ended:
@@ -113,6 +137,7 @@ class KeyOrder(Generic[T]):
 
     def _remove(self, turn: Turn[T]) -> list[Turn[T]]:
         """Lets the followers begin. Returns those whose operations have all ended while they waited."""
+        self.size -= len(turn.keys) or 1
         for key in turn.keys:
             if self._last.get(key) is turn:
                 del self._last[key]
@@ -121,11 +146,9 @@ class KeyOrder(Generic[T]):
         empty = []
         for follower in turn.followers:
             follower.blockers -= 1
-            if turn.refusal is not None:
-                follower.refuse_writes(turn.refusal)
             if not follower.blockers:
                 self._ready.extend(follower.waiting)
-                follower.waiting = []
+                follower.waiting = {}
                 if not follower.unfinished:
                     empty.append(follower)
         return empty

@@ -9,6 +9,8 @@ Invariants:
   no write passes one that the client may send again.
 - A session's operations keep their bytes, so an attempt here and one at the leader are the same write.
 - Operations count as in flight while they wait here, and their results until they have been sent.
+- While UNSENT_BYTES_MAX of results wait for the client, no operation starts. A large result of a read that
+  arrives then is dropped, and the read starts again later. So a slow client holds up only its own stream.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from typing import Final
 from holdfast._shared import retry
 from holdfast._shared.varints import varint
 from holdfast.errors import HoldfastError, Reason, error
-from holdfast.types import Level, Outcome
+from holdfast.types import Outcome
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 
@@ -48,10 +50,18 @@ from holdfast_node.shard.gets import Found
 log = logging.getLogger(__name__)
 
 METHOD: Final = "holdfast.v1.Cache/Stream"
-STEP_OPERATIONS: Final = 128
-"""After this many, other work has its turn."""
+STEP_OPERATIONS, OPERATION_BYTES = 128, 256
+"""After this many operations, other work has its turn. A large one counts once for each of so many bytes."""
 UNCHECKED_RESULT_BYTES: Final = limits.KIB
-"""A read with a larger result is refused if the node has no room for it."""
+"""A larger result of a read needs room, in its stream and in the node."""
+UNSENT_BYTES_MAX: Final = 4 * limits.MIB
+RESULT_BYTES: Final = 512
+"""The memory of an unsent result besides its content."""
+ORDERED_KEYS_MAX: Final = 8192
+"""For `KeyOrder.size` of a stream without a session."""
+KEYS_AN_OPERATION: Final = 8
+"""So many keys of a transaction count as one further operation in flight."""
+_CACHED_ASKING_BYTES: Final = 512
 _READS: Final = (Access.READ, Access.READ_RANGE)
 
 
@@ -89,10 +99,14 @@ class _Operation(Call):
         request: while the gateway has it.
         origin, result: the encoded fields of its `Answers` apart from the results, and its `Result`, which
             is never empty.
+        passed: encoded answers without results, for the tokens of the shards that a range has passed.
+        expected_bytes: the size of a result that was dropped.
+        weight: what its keys count for, until it has a result.
     """
 
     __slots__ = (
-        "data", "has_started", "of", "origin", "parsed", "relay", "request", "result", "sequence", "turn",
+        "data", "expected_bytes", "has_started", "of", "origin", "parsed", "passed", "relay", "request",
+        "result", "sequence", "turn", "weight",
     )  # fmt: skip
     origin: bytes
 
@@ -102,15 +116,22 @@ class _Operation(Call):
         self.relay = relay
         self.of = of
         self.data = data
-        self.sequence = 0
+        self.sequence = self.expected_bytes = self.weight = 0
         self.parsed: Parsed | None = None
         self.turn: Turn[_Operation] | None = None
         self.request: Request | None = None
         self.has_started = False
-        self.result = b""
+        self.result = self.passed = b""
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The memory of its result; 0: it has none."""
+        return RESULT_BYTES + len(self.result) + len(self.passed) if self.result else 0
 
     def late(self) -> None:
-        message = "the deadline has passed while the operation waited for earlier ones of its key"
+        is_blocked = self.turn is not None and self.turn.blockers
+        cause = "earlier ones of its key" if is_blocked else "the client to read earlier results"
+        message = f"the deadline has passed while the operation waited for {cause}"
         self.relay.fail(self, error(Reason.DEADLINE, message))
 
 
@@ -129,38 +150,55 @@ class Relay:
         self._unsent: dict[_Operation, None] = {}
         self._sending: list[_Operation] = []
         self._is_step_due = False
+        self._ready_bytes = 0
+        self._expected_bytes = 0  # of the reads that have started again
         # The results of one shard and batch come in a row, and share their origin.
         self._last_answers: pb.Answers | None = None
         self._last_origin = b""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the stream must wait with its next frame. If that ends, a response follows."""
+        return self._is_backed_up or self._order.size >= ORDERED_KEYS_MAX
+
+    @property
+    def _is_backed_up(self) -> bool:
+        return self._ready_bytes + self._expected_bytes >= UNSENT_BYTES_MAX
 
     # ---- operations in ----
 
     def start(self, frame: Frame, operations: Sequence[bytes], *, wants_text: bool) -> None:
         """Takes an admitted frame."""
-        frame.working += len(operations)
-        self._context.hold(frame.tenant, len(operations), 0)
+        self._count(frame, len(operations))
         order = KeyOrder(self._may_start) if frame.session else self._order
         self._frames.append(_RelayedFrame(frame, operations, order, wants_text=wants_text))
         if not self._is_step_due:
             self._step()
 
+    def _count(self, frame: Frame, operations: int) -> None:
+        frame.working += operations
+        self._context.hold(frame.tenant, operations, 0)
+
     def _step(self) -> None:
-        self._is_step_due = True
-        for _ in range(STEP_OPERATIONS):
-            if self._may_start:
-                self._guarded(self._start, self._may_start.popleft())
+        self._is_step_due, room = True, STEP_OPERATIONS
+        while room > 0:
+            if self._may_start and not self._is_backed_up:
+                operation = self._may_start.popleft()
+                room -= 1 + len(operation.data) // OPERATION_BYTES
+                self._guarded(self._start, operation)
             elif not self._frames:
                 break
             elif (unread := next(self._frames[0].unread, None)) is None:
                 self._frames.popleft()
             else:
                 at, data = unread
+                room -= 1 + len(data) // OPERATION_BYTES
                 self._guarded(partial(self._read, at=at), _Operation(self, self._frames[0], data))
         self._is_step_due = False
         self._step_soon()
 
     def _step_soon(self) -> None:
-        if not self._is_step_due and (self._may_start or self._frames):
+        if not self._is_step_due and (self._frames or (self._may_start and not self._is_backed_up)):
             self._is_step_due = True
             of = self._may_start[0].of if self._may_start else self._frames[0]
             self._relays.pacer_of(of.frame.tenant).defer(self._step)
@@ -182,14 +220,28 @@ class Relay:
         operation.sequence = frame.sequence_at(at, 0)
         message = frame_operations.message_of(operation.data)
         operation.sequence = frame.sequence_at(at, message.sequence)
-        if frame.spans:
-            operation.spans = tuple(frame.spans.pop(message.sequence, ()))
-        parsed = operation.parsed = frame_operations.parsed(message, has_session=bool(frame.session))
+        if frame.spans:  # the node's own sampling does not know the position
+            spans = frame.spans.pop(operation.sequence, []) or frame.spans.pop(message.sequence, [])
+            operation.spans = tuple(spans)
+        parsed = operation.parsed = _parsed(message, frame)
+        if weight := len(parsed.keys) // KEYS_AN_OPERATION:
+            if refusal := admission.refusal(self._context, frame.tenant, 0, weight, 0):
+                if frame.session:
+                    of.order.refuse_all_writes(refusal)
+                raise refusal
+            operation.weight = weight
+            self._count(frame, weight)
         keys = [(frame.namespace, key) for key in parsed.keys]
         operation.turn = of.order.add(operation, parsed.access, keys)
-        if not operation.turn.blockers:  # `_step` has started the earlier operations of its turn
+        if operation.turn.blockers:
+            self._wait(operation)
+        elif self._is_backed_up:
+            self._may_start.append(operation)
+            self._wait(operation)
+        else:  # `_step` has started the earlier operations of its turn
             self._start(operation)
-            return
+
+    def _wait(self, operation: _Operation) -> None:
         if len(operation.data) > PARSED_BYTES_MAX:
             operation.parsed = None
         self._relays.waiting.add(operation)
@@ -203,11 +255,10 @@ class Relay:
         assert turn is not None, "it has been read"
         if self._context.now() >= operation.deadline:
             raise error(Reason.DEADLINE, "the deadline has passed before the operation was started")
-        if turn.refusal is not None and turn.access not in _READS:
-            raise turn.refusal
+        if frame.session and turn.access not in _READS and (refusal := operation.of.order.refusal_of(turn)):
+            raise refusal
         if operation.parsed is None:
-            message = frame_operations.message_of(operation.data)
-            operation.parsed = frame_operations.parsed(message, has_session=bool(frame.session))
+            operation.parsed = _parsed(frame_operations.message_of(operation.data), frame)
         message = operation.parsed.operation
         if turn.access is Access.READ and (asking := self._asking_of(operation.of, message)) is not None:
             self._relays.gets.add(asking, Get(message.key, operation, None))
@@ -218,9 +269,19 @@ class Relay:
         """From here on its path counts it."""
         if not operation.has_started:
             operation.has_started = True
-            operation.of.frame.working -= 1
-            self._context.hold(operation.of.frame.tenant, -1, 0)
+            self._count(operation.of.frame, -1)
             self._relays.waiting.discard(operation)
+            self._expected_bytes += operation.expected_bytes
+
+    def _start_again_later(self, operation: _Operation, size_bytes: int) -> None:
+        """For a read whose result the stream has no room for. It keeps its turn."""
+        self._expected_bytes -= operation.expected_bytes
+        operation.has_started, operation.expected_bytes = False, size_bytes
+        operation.request, operation.passed = None, b""
+        operation.parsed = None  # a scan has changed it on its way
+        self._count(operation.of.frame, 1)
+        self._may_start.appendleft(operation)
+        self._wait(operation)
 
     def _asking_of(self, of: _RelayedFrame, message: pb.Operation) -> Asking | None:
         """What a get asks for. None: it takes the general path, which has an error for it."""
@@ -228,7 +289,9 @@ class Relay:
         if message.not_after_ms or not 0 < len(message.key) <= limits.KEY_BYTES_MAX:
             return None
         get = message.get.SerializeToString()
-        if not frame.token or message.get.level != Level.SESSION:
+        if len(get) + len(frame.namespace) > _CACHED_ASKING_BYTES:
+            return None
+        if message.get.level != types.LEVEL_SESSION:
             return _asking_without_token(frame.namespace, get)
         if get not in of.askings:
             of.askings[get] = asking_of(Asked(frame.namespace, message, token=frame.token), self._context)
@@ -244,14 +307,17 @@ class Relay:
         assert parsed is not None, "it has started"
         assert turn is not None, "it has started"
         message, relays = parsed.operation, self._relays
-        is_session_read = Level.SESSION in (message.get.level, message.scan.level)
+        is_session_read = types.LEVEL_SESSION in (message.get.level, message.scan.level)
+        if is_session_read:
+            messages.check_token_size(frame.token)
         asked = Asked(
             frame.namespace,
             message,
             frame.session,
             token=frame.token if is_session_read else b"",
             answered_below=frame.answered_below if frame.session else 0,
-            encoded=operation.data if frame.session and not parsed.had_text else b"",
+            is_row=True,
+            encoded=operation.data if frame.session and not parsed.is_changed else b"",
             run=turn.run,
         )
         # A session knows the map, so its ranges end with their shards, as they do without `forward`.
@@ -268,7 +334,11 @@ class Relay:
 
     # ---- results in ----
 
-    def _take(self, operation: _Operation, found: Answered | HoldfastError, _: object = None) -> None:
+    def _take(
+        self, operation: _Operation, found: Answered | HoldfastError, earlier: Sequence[pb.Answers] = ()
+    ) -> None:
+        if operation.is_over:  # nothing cancels the walk of a range
+            return
         if isinstance(found, HoldfastError):
             self.fail(operation, found)
             return
@@ -277,6 +347,10 @@ class Relay:
         if operation.of.wants_text:
             add_text(
                 result, keys_only=operation.parsed is not None and operation.parsed.operation.scan.keys_only
+            )
+        for answers in earlier:
+            operation.passed += short_answers.relayed_field(
+                self.origin_of(answers), (), operation.of.frame.tag
             )
         self.succeed(operation, self.origin_of(found.answers), result.SerializeToString())
 
@@ -291,7 +365,12 @@ class Relay:
 
     def succeed(self, operation: _Operation, origin: bytes, result: bytes) -> None:
         """Ends an operation with an encoded result."""
+        if operation.is_over:
+            return
         if len(result) > UNCHECKED_RESULT_BYTES and operation.turn and operation.turn.access in _READS:
+            if self._ready_bytes >= UNSENT_BYTES_MAX:
+                self._start_again_later(operation, len(result))
+                return
             tenant = operation.of.frame.tenant
             if refusal := admission.refusal(self._context, tenant, len(result), 1, 0):
                 self.fail(operation, refusal)
@@ -309,7 +388,7 @@ class Relay:
             and operation.of.frame.session
             and retry.may_pass(problem.reason)
         ):
-            turn.refuse_writes(problem.under(Outcome.REFUSED))
+            operation.of.order.refuse_writes(turn, problem.under(Outcome.REFUSED))
         self._context.traffic.failed(problem.reason)
         origin = self.origin_of(answers or pb.Answers(node=self._context.node))
         result = pb.Result(
@@ -318,13 +397,17 @@ class Relay:
         self._finish(operation, origin, result.SerializeToString(), problem.reason.name)
 
     def _finish(self, operation: _Operation, origin: bytes, result: bytes, reason: str) -> None:
-        if operation.is_over:
-            return
         context = self._context
         self._leave_queue(operation)
         operation.origin, operation.result = origin, result
         operation.parsed = operation.request = None
-        context.hold(operation.of.frame.tenant, 0, len(result))
+        operation.data = b""
+        if operation.weight:
+            self._count(operation.of.frame, -operation.weight)
+        size_bytes = operation.unsent_bytes
+        self._expected_bytes -= operation.expected_bytes
+        self._ready_bytes += size_bytes
+        context.hold(operation.of.frame.tenant, 0, size_bytes)
         for span in operation.spans:
             assert context.tracer is not None, "it has started the span"
             span.ended, span.error = context.now(), reason
@@ -333,7 +416,7 @@ class Relay:
             self._wake()
         self.ready.append(operation)
         if operation.turn is not None:
-            operation.of.order.end(operation.turn)
+            operation.of.order.end(operation, operation.turn)
             operation.turn = None
             self._step_soon()
 
@@ -343,9 +426,12 @@ class Relay:
         """The next response, and how many operations of each frame it answers. Call `release` after it."""
         room, sending = limits.RESPONSE_FREE_BYTES, self._sending
         while self.ready and (len(self.ready[0].result) <= room or not sending):
-            sending.append(self.ready.popleft())
-            room -= len(sending[-1].result)
-        fields: list[bytes] = []
+            operation = self.ready.popleft()
+            sending.append(operation)
+            room -= len(operation.result) + len(operation.passed)
+            self._ready_bytes -= operation.unsent_bytes
+        self._step_soon()
+        fields = [operation.passed for operation in sending if operation.passed]
         answered: dict[Frame, int] = {}
         for (frame, origin), operations in groupby(sending, lambda each: (each.of.frame, each.origin)):
             results = [operation.result for operation in operations]
@@ -362,7 +448,7 @@ class Relay:
             self._end(operation)
 
     def _end(self, operation: _Operation) -> None:
-        self._context.hold(operation.of.frame.tenant, 0, -len(operation.result))
+        self._context.hold(operation.of.frame.tenant, 0, -operation.unsent_bytes)
         operation.end()
 
     def close(self) -> None:
@@ -378,10 +464,11 @@ class Relay:
 
 @lru_cache(maxsize=256)
 def _asking_without_token(namespace: str, get: bytes) -> Asking | None:
-    operation = pb.Operation(get=pb.Get.FromString(get))
-    if operation.get.level == types.LEVEL_SESSION:  # nothing tells what the caller has seen
-        operation.get.level = types.LEVEL_LINEARIZABLE
-    return asking_of(Asked(namespace, operation), None)
+    return asking_of(Asked(namespace, pb.Operation(get=pb.Get.FromString(get))), None)
+
+
+def _parsed(message: pb.Operation, frame: Frame) -> Parsed:
+    return frame_operations.parsed(message, has_session=bool(frame.session), has_token=bool(frame.token))
 
 
 class _RelayedGets(CallGets):
@@ -399,9 +486,6 @@ class _RelayedGets(CallGets):
             result = short_answers.result(b"\x08" + varint(operation.sequence), value)
             if operation.of.wants_text:
                 result = _with_text(result)
-            if len(result) > limits.UNARY_FREE_BYTES:
-                context.unsent.hold(operation, len(result), context.now())
-                operation.on_end(partial(context.unsent.release, operation))
             operation.relay.succeed(operation, encoded_origin, result)
 
     def _pass_on(self, get: Get) -> None:

@@ -335,11 +335,12 @@ def repeat_problem_of_rows(request: pb.PutManyRequest) -> HoldfastError | None:
     """As `repeat_problem`. None also if the call has a request id."""
     if request.HasField("request_id"):
         return None
-    row = next((row for row in request.rows if _has_condition(row.put)), None)
+    row = next((row for row in request.rows if has_condition(row.put)), None)
     return None if row is None else repeat_problem(pb.Operation(put=row.put))
 
 
-def _has_condition(put: pb.Put) -> bool:
+def has_condition(put: pb.Put) -> bool:
+    """Whether the put depends on the state of its key."""
     return put.HasField("if_revision") or put.if_absent or put.if_present
 
 
@@ -353,8 +354,8 @@ def repeat_problem(operation: pb.Operation) -> HoldfastError | None:
     if kind in {"get", "scan", "touch"}:
         return None
     if kind in {"put", "delete"}:
-        has_condition = _has_condition(part) if kind == "put" else part.HasField("if_revision")
-        if not (has_condition or part.return_previous):
+        is_conditional = has_condition(part) if kind == "put" else part.HasField("if_revision")
+        if not (is_conditional or part.return_previous):
             return None
     why = f"the gRPC client repeats this {kind} by itself, and an earlier attempt may have taken effect"
     return messages.invalid("request_id", f"is needed, or the metadata idempotency-key: {why}").under(

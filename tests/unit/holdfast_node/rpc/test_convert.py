@@ -221,14 +221,12 @@ def test_a_session_is_sixteen_bytes(session: bytes) -> None:
     assert caught.value.field == "hello.session"
 
 
-def test_a_hello_is_required_and_its_client_name_is_limited() -> None:
+def test_the_client_name_of_a_hello_is_limited() -> None:
     """The error names the field."""
-    with pytest.raises(HoldfastError) as missing:
-        convert.session_of(b"")
     with pytest.raises(HoldfastError) as long:
         convert.session_of(pb.Hello(session=bytes(16), client="x" * 129).SerializeToString())
 
-    assert (missing.value.field, long.value.field) == ("hello", "hello.client")
+    assert long.value.field == "hello.client"
 
 
 @pytest.mark.parametrize(

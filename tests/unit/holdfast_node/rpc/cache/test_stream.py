@@ -10,9 +10,11 @@ from typing import Any
 import grpc
 import pytest
 from holdfast.errors import Reason
+from holdfast.types import Level
 from holdfast.v1 import cache_pb2 as pb
 from holdfast.v1 import types_pb2 as types
 from holdfast_node import limits
+from holdfast_node.shard.reads import Reads
 
 from tests.one_node import SESSION, config_of, free_ports, one_node, opened_stream, results_of
 from tests.waiting import waiting_until
@@ -94,6 +96,7 @@ def test_a_node_accepts_only_what_it_can_answer_in_time(
 ) -> None:
     """Above a limit that depends on the timeout, frames are refused with BUSY."""
     monkeypatch.setattr(limits, "NODE_IN_FLIGHT_OPERATIONS_A_SECOND", 4)
+    monkeypatch.setattr(Reads, "_level_for", lambda *_: Level.SESSION)  # it waits, as a follower does
 
     async def scenario(call: Any, welcome: pb.Welcome) -> None:
         await stamped(call, welcome)
@@ -284,22 +287,20 @@ def test_a_frame_over_its_limits_is_refused_whole(tmp_path: Path) -> None:
     on_stream(tmp_path, scenario)
 
 
-def test_operations_before_hello_are_refused(tmp_path: Path) -> None:
-    """They are accepted after a hello."""
-
+def test_the_write_of_a_session_is_refused_until_its_hello(tmp_path: Path) -> None:
     async def main() -> None:
         async with one_node(config_of(tmp_path)) as channel:
             make = channel.stream_stream(
                 "/holdfast.v1.Cache/Stream", response_deserializer=pb.StreamResponse.FromString
             )
             call = make()
-            await call.write(frame(get(1, b"k")))
+            await call.write(frame(put(1, b"k", b"v", 1)))
             refused = (await results_of(call, 1))[1]
             await call.write(frame(get(2, b"k"), hello=pb.Hello(session=bytes(16))))
             served = (await results_of(call, 1))[2]
             call.cancel()
 
-        assert refused.error.field == "hello"
+        assert (refused.error.field, "hello" in refused.error.message) == ("not_after_ms", True)
         assert not served.HasField("error")
 
     asyncio.run(main())
