@@ -205,6 +205,24 @@ def test_levels_and_times_to_live_reach_the_shard(web):
     assert web.key("GET", "a-level", query="?level=bounded").error["field"] == "get.bound_ms"
 
 
+def test_tokens_of_devices_and_watches_work_as_json(cluster, web):
+    command(cluster, "namespace create valves --noevict --replicas 1")
+    eventually(lambda: web.key("PUT", "ready", namespace="valves").status == 204, "the namespace")
+    device = {"namespace": "valves", "device": "valve"}
+    watch = {"namespace": "valves", "prefixText": "valve", "orSnapshot": True, "withToken": True}
+
+    token = json.loads(web.post("Devices/Update", {**device, "desired": "{}", "withToken": True}).body)[
+        "token"
+    ]
+    found = json.loads(web.post("Devices/Get", {**device, "level": "LEVEL_SESSION", "token": token}).body)
+    refused = web.post("Devices/Get", {**device, "level": "LEVEL_SESSION", "token": "/w=="})
+    _, first = next(envelopes(web.open("POST", WATCH, enveloped(json.dumps(watch).encode()), ENVELOPES)))
+
+    assert len(json.loads(first)["events"]) == len(json.loads(first)["token"]["entries"]) == 1
+    assert list(found) == ["document"]
+    assert (refused.status, b"BAD_TOKEN" in refused.body) == (400, True)
+
+
 def test_keys_of_devices_are_treated_as_over_grpc(cluster, web, stub):
     """A document, the schema and the marks of deleted devices have no way in of their own."""
     command(cluster, "namespace create lamps --noevict --replicas 1")

@@ -12,8 +12,9 @@ from holdfast.errors import Reason
 from holdfast.keys import position
 from holdfast.token import Token
 from holdfast.types import Level
+from holdfast.v1 import access_pb2, devices_pb2, types_pb2
 from holdfast.v1 import cache_pb2 as pb
-from holdfast.v1 import devices_pb2, types_pb2
+from holdfast.v1.access_pb2_grpc import AccessStub
 from holdfast_chaos.cluster.links import between
 from holdfast_node.rpc import watch_service
 
@@ -249,6 +250,29 @@ async def test_a_get_at_any_level_fixes_the_version_of_a_copy(cluster):
 
     assert first.document.version > 1
     assert await call(stub, "Get", "lamp") == first
+
+
+@pytest.mark.usefixtures("_permissions_without_tls")
+@with_cluster(1)
+async def test_the_token_of_a_device_names_no_key_but_its_own(cluster):
+    await cluster.create(SPACE, cuts=[b"other"], eviction="EVICTION_NOEVICT")
+    access, right = (
+        AccessStub(cluster.stubs(1).channel),
+        {"permission": "PERMISSION_DEVICE", "namespace": SPACE},
+    )
+    await access.SetRole(access_pb2.SetRoleRequest(name="devices", create=True, grant=[right]))
+    await access.SetUser(access_pb2.SetUserRequest(name="lamp", create=True, grant=["devices"]))
+    secret = (await access.CreateToken(access_pb2.CreateTokenRequest(user="lamp"))).secret
+    await access.EnableAccess(access_pb2.EnableAccessRequest())
+    stub, metadata = cluster.stubs(1).devices, [("authorization", f"Bearer {secret}")]
+    asked = {"namespace": SPACE, "device": "lamp", "with_token": True}
+
+    for response in (
+        await stub.Get(devices_pb2.DevicesGetRequest(**asked), metadata=metadata),
+        await stub.Watch(devices_pb2.DevicesWatchRequest(**asked), metadata=metadata).read(),
+    ):
+        (entry,) = wire.token_from_bytes(response.token).entries
+        assert (entry.start, entry.end) == (position(SPACE, b"lamp"), position(SPACE, b"lamp\0"))
 
 
 BAD_GETS = [

@@ -3775,8 +3775,9 @@ type WatchPrefixResponse struct {
 	// Only with `partial_snapshots`: a snapshot of these places begins, so forget their keys. The place of a key is
 	// Event.hash followed by the key; compare them as unsigned bytes.
 	Forget []*Places `protobuf:"bytes,5,rep,name=forget,proto3" json:"forget,omitempty"`
-	// With `with_token`: a SESSION read with it is at least as new as this response. Absent: the response tells nothing
-	// about keys, or a node of release 0.4.0 or earlier has a part in it.
+	// With `with_token`: a SESSION read with it is at least as new as this response. It has the shards of the events, and
+	// with `caught_up` all of the prefix. Absent: the response tells nothing about keys, a node of release 0.4.0 or
+	// earlier has a part in it, or it concerns over 1024 shards.
 	Token         *Token `protobuf:"bytes,6,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6587,8 +6588,8 @@ type WatchResponse struct {
 	AgeMs uint64 `protobuf:"varint,10,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// Only to nodes, and alone in its message: later responses need at least this version of the rights.
 	AccessVersion uint64 `protobuf:"varint,11,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
-	// With `with_token`: the state of the replica, which is at least as new as this response. Absent: the response tells
-	// nothing about keys, or the node is of release 0.4.0 or earlier.
+	// With `with_token`, beside `events`, `started` or `caught_up`: the state of the replica, which is at least as new as
+	// this response. Absent with `cancelled`, and from nodes up to release 0.4.0.
 	Token         *TokenEntry `protobuf:"bytes,12,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1081,7 +1081,8 @@ type DevicesGetRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Device    string                 `protobuf:"bytes,2,opt,name=device,proto3" json:"device,omitempty"`
-	// How fresh. Absent: LINEARIZABLE. Nodes up to release 0.4.0 ignore it and the next three fields.
+	// How fresh. Absent: LINEARIZABLE. So is a Get that may write: with `fetch`, by the device itself, or the first of a
+	// restored or copied document. Nodes up to release 0.4.0 ignore it and the next three fields.
 	Level DevicesGetRequest_Level `protobuf:"varint,3,opt,name=level,proto3,enum=holdfast.v1.DevicesGetRequest_Level" json:"level,omitempty"`
 	// Required for BOUNDED, otherwise absent: the greatest age of the answer, ms, 1..3 600 000.
 	BoundMs uint32 `protobuf:"varint,4,opt,name=bound_ms,json=boundMs,proto3" json:"bound_ms,omitempty"`

@@ -1801,8 +1801,9 @@ class WatchPrefixResponse(_message.Message):
 
     @_builtins.property
     def token(self) -> _types_pb2.Token:
-        """With `with_token`: a SESSION read with it is at least as new as this response. Absent: the response tells nothing
-        about keys, or a node of release 0.4.0 or earlier has a part in it.
+        """With `with_token`: a SESSION read with it is at least as new as this response. It has the shards of the events, and
+        with `caught_up` all of the prefix. Absent: the response tells nothing about keys, a node of release 0.4.0 or
+        earlier has a part in it, or it concerns over 1024 shards.
         """
 
     def __init__(
@@ -3259,8 +3260,8 @@ class WatchResponse(_message.Message):
 
     @_builtins.property
     def token(self) -> _types_pb2.TokenEntry:
-        """With `with_token`: the state of the replica, which is at least as new as this response. Absent: the response tells
-        nothing about keys, or the node is of release 0.4.0 or earlier.
+        """With `with_token`, beside `events`, `started` or `caught_up`: the state of the replica, which is at least as new as
+        this response. Absent with `cancelled`, and from nodes up to release 0.4.0.
         """
 
     def __init__(

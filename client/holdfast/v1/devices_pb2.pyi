@@ -504,7 +504,9 @@ class DevicesGetRequest(_message.Message):
     namespace: _builtins.str
     device: _builtins.str
     level: Global___DevicesGetRequest.Level.ValueType
-    """How fresh. Absent: LINEARIZABLE. Nodes up to release 0.4.0 ignore it and the next three fields."""
+    """How fresh. Absent: LINEARIZABLE. So is a Get that may write: with `fetch`, by the device itself, or the first of a
+    restored or copied document. Nodes up to release 0.4.0 ignore it and the next three fields.
+    """
     bound_ms: _builtins.int
     """Required for BOUNDED, otherwise absent: the greatest age of the answer, ms, 1..3 600 000."""
     token: _builtins.bytes

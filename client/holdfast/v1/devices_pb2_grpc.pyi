@@ -33,8 +33,10 @@ class DevicesStub:
 
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
-    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict; absent: "default". `device` has
-    1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict;
+    absent: "default". `device` has 1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    If a gRPC retry policy repeats a write, that needs `request_id`, or for Delete `created_ms`. See service_config.json.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -93,8 +95,10 @@ class DevicesAsyncStub(DevicesStub):
 
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
-    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict; absent: "default". `device` has
-    1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict;
+    absent: "default". `device` has 1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    If a gRPC retry policy repeats a write, that needs `request_id`, or for Delete `created_ms`. See service_config.json.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
@@ -149,8 +153,10 @@ class DevicesServicer(metaclass=_abc_1.ABCMeta):
 
     A patch is a JSON merge patch (RFC 7396): objects are merged, null deletes, and all else replaces.
 
-    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict; absent: "default". `device` has
-    1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+    Call any node. Each call is atomic, and linearizable unless a Get has another level. `namespace` must not evict;
+    absent: "default". `device` has 1..768 bytes. Times are ms since 1970 by the cluster's clock. Needs feature level 3.
+
+    If a gRPC retry policy repeats a write, that needs `request_id`, or for Delete `created_ms`. See service_config.json.
 
     In a mirror, `age_ms` of a response is its greatest possible age; 0: it is from the primary. Writes are READ_ONLY
     there, and so is a Sync that reports a change or has no document. A namespace with a successor also refuses Sync and
