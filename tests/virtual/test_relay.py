@@ -346,15 +346,18 @@ async def test_a_client_that_does_not_read_holds_little_memory_and_later_gets_al
 async def test_operations_that_give_up_behind_a_patient_one_do_not_pile_up(cluster, contexts):
     await cluster.lead(1, FIRST_GROUP)
     stream, (context,) = Bare(cluster, 1), [each for each in contexts if each.node == 1]
+    await stream.ask(put(b"k"))
 
     with patch.object(relay, "ORDERED_KEYS_MAX", 20):
         with paused(cluster.nodes[2], cluster.nodes[3]):
-            await stream.send(put(b"k"), timeout_ms=30_000)
             before = context.traffic.frames
+            await stream.send(put(b"k"), timeout_ms=30_000)
             for _ in range(30):
                 last = await stream.send(get(b"k"), put(b"k"), timeout_ms=10)
                 await asyncio.sleep(0.02)
-            assert context.traffic.frames - before <= 11
+            assert context.traffic.frames - before == 1 + 20 // 2, (
+                "the patient one, and those that fill the order"
+            )
         await stream.receive(range(1, last.stop))
 
     await hold_nothing(contexts)
