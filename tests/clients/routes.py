@@ -133,7 +133,10 @@ async def older_reads(cluster: Cluster, drivers: dict[str, Driver]) -> list[str]
 
 async def _wait_until_level(cluster: Cluster) -> None:
     async with asyncio.timeout(60):
-        while not at_same_index(each for each in await cluster.admin.all_replicas() if not each.is_placement):
+        while True:
+            replicas = await cluster.admin.all_replicas()
+            if at_same_index(each for each in replicas if not each.is_placement):
+                return
             await asyncio.sleep(POLL_S)
 
 

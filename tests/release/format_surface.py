@@ -20,6 +20,16 @@ A key is a path as the failing test prints it, or its first words: "messages hol
 Empty this when a release is recorded.
 """
 
+WITHOUT_LEVEL: Final = {
+    # The node that a client calls converts or obeys these. It neither stores nor forwards them.
+    *(f"holdfast.v1.Operation.{name}_text" for name in ("key", "value", "prefix", "txn")),
+    "holdfast_node.v1.RawStreamRequest.forward",
+    "holdfast_node.v1.RawStreamRequest.text",
+    # Only a node that knows it asks for it.
+    "holdfast_node.v1.RawWatchResponse.token",
+}
+"""Fields that no node of an earlier release can receive. They are left out of the description."""
+
 # Every message of these packages is stored or sent to peers.
 PACKAGES: Final = ("holdfast_node.v1", "holdfast_raft.v1")
 
@@ -107,8 +117,9 @@ def _messages() -> Described:
     while waiting:
         message = waiting.pop()
         if message.full_name not in messages:
-            messages[message.full_name] = {f.name: protocol_surface.field_of(f) for f in message.fields}
-            waiting += [field.message_type for field in message.fields if field.message_type]
-            kinds = (field.enum_type for field in message.fields if field.enum_type)
+            fields = [field for field in message.fields if field.full_name not in WITHOUT_LEVEL]
+            messages[message.full_name] = {field.name: protocol_surface.field_of(field) for field in fields}
+            waiting += [field.message_type for field in fields if field.message_type]
+            kinds = (field.enum_type for field in fields if field.enum_type)
             enums |= {kind.full_name: protocol_surface.values_of(kind) for kind in kinds}
     return {"messages": dict(sorted(messages.items())), "enums": dict(sorted(enums.items()))}
