@@ -1,225 +1,175 @@
 package holdfast
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
-
 	pb "holdfast.invalid/holdfast/holdfastv1"
 )
 
-// The outcomes of a failed call, over all its attempts.
 const (
-	Refused = pb.Outcome_OUTCOME_REFUSED // nothing happened, now or later
-	Unknown = pb.Outcome_OUTCOME_UNKNOWN // it may have happened, also in part
+	minRetryPause = 5 * time.Millisecond
+	maxRetryPause = 160 * time.Millisecond
+	// maxRenewals bounds how often a write starts over under a new identity.
+	maxRenewals = 3
 )
 
-// Error is the type of all errors of this package. It wraps the error of a context that has ended.
-type Error struct {
-	Reason  pb.Reason
-	Outcome pb.Outcome
-	Message string
-	Details *pb.Error // what a node answered, such as the present revision; nil: none did
-	cause   error
+// retryState is what the failed attempts of a call have shown.
+type retryState struct {
+	failures     int
+	failedAt     *link     // nil: the next attempt is routed like the first
+	reported     *Error    // the most telling failure
+	inDoubtSince time.Time // no attempt that may have had an effect began earlier; zero: there is none
+	attemptBegan time.Time // of the current attempt, unless it is the first
+	losses       int       // streams that were given up while they had this call
+	timeouts     int       // of unary attempts
+	renewals     int
+	isFinal      bool // the last failure is not retried, whatever its reason
 }
 
-func (e *Error) Error() string {
-	return fmt.Sprintf("holdfast: %v, %v: %s", e.Reason, e.Outcome, e.Message)
-}
-func (e *Error) Unwrap() error { return e.cause }
+func (r *retryState) isInDoubt() bool { return !r.inDoubtSince.IsZero() }
 
-func invalid(format string, values ...any) *Error {
-	return &Error{Reason: pb.Reason_REASON_INVALID, Outcome: Refused, Message: fmt.Sprintf(format, values...)}
+// backoff returns the pause after so many earlier failures, with jitter.
+func backoff(failures int, first, limit time.Duration) time.Duration {
+	return withJitter(min(first<<min(failures, 16), limit))
 }
 
-func answered(why *pb.Error) *Error { return &Error{why.Reason, why.Outcome, why.Message, why, nil} }
+func withJitter(pause time.Duration) time.Duration { return pause + rand.N(pause/2+1) }
 
-// explain converts an error of gRPC.
-func (c *Client) explain(err error) *Error {
-	state := status.Convert(err)
-	for _, detail := range state.Details() {
-		if why, ok := detail.(*pb.Error); ok {
-			return answered(why)
+// retryPause is a backoff that lasts at least as long as the node has asked for.
+func retryPause(failure *Error, failures int, limit time.Duration) time.Duration {
+	asked := time.Duration(failure.Details.GetRetryAfterMs()) * time.Millisecond
+	return max(withJitter(asked), backoff(failures, minRetryPause, limit))
+}
+
+// awaitRetry returns nil when the next attempt may start, or the error with which the call fails.
+func (c *Client) awaitRetry(ctx context.Context, k *call, failure *Error) *Error {
+	if k.isWrite && failure.Outcome != Refused && !k.isInDoubt() {
+		k.inDoubtSince = k.began
+		if k.failures > 0 {
+			k.inDoubtSince = k.attemptBegan
 		}
 	}
-	reason := cmp.Or(reasons[state.Code()], pb.Reason_REASON_STOPPED)
-	return &Error{Reason: reason, Outcome: Unknown, Message: c.config.Endpoints + ": " + state.Message()}
-}
-
-var reasons = map[codes.Code]pb.Reason{
-	codes.DeadlineExceeded: pb.Reason_REASON_DEADLINE, codes.Unimplemented: pb.Reason_REASON_INVALID,
-	codes.Unauthenticated: pb.Reason_REASON_UNAUTHENTICATED, codes.PermissionDenied: pb.Reason_REASON_PERMISSION_DENIED,
-}
-
-var transient = []pb.Reason{
-	pb.Reason_REASON_NOT_LEADER, pb.Reason_REASON_WRONG_SHARD, pb.Reason_REASON_BUSY, pb.Reason_REASON_LAGGING,
-	pb.Reason_REASON_NO_QUORUM, pb.Reason_REASON_DEADLINE, pb.Reason_REASON_STOPPED, pb.Reason_REASON_LEADERSHIP_LOST,
-	pb.Reason_REASON_DISK_FULL, // its leader hands over to another node
-}
-
-func elapsedMs() int64 { return time.Since(started).Milliseconds() }
-
-func sleep(ctx context.Context, pause time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, pause)
-	defer cancel()
-	<-ctx.Done()
-}
-
-// pause waits for the next attempt. False: there will be none.
-func (c *Client) pause(ctx context.Context, failure *Error, attempt int, end time.Time) bool {
-	wait := time.Duration(max(5<<min(attempt, 5), failure.Details.GetRetryAfterMs())) * time.Millisecond
-	if !slices.Contains(transient, failure.Reason) || c.open.Err() != nil {
-		return false
+	isMisrouted := k.route.isDirect && isRoutingError(failure)
+	if !isMisrouted && (k.reported == nil || failure.weight() >= k.reported.weight() || !k.reported.isTransient()) {
+		k.reported = failure
 	}
-	sleep(ctx, min(wait+rand.N(wait/2), time.Until(end)))
-	if failure.cause = ctx.Err(); time.Until(end) <= 0 {
-		failure.cause = context.DeadlineExceeded
+	switch {
+	case failure.cause != nil:
+		return k.report(failure.cause)
+	case c.isClosed() && (failure.isTransient() || isMisrouted):
+		k.reported = closedError()
+		return k.report(nil)
+	case k.isFinal:
+		k.reported = failure
+		return k.report(nil)
 	}
-	return failure.cause == nil
-}
-
-// call is a call of the service Cache, over all its attempts.
-type call struct {
-	method            string
-	request, response proto.Message
-	rows              func() *pb.Error // takes the rows of a response, and leaves in the request those to repeat
-	err               error            // of the arguments
-	begun             bool             // an earlier page has taken effect
-	end               time.Time
-	doubts            int // attempts that may have had an effect
-}
-
-// repeat makes attempts, each with a short deadline because a node may be frozen. It grows, for calls that are slow.
-func (c *Client) repeat(ctx context.Context, k *call) (reported *Error) {
-	if size := proto.Size(k.request); size > 4<<20 {
-		return invalid("the request has %d bytes, but a value or transaction may have only 1 MiB, and a key 1024 bytes", size)
+	isRepaired := c.repair(k, failure)
+	if !isMisrouted && !isRepaired && !failure.isTransient() {
+		return k.report(nil)
 	}
-	for attempt, patience := 0, time.Second; ; attempt++ {
-		var node peer.Peer // stays empty if nothing was sent
-		var failure *Error
-		short, cancel := context.WithTimeout(ctx, min(patience, time.Until(k.end)))
-		err := c.conn.Invoke(short, "/holdfast.v1.Cache/"+k.method, k.request, k.response, grpc.WaitForReady(true), grpc.Peer(&node))
-		cancel()
-		if err != nil {
-			failure = c.explain(err)
-		} else if why := c.accept(k); why != nil {
-			failure = answered(why)
-		} else {
-			return nil
+
+	k.failedAt = k.route.link
+	pause := retryPause(failure, k.failures, maxRetryPause)
+	if failure.Reason == pb.Reason_REASON_BUSY {
+		k.failedAt = nil // Through another node it would only add to the load.
+	} else if k.failures == 0 {
+		pause = 0
+	}
+	k.failures++
+	k.route = route{}
+	if cause := c.pause(ctx, k, pause); cause != nil {
+		if k.reported == nil || k.reported.weight() == noAnswer {
+			k.reported = interrupted(cause, "while the call was retried: "+failure.Message)
 		}
-		if err == nil { // other rows have succeeded
-			k.doubts++
-		}
-		if node.Addr != nil && failure.Outcome != Refused {
-			k.doubts++
-		}
-		if node.Addr != nil && failure.Reason == pb.Reason_REASON_DEADLINE {
-			patience += patience / 2
-		}
-		if reported == nil || reported.Details == nil || failure.Reason != pb.Reason_REASON_DEADLINE {
-			reported = failure
-		}
-		if !c.pause(ctx, failure, attempt, k.end) {
-			reported.Outcome, reported.cause = Refused, failure.cause
-			return reported
-		}
+		return k.report(cause)
 	}
+	k.attemptBegan = time.Now()
+	return nil
 }
 
-func (c *Client) accept(k *call) *pb.Error {
-	stamped, _ := k.response.(interface{ GetStampMs() uint64 })
-	if response, ok := k.response.(interface{ GetHeader() *pb.Header }); ok {
-		stamped = response.GetHeader()
-		c.seen.merge(response.GetHeader().GetToken(), true)
+// isRoutingError reports whether a node that was asked to forward the call might not have failed it.
+func isRoutingError(failure *Error) bool {
+	switch failure.Reason {
+	case pb.Reason_REASON_NOT_LEADER, pb.Reason_REASON_WRONG_SHARD,
+		pb.Reason_REASON_CROSS_SHARD, pb.Reason_REASON_UNKNOWN_NAMESPACE:
+		return true
 	}
-	if stamp := stamped.GetStampMs(); stamp != 0 {
-		c.startedMs.Store(int64(stamp) - elapsedMs())
-	}
-	if k.rows == nil {
-		return nil
-	}
-	return k.rows()
+	return false
 }
 
-// deadline is at most 9 minutes away, because a request id may last 10.
-func (c *Client) deadline(ctx context.Context) time.Time {
-	timeout := c.config.Timeout
-	if end, ok := ctx.Deadline(); ok {
-		timeout = time.Until(end)
+// repair removes the cause of a failure if it lies in the client, and reports whether a retry has a chance now. It takes
+// the lock.
+func (c *Client) repair(k *call, failure *Error) bool {
+	if failure.Reason == pb.Reason_REASON_UNAUTHENTICATED && failure.Details != nil && k.renewals == 0 {
+		// A unary call has the current credentials, unlike a stream that was opened earlier.
+		c.dialer.apiToken.expire()
+		k.needsUnary = true
+		k.renewals++
+		return true
 	}
-	return time.Now().Add(min(timeout, 9*time.Minute))
-}
-
-func (c *Client) read(ctx context.Context, k *call, seen *pb.Token) error {
-	if seen != nil && c.seen.refuted.Swap(false) {
-		return badToken()
-	}
-	k.end = c.deadline(ctx)
-	if failure := c.repeat(ctx, k); failure != nil {
-		if seen != nil && failure.Reason == pb.Reason_REASON_BAD_TOKEN {
-			c.seen.forget(seen)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case k.level == Session && failure.Reason == pb.Reason_REASON_LAGGING && c.session.claimed.overlaps(k.reads):
+		k.setLevel(Linearizable) // The claim may be false.
+		return true
+	case k.level == Session && failure.Reason == pb.Reason_REASON_BAD_TOKEN:
+		c.session.claimed = marks{}
+		if !c.hasStream() { // No welcome will tell of the new cluster.
+			c.follow(origin{})
 		}
-		return failure
+	case k.logEntry != nil && k.renewals < maxRenewals && k.mayStartOver(failure):
+		c.writes.remove(k)
+		k.inDoubtSince = time.Time{}
+		k.renewals++
+		return true
+	}
+	return false
+}
+
+// mayStartOver reports whether a write needs a new identity, and can have one without taking effect twice.
+func (k *call) mayStartOver(failure *Error) bool {
+	if hasWrongTime(failure) {
+		return !k.isInDoubt()
+	}
+	txn := k.operation.GetTxn()
+	writes := func(step *pb.TxnOperation) bool { return step.GetGet() == nil }
+	onlyReads := txn != nil && !slices.ContainsFunc(txn.Then, writes) && !slices.ContainsFunc(txn.Otherwise, writes)
+	return onlyReads && failure.Reason == pb.Reason_REASON_PREVIOUS_NOT_KEPT
+}
+
+// hasWrongTime reports whether a write has failed for its not_after_ms, as after a suspension of this machine.
+func hasWrongTime(failure *Error) bool {
+	return failure.Reason == pb.Reason_REASON_TOO_LATE || strings.HasSuffix(failure.Details.GetField(), "not_after_ms")
+}
+
+// pause returns the cause if the call's time ends first.
+func (c *Client) pause(ctx context.Context, k *call, pause time.Duration) error {
+	if pause > 0 {
+		over := make(chan struct{})
+		timer := time.AfterFunc(pause, func() { close(over) })
+		defer timer.Stop()
+		if cause := c.await(ctx, k, over); cause != nil {
+			return cause
+		}
+	}
+	if !time.Now().Before(k.deadline) {
+		return context.DeadlineExceeded
 	}
 	return nil
 }
 
-// write makes a call under a request id, which it stores in the request through `id`.
-func (c *Client) write(ctx context.Context, k *call, key *pb.Key, id **pb.RequestId) error {
-	k.end, k.doubts = c.deadline(ctx), 0
-	askTime := func() *Error {
-		return c.repeat(ctx, &call{method: "GetTime", request: &pb.GetTimeRequest{Key: key}, response: &pb.GetTimeResponse{}, end: k.end})
-	}
-	if k.err != nil {
-		return k.err
-	} else if c.startedMs.Load() == 0 {
-		if failure := askTime(); failure != nil {
-			return failure
-		}
-	}
-	sentMs := elapsedMs()
-	failure := c.once(ctx, k, id)
-	if failure != nil {
-		// The estimate of the time is wrong after a suspension. A write that was late when it was sent had no effect.
-		early := k.doubts == 0 && strings.HasSuffix(failure.Details.GetField(), "not_after_ms")
-		late := k.doubts <= 1 && failure.Reason == pb.Reason_REASON_TOO_LATE
-		if (early || late) && askTime() == nil && (early || int64((*id).NotAfterMs) < c.startedMs.Load()+sentMs) {
-			k.doubts = 0
-			failure = c.once(ctx, k, id)
-		}
-	}
-	if failure == nil {
-		return nil
-	}
-	if k.begun || k.doubts > 0 { // also after a failed condition: an earlier attempt may still arrive
+// report returns the error of a call, with the outcome of all its attempts. Even after a failed condition an earlier
+// attempt may still arrive.
+func (k *call) report(cause error) *Error {
+	failure := k.reported.withOutcome(Refused)
+	if k.isInDoubt() {
 		failure.Outcome = Unknown
 	}
-	return failure
-}
-
-// once repeats a write under one new request id.
-func (c *Client) once(ctx context.Context, k *call, id **pb.RequestId) *Error {
-	many, _ := k.request.(*pb.PutManyRequest)
-	notAfterMs := uint64(c.startedMs.Load() + k.end.Sub(started).Milliseconds())
-	c.lock.Lock()
-	sequence := c.sequence + 1
-	c.sequence, c.waiting = sequence+uint64(len(many.GetRows())), append(c.waiting, sequence)
-	*id = &pb.RequestId{Session: c.session[:], Sequence: sequence, NotAfterMs: notAfterMs, AnsweredBelow: c.waiting[0]}
-	c.lock.Unlock()
-	failure := c.repeat(ctx, k)
-	c.lock.Lock()
-	defer c.lock.Unlock()
-	at, _ := slices.BinarySearch(c.waiting, sequence)
-	c.waiting = slices.Delete(c.waiting, at, at+1)
+	failure.cause = cause
 	return failure
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -42,12 +43,28 @@ func each[A, B any](all []A, convert func(A) B) []B {
 	return converted
 }
 
+// keys is a list of keys, or for a flood their number.
+type keys struct {
+	names []latin
+	count int
+}
+
+func (k *keys) UnmarshalJSON(text []byte) error {
+	if json.Unmarshal(text, &k.count) == nil {
+		return nil
+	}
+	return json.Unmarshal(text, &k.names)
+}
+
 type request struct {
 	ID, Count                                                                      int
 	Client, Op, Endpoints, Namespace, Level, Call, Service_config, Idempotency_key string
 	Key, Value, Prefix                                                             latin
-	Keys                                                                           []latin
+	Keys                                                                           keys
 	Items                                                                          map[latin]latin
+	Device, Desired, Since                                                         string
+	Rate, Seconds                                                                  float64
+	If_version                                                                     *holdfast.IfVersion
 	Token                                                                          []byte
 	Timeout_ms, Bound_ms, After_ms                                                 time.Duration
 	TTL_ms                                                                         *float64
@@ -71,6 +88,7 @@ func given[T any](option *T) []any {
 
 func options[T any](r request) []T {
 	all := slices.Concat(given(r.If_revision), given(r.Initial), given(r.Minimum), given(r.Maximum))
+	all = append(all, given(r.If_version)...)
 	if r.TTL_ms != nil {
 		all = append(all, holdfast.TTL(*r.TTL_ms*1e6))
 	}
@@ -149,7 +167,7 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 			return latin(result.Value)
 		})}, err
 	case "get_many":
-		items, err := c.GetMany(ctx, each(r.Keys, func(key latin) string { return string(key) }), level)
+		items, err := c.GetMany(ctx, each(r.Keys.names, func(key latin) string { return string(key) }), level)
 		return each(items, func(item *holdfast.Item) any {
 			if item == nil {
 				return nil
@@ -180,6 +198,31 @@ func perform(ctx context.Context, r request) (_ any, err error) {
 		err = c.MergeSessionToken(r.Token)
 	case "watch":
 		err = watch(ctx, c, r)
+	case "burst":
+		return burst(ctx, c, r), nil
+	case "flood":
+		return flood(ctx, c, r), nil
+	case "device_get":
+		device, err := c.GetDevice(ctx, r.Device, level)
+		if device == nil {
+			return nil, err
+		}
+		return object{"desired": string(device.Desired.JSON), "version": device.Version}, nil
+	case "device_update":
+		update := holdfast.DeviceUpdate{Desired: json.RawMessage(r.Desired)}
+		updated, err := c.UpdateDevice(ctx, r.Device, update, options[holdfast.DeviceCondition](r)...)
+		return updated.Version, err
+	case "device_delete":
+		return c.DeleteDevice(ctx, r.Device, options[holdfast.DeviceCondition](r)...)
+	case "device_watch":
+		err = watchDevice(ctx, c, r)
+	case "stub_get":
+		request := &pb.GetRequest{Key: &pb.Key{Name: name.Name}}
+		answer, err := pb.NewCacheClient(c.Conn()).Get(ctx, request)
+		if !answer.GetFound() {
+			return nil, err
+		}
+		return latin(answer.Item.Value), nil
 	case "shards":
 		answer, err := pb.NewPlacementClient(c.Conn()).GetMap(ctx, &pb.GetMapRequest{})
 		return len(answer.GetMap().GetShards()), err
@@ -231,6 +274,94 @@ func watch(ctx context.Context, c *holdfast.Client, r request) error {
 		}
 	}
 	return nil
+}
+
+func watchDevice(ctx context.Context, c *holdfast.Client, r request) error {
+	for change, err := range c.WatchDevice(ctx, r.Device, holdfast.DeviceWatch{Since: r.Since}) {
+		if err != nil {
+			return err
+		}
+		kind := "PATCH"
+		if change.Full {
+			kind = "FULL"
+		}
+		say(object{"id": r.ID, "event": object{"kind": kind, "value": string(change.Patch), "point": change.Point}})
+	}
+	return nil
+}
+
+// puts runs puts at once, and counts what becomes of them.
+type puts struct {
+	running   sync.WaitGroup
+	lock      sync.Mutex
+	end       time.Time // of a flood
+	succeeded int
+	inTime    int
+	failed    map[string]int
+	refusals  []time.Duration
+}
+
+func (p *puts) start(ctx context.Context, c *holdfast.Client, key string, value []byte) {
+	p.running.Go(func() {
+		began := time.Now()
+		_, err := c.Put(ctx, key, value)
+		ended := time.Now()
+		p.lock.Lock()
+		defer p.lock.Unlock()
+		if why, ok := errors.AsType[*holdfast.Error](err); ok {
+			p.failed[short(why.Reason)+" "+short(why.Outcome)]++
+			if why.Outcome == holdfast.Refused {
+				p.refusals = append(p.refusals, ended.Sub(began))
+			}
+			return
+		}
+		p.succeeded++
+		if ended.Before(p.end) {
+			p.inTime++
+		}
+	})
+}
+
+func burst(ctx context.Context, c *holdfast.Client, r request) object {
+	all, value := &puts{failed: map[string]int{}}, []byte(r.Value)
+	for number := range r.Count {
+		all.start(ctx, c, string(r.Prefix)+strconv.Itoa(number), value)
+	}
+	all.running.Wait()
+	return object{"succeeded": all.succeeded, "failed": all.failed}
+}
+
+func flood(ctx context.Context, c *holdfast.Client, r request) object {
+	began, value := time.Now(), []byte(r.Value)
+	all := &puts{failed: map[string]int{}, end: began.Add(time.Duration(r.Seconds * float64(time.Second)))}
+	for started := 0; started < int(r.Rate*r.Seconds); time.Sleep(2 * time.Millisecond) {
+		for due := int(r.Rate * min(time.Since(began).Seconds(), r.Seconds)); started < due; started++ {
+			all.start(ctx, c, string(r.Prefix)+strconv.Itoa(started%r.Keys.count), value)
+		}
+	}
+	all.running.Wait()
+	elapsed := time.Since(began)
+	var medianRefusal time.Duration
+	if len(all.refusals) > 0 {
+		slices.Sort(all.refusals)
+		medianRefusal = all.refusals[len(all.refusals)/2]
+	}
+	return object{
+		"succeeded":      all.succeeded,
+		"failed":         all.failed,
+		"elapsed_ms":     elapsed.Milliseconds(),
+		"in_time":        all.inTime,
+		"refusal_p50_ms": medianRefusal.Seconds() * 1000,
+		"peak_rss_mb":    peakMemoryKB() / 1024,
+	}
+}
+
+// peakMemoryKB does not use getrusage, which counts the memory of the parent before exec.
+func peakMemoryKB() (size int) {
+	status, _ := os.ReadFile("/proc/self/status")
+	_, rest, _ := strings.Cut(string(status), "VmHWM:")
+	fmt.Sscan(rest, &size)
+	return size
 }
 
 func short(name fmt.Stringer) string { return strings.SplitN(name.String(), "_", 2)[1] }

@@ -1,0 +1,293 @@
+package holdfast
+
+import (
+	"container/list"
+	"context"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
+
+	pb "holdfast.invalid/holdfast/holdfastv1"
+)
+
+const (
+	// maxCallTime keeps not_after_ms within the 10 minutes that nodes accept.
+	maxCallTime = 9 * time.Minute
+	// maxOperationBytes is above all that nodes accept, and below the size that would end the stream.
+	maxOperationBytes = 3 << 20
+)
+
+// call is one call of the API, over all its attempts.
+//
+// The caller's goroutine owns it, except while it is on a stream: then Client.mu guards it.
+type call struct {
+	// operation travels on a stream. If the call has an exchange, only its identity is used.
+	operation pb.Operation
+	// exchange makes an attempt of a call that never takes a stream.
+	exchange func(*unaryAttempt) (*pb.Header, *Error)
+	key      []byte // decides the shard; nil: the call is about a range
+	level    Level
+	isWrite  bool
+
+	size              int
+	needsUnary        bool
+	hasOtherNamespace bool // its metadata may name one
+	began             time.Time
+	deadline          time.Time
+	timer             *time.Timer // only if the context does not end at the deadline
+	isActive          bool        // admitted and not finished
+	isWaiting         bool        // counted in the backlog
+
+	// The identity of a write.
+	logEntry *list.Element
+	origin   origin
+
+	// The current attempt.
+	shard      *shard
+	reads      span // at the level Session
+	route      route
+	stream     *stream
+	lane       *lane
+	queueEntry *list.Element
+	done       chan struct{}
+	result     *pb.Result
+	failure    *Error
+
+	retryState
+}
+
+func (k *call) setLevel(level Level) {
+	k.level = level
+	if k.exchange == nil {
+		k.operation.Kind = level.operation()
+	}
+}
+
+// isTooLate reports whether a call has used nine tenths of its time. Sending it would likely turn a refusal into an
+// unknown outcome.
+func (k *call) isTooLate(now time.Time) bool {
+	return !k.isInDoubt() && k.deadline.Sub(now) < k.deadline.Sub(k.began)/10
+}
+
+func (k *call) expired() <-chan time.Time {
+	if k.timer == nil {
+		return nil
+	}
+	return k.timer.C
+}
+
+// do makes attempts until a call has succeeded or must fail.
+func (c *Client) do(ctx context.Context, k *call) *Error {
+	if failure := c.prepare(ctx, k); failure != nil {
+		return failure
+	}
+	defer c.releaseTimer(k)
+	for {
+		failure := c.attempt(ctx, k)
+		if failure == nil {
+			return nil
+		}
+		if failure = c.awaitRetry(ctx, k, failure); failure != nil {
+			c.mu.Lock()
+			c.finish(k, failure.Details != nil && failure.cause == nil)
+			c.mu.Unlock()
+			return failure
+		}
+	}
+}
+
+func (c *Client) prepare(ctx context.Context, k *call) *Error {
+	k.size = proto.Size(&k.operation)
+	if k.size > maxOperationBytes {
+		return tooLarge(k.size)
+	}
+	k.needsUnary = k.exchange != nil
+	if outgoing, ok := metadata.FromOutgoingContext(ctx); ok {
+		// A stream has one set of metadata for all its calls.
+		k.hasOtherNamespace = outgoing[namespaceHeader] != nil
+		for _, name := range [...]string{namespaceHeader, "authorization", "traceparent", "idempotency-key"} {
+			k.needsUnary = k.needsUnary || outgoing[name] != nil
+		}
+	}
+	k.began = time.Now()
+	deadline, hasDeadline := ctx.Deadline()
+	if hasDeadline && deadline.Sub(k.began) <= maxCallTime {
+		k.deadline = deadline
+		return nil
+	}
+	timeout := maxCallTime
+	if !hasDeadline {
+		timeout = min(c.config.Timeout, maxCallTime)
+	}
+	k.deadline = k.began.Add(timeout)
+	if k.timer, _ = c.timers.Get().(*time.Timer); k.timer != nil {
+		k.timer.Reset(timeout)
+	} else {
+		k.timer = time.NewTimer(timeout)
+	}
+	return nil
+}
+
+func tooLarge(size int) *Error {
+	return invalid("the request has %d bytes, but a value or transaction may have only 1 MiB, and a key 1024 bytes", size)
+}
+
+func (c *Client) releaseTimer(k *call) {
+	if k.timer != nil {
+		k.timer.Stop()
+		c.timers.Put(k.timer)
+	}
+}
+
+// attempt sends a call once. After a success the call is finished.
+func (c *Client) attempt(ctx context.Context, k *call) *Error {
+	k.failure = nil
+	if err := ctx.Err(); err != nil {
+		return interrupted(err, "while the call waited in the client")
+	}
+	c.mu.Lock()
+	if failure := c.findRoute(ctx, k); failure != nil {
+		c.mu.Unlock()
+		return failure
+	}
+	s := k.route.link.stream
+	if k.needsUnary || s == nil || !k.route.isDirect && !s.forwards {
+		c.mu.Unlock()
+		return c.attemptUnary(ctx, k)
+	}
+	if k.done == nil {
+		k.done = make(chan struct{}, 1)
+	}
+	s.enqueue(k, !k.route.isDirect)
+	c.mu.Unlock()
+
+	select {
+	case <-k.done:
+		return k.failure
+	case <-ctx.Done():
+		return c.abandon(k, ctx.Err())
+	case <-k.expired():
+		return c.abandon(k, context.DeadlineExceeded)
+	}
+}
+
+// findRoute prepares the next attempt. It releases the lock while it waits for a link.
+func (c *Client) findRoute(ctx context.Context, k *call) *Error {
+	now := k.began
+	if k.isActive {
+		now = time.Now()
+	} else if failure := c.backlog.admit(now, k.deadline.Sub(now)); failure != nil {
+		k.isFinal = true
+		return failure
+	}
+	k.isActive = true
+	c.backlog.setWaiting(k, true)
+	for len(c.links) == 0 {
+		if failure := c.hopeless(); failure != nil {
+			return failure
+		}
+		changed := c.linksChanged
+		c.mu.Unlock()
+		cause := c.await(ctx, k, changed)
+		c.mu.Lock()
+		if cause != nil {
+			return c.unreachable(cause)
+		}
+	}
+	if failure := c.checkOrigin(k); failure != nil {
+		return failure
+	}
+	c.locate(k)
+	k.route = c.route(k, now)
+	return nil
+}
+
+// checkOrigin returns an error if a call rests on something from another cluster.
+func (c *Client) checkOrigin(k *call) *Error {
+	if k.level == Session && c.session.isRefuted {
+		c.session.isRefuted = false
+		return foreignTokenError()
+	}
+	if !k.origin.isForeignTo(c.session.origin) {
+		return nil
+	}
+	if k.isInDoubt() {
+		k.isFinal = true
+		return refusal(pb.Reason_REASON_STOPPED, "the cluster was created again while the write was in doubt")
+	}
+	c.writes.remove(k)
+	return nil
+}
+
+// locate finds the shard of a call, and what a read at the level Session must cover.
+func (c *Client) locate(k *call) {
+	var position []byte
+	k.shard = nil
+	if k.key != nil && !k.hasOtherNamespace {
+		position = c.shards.position(k.key)
+		k.shard = c.shards.locate(position)
+	}
+	if k.level != Session {
+		return
+	}
+	k.reads = span{start: position}
+	if !c.isPlaced(k) {
+		k.reads = c.namespaceOf(k.hasOtherNamespace)
+	}
+	if c.session.untracked.overlaps(k.reads) {
+		k.setLevel(Linearizable)
+	}
+}
+
+// isPlaced reports whether the position of a call is certain. A map that lacks a newer group may be of a namespace that
+// was created again, with other hashing.
+func (c *Client) isPlaced(k *call) bool {
+	return k.shard != nil && c.shards.newestGroup >= c.session.newestGroup() && !c.session.hasLeftNamespace
+}
+
+// namespaceOf returns the positions that a call may touch.
+func (c *Client) namespaceOf(hasOtherNamespace bool) span {
+	if hasOtherNamespace || c.session.hasLeftNamespace {
+		return everywhere
+	}
+	return c.session.namespace
+}
+
+// await waits for an event, or until the client is closed. It returns the cause if the call's time ends first.
+func (c *Client) await(ctx context.Context, k *call, event <-chan struct{}) error {
+	select {
+	case <-event:
+	case <-c.lifetime.Done():
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-k.expired():
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+// abandon takes a call off its stream, unless the attempt has just ended. It takes the lock.
+func (c *Client) abandon(k *call, cause error) *Error {
+	c.mu.Lock()
+	s := k.stream
+	wasSent := s != nil && s.withdraw(k)
+	c.mu.Unlock()
+	switch {
+	case s == nil:
+		<-k.done
+		return k.failure
+	case wasSent:
+		return interrupted(cause, "while the call waited for "+s.link.address).withOutcome(Unknown)
+	}
+	return interrupted(cause, "while the call waited in the client")
+}
+
+// finish releases what a call holds in the client.
+func (c *Client) finish(k *call, isServed bool) {
+	c.writes.remove(k)
+	c.backlog.setWaiting(k, false)
+	if isServed {
+		c.backlog.served++
+	}
+}

@@ -1,0 +1,136 @@
+// Package holdfast is the client of a Holdfast cluster.
+//
+// Concurrent calls share one stream to each node, and go to the leader of their key. A call is retried at other nodes
+// until its deadline, and each write takes effect once. Watches resume without a gap.
+//
+// Calls block, so a goroutine's calls take effect in its order. Calls that overlap have no order.
+package holdfast
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"os"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/grpc"
+)
+
+const defaultTimeout = 5 * time.Second
+
+// Config says how to reach a cluster. Every field is optional.
+type Config struct {
+	// Endpoints are HOST:PORT, separated by commas. One that can be reached is enough.
+	// Default: HOLDFAST_ENDPOINTS, or 127.0.0.1:7400.
+	Endpoints string
+	// Namespace holds the client's keys and devices. Default: "default".
+	Namespace string
+	// Timeout limits a call or page whose context has no deadline, and the start of a watch. Default: 5 s.
+	Timeout time.Duration
+	// TLS defaults to HOLDFAST_TLS_CA, _CERT, _KEY and _SERVER_NAME. Without them, only https:// uses TLS.
+	TLS *tls.Config
+	// Token is the API token. It is only sent over TLS. Default: HOLDFAST_TOKEN or HOLDFAST_TOKEN_FILE.
+	Token string
+}
+
+// namespace is for routing. Requests have Namespace as it was given, so that gRPC metadata can replace an absent one.
+func (c Config) namespace() string { return cmp.Or(c.Namespace, "default") }
+
+// Client is one session with a cluster. It is safe for concurrent use, and a program usually needs only one.
+type Client struct {
+	config Config
+	dialer *dialer
+
+	lifetime   context.Context // ends with Close
+	cancel     context.CancelFunc
+	goroutines sync.WaitGroup
+	timers     sync.Pool     // for calls whose context has no deadline
+	unarySlots chan struct{} // bounds the calls that could not take a stream
+	mapIsStale chan struct{}
+
+	// mu guards the fields below, and the mutable state of all peers, links, streams and queued calls.
+	mu           sync.Mutex
+	endpoints    []endpoint // with one entry for each address of a name
+	peers        map[string]*peer
+	links        []*link       // those that take new calls
+	linksChanged chan struct{} // closed and replaced when a link is added or a connection fails
+	hasConnected bool
+	turn         int // spreads the calls that any node can serve
+	shards       shardMap
+	session      session
+	writes       writeLog
+	clock        clock // of the group that answered last
+	backlog      backlog
+}
+
+// Connect checks the configuration, and connects in the background.
+//
+// The options apply to the connection to each node. Most calls travel on a stream, so unary interceptors do not see
+// them.
+func Connect(config Config, options ...grpc.DialOption) (*Client, error) {
+	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
+	config.Endpoints = cmp.Or(config.Endpoints, os.Getenv("HOLDFAST_ENDPOINTS"), "127.0.0.1:7400")
+	if config.Timeout < time.Millisecond {
+		return nil, invalid("Timeout is %v, but must be at least 1ms", config.Timeout)
+	}
+	if !utf8.ValidString(config.Namespace) {
+		return nil, invalid("Namespace is %q, which is not UTF-8", config.Namespace)
+	}
+	endpoints, demandsTLS, err := parseEndpoints(config.Endpoints)
+	if err != nil {
+		return nil, err
+	}
+	dialer, err := newDialer(config, demandsTLS, options)
+	if err != nil {
+		return nil, err
+	}
+
+	c := &Client{
+		config:       config,
+		dialer:       dialer,
+		unarySlots:   make(chan struct{}, maxUnaryCalls),
+		mapIsStale:   make(chan struct{}, 1),
+		peers:        map[string]*peer{},
+		linksChanged: make(chan struct{}),
+		shards:       newShardMap(config.namespace()),
+		session:      session{namespace: namespaceSpan(config.namespace())},
+		writes:       newWriteLog(),
+	}
+	c.lifetime, c.cancel = context.WithCancel(context.Background())
+	c.setEndpoints(endpoints)
+	c.goroutines.Go(func() { resolveEndpoints(c.lifetime, endpoints, c.setEndpoints) })
+	c.goroutines.Go(c.refreshMap)
+	return c, nil
+}
+
+// Close ends all calls and watches, and closes the connections. A write that it interrupts may be Unknown.
+func (c *Client) Close() {
+	c.mu.Lock()
+	c.cancel()
+	c.mu.Unlock()
+	c.goroutines.Wait()
+}
+
+func (c *Client) isClosed() bool { return c.lifetime.Err() != nil }
+
+// signal wakes the receiver of a channel with a buffer of one, now or when it next waits.
+func signal(channel chan<- struct{}) {
+	select {
+	case channel <- struct{}{}:
+	default:
+	}
+}
+
+// sleep reports whether the whole pause has passed before the context ended.
+func sleep(ctx context.Context, pause time.Duration) bool {
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}

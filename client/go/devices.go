@@ -1,0 +1,330 @@
+package holdfast
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"iter"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	pb "holdfast.invalid/holdfast/holdfastv1"
+)
+
+// maxDeviceWatchPause is long, because the watches of a whole fleet fail together.
+const maxDeviceWatchPause = 3 * time.Second
+
+// Device is the document of a device. Its namespace must not evict.
+type Device struct {
+	Name     string
+	Desired  Section // the settings that the device should have
+	Reported Section // the state that it has reported
+	Labels   Section // empty if the caller is the device
+	// Delta is a JSON object of the desired fields that are not reported with the same value.
+	Delta json.RawMessage
+	// Version rises with each change of the document. See IfVersion.
+	Version uint32
+	Created time.Time
+	Heard   time.Time // when the device was last in touch, up to 30 s early; zero: never
+}
+
+// Section is a part of a device's document.
+type Section struct {
+	JSON     json.RawMessage // an object
+	Revision uint64          // of its last change; 0: there was none
+	Point    string          // for DeviceWatch.Since
+}
+
+// DeviceUpdate has a JSON merge patch (RFC 7396) for at least one section: objects are merged, null deletes, and all
+// else replaces. A patch is any value that encoding/json turns into an object, such as a map, a struct or a
+// json.RawMessage. A nil patch leaves its section as it is.
+type DeviceUpdate struct {
+	Desired, Reported, Labels any
+	// Replace also deletes the fields of these sections that their patches do not have.
+	Replace bool
+}
+
+// UpdatedDevice describes a document after an update.
+type UpdatedDevice struct {
+	Version  uint32
+	Revision uint64 // the highest one of the patched sections
+	Created  bool   // there was no document
+}
+
+// IfVersion demands that a device's document has this version, or with 0 that there is none.
+type IfVersion uint32
+
+// DeviceCondition is an IfVersion or an IfRevision. An update compares the revision with the highest one of the patched
+// sections, and a delete with the revision of Desired. A condition that does not hold is REASON_CONDITION_FAILED.
+type DeviceCondition interface {
+	applyToDevice(*deviceConditions)
+}
+
+type deviceConditions struct {
+	version  *uint32
+	revision *uint64
+}
+
+func (o IfVersion) applyToDevice(to *deviceConditions)  { to.version = new(uint32(o)) }
+func (o IfRevision) applyToDevice(to *deviceConditions) { to.revision = new(uint64(o)) }
+
+func combineConditions(conditions []DeviceCondition) (combined deviceConditions) {
+	for _, condition := range conditions {
+		condition.applyToDevice(&combined)
+	}
+	return combined
+}
+
+// GetDevice reads the document of a device. It is nil if there is none.
+func (c *Client) GetDevice(ctx context.Context, name string, level ...Level) (*Device, error) {
+	document, failure := c.getDocument(ctx, name, chosenLevel(level))
+	if failure != nil {
+		return nil, failure
+	}
+	if document == nil {
+		return nil, nil
+	}
+	device := &Device{
+		Name:     document.Device,
+		Desired:  newSection(document.Desired),
+		Reported: newSection(document.Reported),
+		Labels:   newSection(document.Labels),
+		Delta:    jsonObject(document.Delta),
+		Version:  document.Version,
+		Created:  time.UnixMilli(int64(document.CreatedMs)),
+	}
+	if document.HeardMs != 0 {
+		device.Heard = time.UnixMilli(int64(document.HeardMs))
+	}
+	return device, nil
+}
+
+func (c *Client) getDocument(ctx context.Context, name string, level Level) (*pb.DeviceDocument, *Error) {
+	if failure := checkText("the device's name", name); failure != nil {
+		return nil, failure
+	}
+	response := &pb.DevicesGetResponse{}
+	k := &call{key: []byte(name), level: level}
+	k.exchange = func(a *unaryAttempt) (*pb.Header, *Error) {
+		request := &pb.DevicesGetRequest{
+			Namespace: c.config.Namespace,
+			Device:    name,
+			Level:     pb.DevicesGetRequest_Level(k.level.level),
+			BoundMs:   k.level.boundMs,
+			Token:     encodeToken(a.token),
+			WithToken: true,
+		}
+		failure := a.invoke(pb.Devices_Get_FullMethodName, request, response)
+		header := &pb.Header{Token: decodeToken(response.Token)}
+		if k.level == Linearizable || fallsShort(header.Token, a.token) {
+			header.Level = pb.Level_LEVEL_LINEARIZABLE
+		}
+		return header, failure
+	}
+	failure := c.do(ctx, k)
+	return response.Document, failure
+}
+
+// fallsShort reports whether an answer is older than the one entry that its request has demanded. Only a leader gives
+// such an answer, linearizably, to a false token.
+func fallsShort(answer, demanded *pb.Token) bool {
+	got, wanted := answer.GetEntries(), demanded.GetEntries()
+	return len(got) == 1 && len(wanted) == 1 && got[0].Group == wanted[0].Group && got[0].Index < wanted[0].Index
+}
+
+// UpdateDevice patches the sections of a device's document, all or none. It creates the document if there is none.
+// However often the update is retried, it takes effect once.
+func (c *Client) UpdateDevice(
+	ctx context.Context, name string, update DeviceUpdate, conditions ...DeviceCondition,
+) (UpdatedDevice, error) {
+	desired, badDesired := encodePatch("Desired", update.Desired)
+	reported, badReported := encodePatch("Reported", update.Reported)
+	labels, badLabels := encodePatch("Labels", update.Labels)
+	if failure := cmp.Or(checkText("the device's name", name), badDesired, badReported, badLabels); failure != nil {
+		return UpdatedDevice{}, failure
+	}
+	condition := combineConditions(conditions)
+	request := &pb.DevicesUpdateRequest{
+		Namespace:  c.config.Namespace,
+		Device:     name,
+		Desired:    desired,
+		Reported:   reported,
+		Labels:     labels,
+		Replace:    update.Replace,
+		IfRevision: condition.revision,
+		IfVersion:  condition.version,
+		RequestId:  rand.Text(),
+		WithToken:  true,
+	}
+	response := &pb.DevicesUpdateResponse{}
+	k := &call{key: []byte(name), isWrite: true}
+	k.exchange = func(a *unaryAttempt) (*pb.Header, *Error) {
+		request.FirstAttempt = !k.isInDoubt()
+		if k.isInDoubt() {
+			request.WaitedMs = uint32(time.Since(k.inDoubtSince).Milliseconds()) + 1
+		}
+		failure := a.invoke(pb.Devices_Update_FullMethodName, request, response)
+		return &pb.Header{Token: decodeToken(response.Token)}, failure
+	}
+	if failure := c.do(ctx, k); failure != nil {
+		return UpdatedDevice{}, failure
+	}
+	return UpdatedDevice{Version: response.Version, Revision: response.Revision, Created: response.Created}, nil
+}
+
+// DeleteDevice deletes the document of a device, and reports whether there was one. If there is none, the conditions do
+// not matter. It reads the document first, so it needs the permission to read.
+func (c *Client) DeleteDevice(ctx context.Context, name string, conditions ...DeviceCondition) (bool, error) {
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.config.Timeout)
+		defer cancel()
+	}
+	document, failure := c.getDocument(ctx, name, Linearizable)
+	if failure != nil {
+		return false, failure
+	}
+	if document == nil {
+		return false, nil
+	}
+	condition := combineConditions(conditions)
+	request := &pb.DevicesDeleteRequest{
+		Namespace:  c.config.Namespace,
+		Device:     name,
+		IfRevision: condition.revision,
+		IfVersion:  condition.version,
+		CreatedMs:  document.CreatedMs, // An attempt that arrives late must spare the next document of this name.
+		WithToken:  true,
+	}
+	response := &pb.DevicesDeleteResponse{}
+	k := &call{key: []byte(name), isWrite: true}
+	k.exchange = func(a *unaryAttempt) (*pb.Header, *Error) {
+		failure := a.invoke(pb.Devices_Delete_FullMethodName, request, response)
+		return &pb.Header{Token: decodeToken(response.Token)}, failure
+	}
+	if failure := c.do(ctx, k); failure != nil {
+		return false, failure
+	}
+	return response.Deleted || k.isInDoubt(), nil
+}
+
+// DeviceWatch says what WatchDevice reports. Every field is optional.
+type DeviceWatch struct {
+	// Section is "desired", "reported" or "labels". Default: "desired".
+	Section string
+	// Since is the Point of the section that the caller already has. Default: start with the whole section.
+	Since string
+}
+
+// DeviceChange is what has changed in a section since the change before.
+type DeviceChange struct {
+	// Patch is a JSON merge patch.
+	Patch json.RawMessage
+	// Full means that Patch is the whole section: drop all fields before applying it.
+	Full bool
+	// Missing means that there is no document, so the section counts as empty. The watch goes on.
+	Missing bool
+	// Point is where a later watch can resume.
+	Point string
+	// Version is the document's, or 0 if the patch is empty.
+	Version uint32
+}
+
+// WatchDevice yields what has changed in a section since a point, if anything, and then each change. Changes close
+// together may come as one. It fails if no node begins it within Config.Timeout; after that it outlasts any outage. It
+// ends with an error, as Watch does.
+func (c *Client) WatchDevice(ctx context.Context, name string, options DeviceWatch) iter.Seq2[DeviceChange, error] {
+	return func(yield func(DeviceChange, error) bool) {
+		if failure := cmp.Or(
+			checkText("the device's name", name), checkText("Section", options.Section), checkText("Since", options.Since),
+		); failure != nil {
+			yield(DeviceChange{}, failure)
+			return
+		}
+		request := &pb.DevicesWatchRequest{
+			Namespace: c.config.Namespace,
+			Device:    name,
+			Section:   options.Section,
+			Since:     options.Since,
+			WithToken: true,
+		}
+		// The call is silent while nothing changes. Pings on the link's stream notice a frozen node.
+		w := &watch[pb.DevicesWatchResponse]{client: c, maxSilence: forever, maxPause: maxDeviceWatchPause}
+		w.open = func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[pb.DevicesWatchResponse], error) {
+			return pb.NewDevicesClient(conn).Watch(ctx, request, grpc.WaitForReady(false))
+		}
+		w.progress = func(*pb.DevicesWatchResponse) progress { return caughtUp }
+		w.deliver = func(response *pb.DevicesWatchResponse) bool {
+			if response.Point == request.Since {
+				return true
+			}
+			request.Since = response.Point
+			c.seeWatched(ctx, decodeToken(response.Token))
+			return yield(DeviceChange{
+				Patch:   jsonObject(response.Patch),
+				Full:    response.Full,
+				Missing: response.Missing,
+				Point:   response.Point,
+				Version: response.Version,
+			}, nil)
+		}
+		if failure := w.run(ctx); failure != nil {
+			yield(DeviceChange{}, failure)
+		}
+	}
+}
+
+func newSection(section *pb.DeviceSection) Section {
+	return Section{JSON: jsonObject(section.GetJson()), Revision: section.GetRevision(), Point: section.GetPoint()}
+}
+
+func jsonObject(text string) json.RawMessage { return json.RawMessage(cmp.Or(text, "{}")) }
+
+// encodePatch returns an empty text for a nil patch.
+func encodePatch(field string, patch any) (string, *Error) {
+	encoded, err := json.Marshal(patch)
+	if err != nil {
+		return "", invalid("%s cannot be encoded as JSON: %v", field, err)
+	}
+	text := string(encoded)
+	if text == "null" {
+		return "", nil
+	}
+	if text[0] != '{' {
+		return "", invalid("%s is a %T, which is no JSON object: give a map, a struct or a json.RawMessage", field, patch)
+	}
+	return text, checkText(field, text)
+}
+
+// checkText refuses what gRPC could not send. The node checks all else.
+func checkText(what, text string) *Error {
+	if !utf8.ValidString(text) {
+		return invalid("%s is not UTF-8", what)
+	}
+	if len(text) > 1<<20 {
+		return invalid("%s is too long: it has %d bytes", what, len(text))
+	}
+	return nil
+}
+
+// encodeToken returns nil for no token, so that the read is linearizable.
+func encodeToken(token *pb.Token) []byte {
+	encoded, err := proto.Marshal(token)
+	if err != nil {
+		return nil
+	}
+	return encoded
+}
+
+// decodeToken returns nil if a response has no token that can be read.
+func decodeToken(encoded []byte) *pb.Token {
+	token := &pb.Token{}
+	if len(encoded) == 0 || proto.Unmarshal(encoded, token) != nil {
+		return nil
+	}
+	return token
+}

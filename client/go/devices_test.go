@@ -1,0 +1,80 @@
+package holdfast
+
+import (
+	"testing"
+	"time"
+
+	pb "holdfast.invalid/holdfast/holdfastv1"
+)
+
+func TestADeviceUpdateLeavesAFrozenNodeAndCountsOnce(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		cluster.change(frozen, 1)
+		update := start(func() (UpdatedDevice, error) {
+			return client.UpdateDevice(t.Context(), "lamp", DeviceUpdate{Desired: map[string]int{"level": 8}}, IfVersion(0))
+		})
+		first := cluster.next().message.(*pb.DevicesUpdateRequest)
+		equalMessage(t, "the request", first, &pb.DevicesUpdateRequest{
+			Namespace: testNamespace, Device: "lamp", Desired: `{"level":8}`, IfVersion: new(uint32(0)),
+			RequestId: first.RequestId, FirstAttempt: true, WithToken: true,
+		})
+		retry := cluster.next()
+		second := retry.message.(*pb.DevicesUpdateRequest)
+		equal(t, "using the frozen node", retry.node == 1, false)
+		equal(t, "the request id", second.RequestId, first.RequestId)
+		equal(t, "being marked as a retry", second.WaitedMs > 0 && !second.FirstAttempt, true)
+		retry.reply(&pb.DevicesUpdateResponse{Token: encodeToken(tokenWith(groupEntry(1, 5)))})
+		update.succeeds(t)
+
+		go client.GetDevice(t.Context(), "lamp", Session)
+		read := cluster.next().message.(*pb.DevicesGetRequest)
+		equalMessage(t, "the token", decodeToken(read.Token), tokenWith(groupEntry(1, 5)))
+	})
+}
+
+func TestAPatchMustBeAnObject(t *testing.T) {
+	for _, patch := range []any{`{"a": 1}`, []byte(`{"a": 1}`), []int{1}, func() {}} {
+		if _, failure := encodePatch("Desired", patch); failure == nil {
+			t.Errorf("a %T was accepted", patch)
+		}
+	}
+}
+
+func TestARetriedDeviceDeleteSparesTheNextDocument(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		existed := make(chan bool)
+		go func() { existed <- must(client.DeleteDevice(t.Context(), "lamp")) }()
+		cluster.next().reply(&pb.DevicesGetResponse{Document: &pb.DeviceDocument{CreatedMs: 17}})
+		cluster.next().breakOff()
+		retry := cluster.next()
+		equal(t, "created_ms", retry.message.(*pb.DevicesDeleteRequest).CreatedMs, 17)
+		retry.reply(&pb.DevicesDeleteResponse{Deleted: false})
+		equal(t, "the result", <-existed, true)
+	})
+}
+
+func TestADeviceWatchNoticesAFrozenNodeAndResumes(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		points := make(chan string, 9)
+		go func() {
+			for change := range client.WatchDevice(t.Context(), "lamp", DeviceWatch{}) {
+				points <- change.Point
+			}
+		}()
+		first := cluster.next()
+		first.send(&pb.DevicesWatchResponse{Point: "one", Full: true})
+		equal(t, "the point", <-points, "one")
+		time.Sleep(time.Minute)
+		equal(t, "the calls while nothing changes", len(cluster.arrived()), 0)
+
+		cluster.change(frozen, first.node)
+		second := cluster.next()
+		equal(t, "since", second.message.(*pb.DevicesWatchRequest).Since, "one")
+		second.send(&pb.DevicesWatchResponse{Point: "one"})
+		second.send(&pb.DevicesWatchResponse{Point: "two"})
+		equal(t, "the point", <-points, "two")
+	})
+}

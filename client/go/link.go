@@ -1,0 +1,146 @@
+package holdfast
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+)
+
+const avoidFor = 5 * time.Second
+
+// link is one connection to a node. A node that was given up gets a new one, because a load balancer may then choose
+// another node.
+type link struct {
+	client  *Client
+	address string
+	conn    *grpc.ClientConn
+
+	// ctx ends when the link is dropped. That ends the package's own calls on it, but not those of generated stubs.
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	stream       *stream // nil: the node has refused it, so the link has only unary calls
+	failure      *Error  // why the link was dropped
+	avoidedUntil time.Time
+	isRetired    bool
+	retired      chan struct{} // closed when the link takes no new calls
+	watchers     int           // gRPC calls that may be silent for long
+	awaited      int           // unary gRPC calls
+	released     chan struct{}
+}
+
+func (c *Client) newLink(address string, conn *grpc.ClientConn) *link {
+	l := &link{client: c, address: address, conn: conn, retired: make(chan struct{}), released: make(chan struct{}, 1)}
+	l.ctx, l.cancel = context.WithCancel(c.lifetime)
+	c.goroutines.Go(l.closeWhenUnused)
+	return l
+}
+
+// publish lets the link take calls.
+func (l *link) publish() {
+	c := l.client
+	if !l.isRetired && !slices.Contains(c.links, l) {
+		c.links = append(c.links, l)
+	}
+	c.notifyLinksChanged()
+}
+
+// retire lets the calls that were sent finish. All others go elsewhere.
+func (l *link) retire(why *Error) {
+	if l.isRetired {
+		return
+	}
+	l.isRetired = true
+	close(l.retired)
+	l.client.links = slices.DeleteFunc(l.client.links, func(other *link) bool { return other == l })
+	if l.stream != nil {
+		l.stream.failQueued(why)
+	}
+}
+
+// drop fails all attempts on the link.
+func (l *link) drop(why *Error) {
+	if l.failure != nil {
+		return
+	}
+	if l.client.isClosed() {
+		why = closedError()
+	}
+	l.failure = why
+	l.retire(why)
+	l.cancel()
+	if l.stream != nil {
+		l.stream.failSent(why)
+	}
+}
+
+// avoid makes the link the last choice for calls that any node can serve.
+func (l *link) avoid(now time.Time) { l.avoidedUntil = now.Add(avoidFor) }
+
+// acquire keeps the connection open for a gRPC call beside the stream, and has the node watched meanwhile.
+func (l *link) acquire(need reliance) {
+	if need == watched {
+		l.watchers++
+		return
+	}
+	if l.stream != nil {
+		l.stream.expectAnswer(time.Now())
+	}
+	l.awaited++
+}
+
+// release ends an acquire. It takes the lock.
+func (l *link) release(need reliance, hasNodeFailed bool) {
+	l.client.mu.Lock()
+	defer l.client.mu.Unlock()
+	if need == watched {
+		l.watchers--
+	} else {
+		l.awaited--
+	}
+	if hasNodeFailed {
+		l.avoid(time.Now())
+	}
+	signal(l.released)
+}
+
+// bind returns a context that also ends when the link is dropped.
+func (l *link) bind(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(l.ctx, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
+
+// explain converts the error of a gRPC call with a bound context. It takes the lock.
+func (l *link) explain(err error) *Error {
+	failure := rpcError(l.address, err)
+	l.client.mu.Lock()
+	defer l.client.mu.Unlock()
+	if failure.Details == nil && l.failure != nil {
+		return l.failure.withOutcome(Unknown)
+	}
+	return failure
+}
+
+func (l *link) closeWhenUnused() {
+	defer l.conn.Close()
+	c := l.client
+	<-l.ctx.Done()
+	for !c.isClosed() {
+		c.mu.Lock()
+		isUnused := l.watchers == 0 && l.awaited == 0
+		c.mu.Unlock()
+		if isUnused {
+			return
+		}
+		select {
+		case <-l.released:
+		case <-c.lifetime.Done():
+		}
+	}
+}
