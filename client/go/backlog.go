@@ -1,6 +1,8 @@
 package holdfast
 
 import (
+	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "holdfast.invalid/holdfast/holdfastv1"
@@ -12,44 +14,60 @@ const (
 	rateWindow  = 2 * time.Second
 )
 
-// backlog counts the calls that wait in the client, and refuses new ones that would wait in vain.
+// backlog counts the calls that wait in the client, and refuses new ones that would wait in vain. It does not need
+// Client.mu, so a flood of refusals does not hold up the calls that are being served.
 //
 // It measures the rate only during a congestion. At other times that would be the callers' rate, not the cluster's.
 type backlog struct {
-	waiting int
+	waiting     atomic.Int64
+	served      atomic.Int64 // since measuredSince
+	isCongested atomic.Bool
 
+	mu             sync.Mutex
 	congestedSince time.Time
 	congestedAt    time.Time // when a new call last found the backlog long
 	measuredSince  time.Time
-	served         int // since measuredSince
 }
 
-// admit returns an error if a call with so much time had better not wait.
-func (b *backlog) admit(now time.Time, timeout time.Duration) *Error {
-	if b.waiting < freeBacklog {
-		return nil
+// admit counts a new call as waiting, or refuses it.
+func (b *backlog) admit(k *call) *Error {
+	isQuiet := b.waiting.Load() < freeBacklog && !b.isCongested.Load()
+	if !isQuiet && !b.hasRoom(time.Now(), k.deadline.Sub(k.began)) {
+		return refusal(pb.Reason_REASON_BUSY,
+			"more calls wait in this client than the cluster serves in time: make fewer calls, or allow more time")
+	}
+	b.setWaiting(k, true)
+	return nil
+}
+
+// hasRoom reports whether a call with this timeout would wait for at most half of it.
+func (b *backlog) hasRoom(now time.Time, timeout time.Duration) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	waiting := b.waiting.Load()
+	if waiting < freeBacklog {
+		if now.Sub(b.congestedAt) > rateWindow {
+			b.isCongested.Store(false)
+		}
+		return true
 	}
 	b.noteCongestion(now)
 	// The first moments of a burst say little, because the client may still be connecting.
 	isMeasured := now.Sub(b.congestedSince) > timeout/20
-	servable := float64(b.served) * (timeout / 2).Seconds() / now.Sub(b.measuredSince).Seconds()
-	if b.waiting >= maxBacklog || isMeasured && float64(b.waiting) > servable {
-		return refusal(pb.Reason_REASON_BUSY,
-			"%d calls wait in this client, more than the cluster serves in time: make fewer calls, or allow more time", b.waiting)
-	}
-	return nil
+	servable := float64(b.served.Load()) * (timeout / 2).Seconds() / now.Sub(b.measuredSince).Seconds()
+	return waiting < maxBacklog && (!isMeasured || float64(waiting) <= servable)
 }
 
 func (b *backlog) noteCongestion(now time.Time) {
-	if now.Sub(b.congestedAt) > rateWindow {
+	if !b.isCongested.Swap(true) {
 		b.congestedSince = now
 		b.measuredSince = now
-		b.served = 0
+		b.served.Store(0)
 	}
 	b.congestedAt = now
 	if measured := now.Sub(b.measuredSince); measured > rateWindow {
 		b.measuredSince = now.Add(-measured / 2)
-		b.served /= 2
+		b.served.Add(-b.served.Load() / 2)
 	}
 }
 
@@ -57,9 +75,9 @@ func (b *backlog) noteCongestion(now time.Time) {
 func (b *backlog) setWaiting(k *call, isWaiting bool) {
 	switch {
 	case isWaiting && !k.isWaiting:
-		b.waiting++
+		b.waiting.Add(1)
 	case !isWaiting && k.isWaiting:
-		b.waiting--
+		b.waiting.Add(-1)
 	}
 	k.isWaiting = isWaiting
 }

@@ -36,7 +36,6 @@ type call struct {
 	began             time.Time
 	deadline          time.Time
 	timer             *time.Timer // only if the context does not end at the deadline
-	isActive          bool        // admitted and not finished
 	isWaiting         bool        // counted in the backlog
 
 	// The identity of a write.
@@ -97,8 +96,9 @@ func (c *Client) do(ctx context.Context, k *call) *Error {
 	}
 }
 
+// prepare checks a call, gives it its deadline, and admits it.
 func (c *Client) prepare(ctx context.Context, k *call) *Error {
-	k.size = proto.Size(&k.operation)
+	k.size = approximateSize(&k.operation)
 	if k.size > maxOperationBytes {
 		return tooLarge(k.size)
 	}
@@ -112,25 +112,43 @@ func (c *Client) prepare(ctx context.Context, k *call) *Error {
 	}
 	k.began = time.Now()
 	deadline, hasDeadline := ctx.Deadline()
-	if hasDeadline && deadline.Sub(k.began) <= maxCallTime {
-		k.deadline = deadline
-		return nil
-	}
-	timeout := maxCallTime
 	if !hasDeadline {
-		timeout = min(c.config.Timeout, maxCallTime)
+		deadline = k.began.Add(c.config.Timeout)
 	}
-	k.deadline = k.began.Add(timeout)
-	if k.timer, _ = c.timers.Get().(*time.Timer); k.timer != nil {
-		k.timer.Reset(timeout)
-	} else {
-		k.timer = time.NewTimer(timeout)
+	isTooFar := deadline.Sub(k.began) > maxCallTime
+	if isTooFar {
+		deadline = k.began.Add(maxCallTime)
+	}
+	k.deadline = deadline
+	if failure := c.backlog.admit(k); failure != nil {
+		return failure
+	}
+	if !hasDeadline || isTooFar {
+		k.timer = c.startTimer(deadline.Sub(k.began))
 	}
 	return nil
 }
 
+func (c *Client) startTimer(timeout time.Duration) *time.Timer {
+	timer, isReused := c.timers.Get().(*time.Timer)
+	if !isReused {
+		return time.NewTimer(timeout)
+	}
+	timer.Reset(timeout)
+	return timer
+}
+
+// approximateSize avoids proto.Size for single keys, where its reflection is a large share of a call's cost.
+func approximateSize(operation *pb.Operation) int {
+	const overhead = 64
+	if txn := operation.GetTxn(); txn != nil {
+		return overhead + proto.Size(txn)
+	}
+	return overhead + len(operation.Key) + len(operation.GetPut().GetValue())
+}
+
 func tooLarge(size int) *Error {
-	return invalid("the request has %d bytes, but a value or transaction may have only 1 MiB, and a key 1024 bytes", size)
+	return invalid("the request has about %d bytes, but a value or transaction may have only 1 MiB, and a key 1024 bytes", size)
 }
 
 func (c *Client) releaseTimer(k *call) {
@@ -174,15 +192,6 @@ func (c *Client) attempt(ctx context.Context, k *call) *Error {
 
 // findRoute prepares the next attempt. It releases the lock while it waits for a link.
 func (c *Client) findRoute(ctx context.Context, k *call) *Error {
-	now := k.began
-	if k.isActive {
-		now = time.Now()
-	} else if failure := c.backlog.admit(now, k.deadline.Sub(now)); failure != nil {
-		k.isFinal = true
-		return failure
-	}
-	k.isActive = true
-	c.backlog.setWaiting(k, true)
 	for len(c.links) == 0 {
 		if failure := c.hopeless(); failure != nil {
 			return failure
@@ -199,7 +208,7 @@ func (c *Client) findRoute(ctx context.Context, k *call) *Error {
 		return failure
 	}
 	c.locate(k)
-	k.route = c.route(k, now)
+	k.route = c.route(k)
 	return nil
 }
 
@@ -288,6 +297,6 @@ func (c *Client) finish(k *call, isServed bool) {
 	c.writes.remove(k)
 	c.backlog.setWaiting(k, false)
 	if isServed {
-		c.backlog.served++
+		c.backlog.served.Add(1)
 	}
 }

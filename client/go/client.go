@@ -49,6 +49,7 @@ type Client struct {
 	timers     sync.Pool     // for calls whose context has no deadline
 	unarySlots chan struct{} // bounds the calls that could not take a stream
 	mapIsStale chan struct{}
+	backlog    backlog
 
 	// mu guards the fields below, and the mutable state of all peers, links, streams and queued calls.
 	mu           sync.Mutex
@@ -62,7 +63,6 @@ type Client struct {
 	session      session
 	writes       writeLog
 	clock        clock // of the group that answered last
-	backlog      backlog
 }
 
 // Connect checks the configuration, and connects in the background.

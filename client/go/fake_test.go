@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
@@ -64,7 +65,9 @@ func inCluster(t *testing.T, test func(*testing.T, *fakeCluster)) {
 		for id := uint32(1); id <= 3; id++ {
 			node := &fakeNode{id: id, listener: bufconn.Listen(1 << 20), welcome: newWelcome(id)}
 			cluster.nodes[id] = node
-			server := grpc.NewServer(grpc.UnknownServiceHandler(node.serve))
+			server := grpc.NewServer(
+				grpc.UnknownServiceHandler(node.serve),
+				grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}))
 			go server.Serve(node.listener)
 			t.Cleanup(server.Stop)
 		}

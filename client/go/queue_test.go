@@ -27,17 +27,19 @@ func TestAFrameIsBoundedAndShardsTakeTurns(t *testing.T) {
 
 func TestTheBacklogRefusesOnlyCallsThatWouldWaitInVain(t *testing.T) {
 	began := time.Now()
-	b := backlog{waiting: 20_000}
-	isAdmitted := func(after, timeout time.Duration) bool { return b.admit(began.Add(after), timeout) == nil }
+	var b backlog
+	b.waiting.Store(20_000)
+	isAdmitted := func(after, timeout time.Duration) bool { return b.hasRoom(began.Add(after), timeout) }
 	equal(t, "admitting a burst", isAdmitted(0, 30*time.Second), true)
 	equal(t, "admitting it while connecting", isAdmitted(time.Second, 30*time.Second), true)
-	b.served = 4000
+	b.served.Store(4000)
 	equal(t, "admitting a patient call", isAdmitted(2*time.Second, 30*time.Second), true)
 	equal(t, "admitting a hurried call", isAdmitted(2*time.Second, 5*time.Second), false)
-	b.waiting = maxBacklog
-	equal(t, "admitting beyond the bound", isAdmitted(2*time.Second, time.Hour), false)
-	b.waiting = freeBacklog - 1
-	equal(t, "admitting into a short backlog", isAdmitted(2*time.Second, time.Millisecond), true)
+	equal(t, "admitting after a pause of the callers", isAdmitted(5*time.Second, 5*time.Second), false)
+	b.waiting.Store(maxBacklog)
+	equal(t, "admitting beyond the bound", isAdmitted(5*time.Second, time.Hour), false)
+	b.waiting.Store(freeBacklog - 1)
+	equal(t, "admitting into a short backlog", isAdmitted(5*time.Second, time.Millisecond), true)
 }
 
 func TestAPauseOfTheProcessBlamesNoNode(t *testing.T) {

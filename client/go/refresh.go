@@ -33,7 +33,7 @@ func (c *Client) refreshMap() {
 // fetchMap ignores failures, because the next misrouted call asks again.
 func (c *Client) fetchMap() {
 	c.mu.Lock()
-	l := c.anyLink(nil, time.Now())
+	l := c.anyLink(nil)
 	if l == nil || l.stream == nil {
 		c.mu.Unlock()
 		return

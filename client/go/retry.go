@@ -27,7 +27,7 @@ type retryState struct {
 	losses       int       // streams that were given up while they had this call
 	timeouts     int       // of unary attempts
 	renewals     int
-	isFinal      bool // the last failure is not retried, whatever its reason
+	isFinal      bool // the last failure is not retried, though its reason is transient
 }
 
 func (r *retryState) isInDoubt() bool { return !r.inDoubtSince.IsZero() }
@@ -82,7 +82,7 @@ func (c *Client) awaitRetry(ctx context.Context, k *call, failure *Error) *Error
 	k.failures++
 	k.route = route{}
 	if cause := c.pause(ctx, k, pause); cause != nil {
-		if k.reported == nil || k.reported.weight() == noAnswer {
+		if k.reported == nil || k.reported.weight() == noAnswer || !k.reported.isTransient() {
 			k.reported = interrupted(cause, "while the call was retried: "+failure.Message)
 		}
 		return k.report(cause)

@@ -16,9 +16,10 @@ type route struct {
 }
 
 // route chooses the node for the next attempt of a call. Its link is nil if there is none.
-func (c *Client) route(k *call, now time.Time) route {
+func (c *Client) route(k *call) route {
 	if k.shard != nil && k.failedAt == nil {
 		if k.level.isServedByFollowers() {
+			now := time.Now()
 			hasReplica := func(l *link) bool { return l.stream != nil && k.shard.hasReplicaOn(l.stream.node) }
 			if l := c.nextLink(func(l *link) bool { return hasReplica(l) && !l.avoidedUntil.After(now) }); l != nil {
 				return route{link: l, isDirect: true}
@@ -28,7 +29,7 @@ func (c *Client) route(k *call, now time.Time) route {
 			return route{link: l, isDirect: true}
 		}
 	}
-	return route{link: c.anyLink(k.failedAt, now)}
+	return route{link: c.anyLink(k.failedAt)}
 }
 
 // linkTo returns the link with a stream to a node, or nil.
@@ -42,7 +43,8 @@ func (c *Client) linkTo(node uint32) *link {
 }
 
 // anyLink returns the best link for a call that every node can serve, or nil. failed is the last one that it has tried.
-func (c *Client) anyLink(failed *link, now time.Time) *link {
+func (c *Client) anyLink(failed *link) *link {
+	now := time.Now()
 	preferences := [...]func(*link) bool{
 		func(l *link) bool { return l.stream != nil && l != failed && !l.avoidedUntil.After(now) },
 		func(l *link) bool { return l.stream != nil && l != failed },
@@ -75,7 +77,7 @@ func (c *Client) acquireAnyLink(ctx context.Context, failed *link, need reliance
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
-		if l := c.anyLink(failed, time.Now()); l != nil && !c.isClosed() {
+		if l := c.anyLink(failed); l != nil && !c.isClosed() {
 			l.acquire(need)
 			return l, nil
 		}

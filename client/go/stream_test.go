@@ -348,3 +348,21 @@ func TestGetManyKeepsTheOrderOfItsKeysOverWindows(t *testing.T) {
 		}
 	})
 }
+
+func TestCallsThatHaveEndedLeaveNothingBehind(t *testing.T) {
+	inCluster(t, func(t *testing.T, cluster *fakeCluster) {
+		client := cluster.connect(1)
+		served := startPut(t.Context(), client, "a")
+		cluster.next().succeed()
+		served.succeeds(t)
+		refused := startPut(t.Context(), client, "a")
+		cluster.next().refuse(pb.Reason_REASON_INVALID)
+		refused.fails(t, pb.Reason_REASON_INVALID, Refused)
+		startPut(t.Context(), client, "a").fails(t, pb.Reason_REASON_DEADLINE, Unknown)
+
+		equal(t, "the backlog", client.backlog.waiting.Load(), 0)
+		startPut(t.Context(), client, "z")
+		last := cluster.arrived()[1]
+		equal(t, "answered_below", last.frame().AnsweredBelow, last.operation().Sequence)
+	})
+}
