@@ -12,9 +12,12 @@ import io.grpc.ManagedChannelBuilder;
 import io.grpc.Metadata;
 import io.grpc.stub.MetadataUtils;
 import java.io.*;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.*;
+import java.util.concurrent.locks.LockSupport;
 
 /** The driver of client/java: see ../README.md. An instance is one request, or one part of a transaction. */
 public record Driver(JsonObject fields) {
@@ -35,15 +38,8 @@ public record Driver(JsonObject fields) {
         try {
             var stub = STUBS.get(text("client"));
             print("ok", stub != null ? bare(stub) : call(CLIENTS.get(text("client"))));
-        } catch (HoldfastException error) {
-            fail(
-                    error.reason().name().replace("REASON_", ""),
-                    error.outcome().name().replace("OUTCOME_", ""),
-                    error);
-        } catch (IllegalArgumentException error) {
-            fail("INVALID", "REFUSED", error);
         } catch (RuntimeException error) {
-            fail("", "", error);
+            print("error", described(error));
         }
     }
 
@@ -73,6 +69,27 @@ public record Driver(JsonObject fields) {
                     .getMap(GetMapRequest.getDefaultInstance())
                     .getMap()
                     .getShardsCount();
+            case "burst" -> burst(client.async());
+            case "flood" -> flood(client.async());
+            case "pipeline" -> pipeline(client.async());
+            case "device_get" -> client.devices()
+                    .get(text("device"), read())
+                    .map(found -> Map.of("desired", found.desired().json(), "version", found.version()))
+                    .orElse(null);
+            case "device_update" -> {
+                var update = DeviceUpdate.desired(text("desired"));
+                if (has("if_version")) update = update.ifVersion(number("if_version"));
+                yield client.devices().update(text("device"), update).version();
+            }
+            case "device_delete" -> has("if_version")
+                    ? client.devices().deleteIfVersion(text("device"), number("if_version"))
+                    : client.devices().delete(text("device"));
+            case "stub_get" -> {
+                var request = GetRequest.newBuilder();
+                request.getKeyBuilder().setKey(LATIN.encode().apply(key));
+                var response = CacheGrpc.newBlockingStub(client.channel()).get(request.build());
+                yield response.getFound() ? LATIN.decode().apply(response.getItem().getValue()) : null;
+            }
             default -> {
                 perform(client, key);
                 yield null;
@@ -110,8 +127,134 @@ public record Driver(JsonObject fields) {
                     for (var change : watch) print("event", change);
                 }
             }
+            case "device_watch" -> {
+                var since = has("since") ? text("since") : "";
+                try (var watch = client.devices().watch(text("device"), Devices.Section.DESIRED, since)) {
+                    for (var change : watch) {
+                        var kind = change.isFull() ? "FULL" : "PATCH";
+                        print("event", Map.of("kind", kind, "value", change.patch(), "point", change.point()));
+                    }
+                }
+            }
             case "repeat" -> repeat(() -> client.get(key), () -> client.put(key, text("value")));
             default -> throw new UnsupportedOperationException(text("op"));
+        }
+    }
+
+    /** What has become of many puts. */
+    static final class Tally {
+        final long began = System.nanoTime();
+        final long inTimeMs;
+        final Map<String, Integer> failed = new TreeMap<>();
+        final NavigableMap<Long, Integer> refusalsByMs = new TreeMap<>();
+        final Semaphore ended = new Semaphore(0);
+        int started;
+        int succeeded;
+        int inTime;
+
+        Tally(long inTimeMs) {
+            this.inTimeMs = inTimeMs;
+        }
+
+        long elapsedMs() {
+            return (System.nanoTime() - began) / 1_000_000;
+        }
+
+        void put(AsyncHoldfast<String, String> client, String key, String value) {
+            long startedMs = elapsedMs();
+            started++;
+            client.put(key, value).handle((revision, error) -> count(startedMs, error));
+        }
+
+        synchronized Void count(long startedMs, Throwable error) {
+            if (error == null) {
+                succeeded++;
+                if (elapsedMs() <= inTimeMs) inTime++;
+            } else {
+                var names = described(error);
+                failed.merge(names.get("reason") + " " + names.get("outcome"), 1, Integer::sum);
+                if (names.get("outcome").equals("REFUSED")) refusalsByMs.merge(elapsedMs() - startedMs, 1, Integer::sum);
+            }
+            ended.release();
+            return null;
+        }
+
+        Map<String, Object> await() {
+            ended.acquireUninterruptibly(started);
+            return new HashMap<>(Map.of("succeeded", succeeded, "failed", failed));
+        }
+
+        long medianRefusalMs() {
+            int left = refusalsByMs.values().stream().mapToInt(count -> count).sum() / 2;
+            for (var refusals : refusalsByMs.entrySet()) {
+                left -= refusals.getValue();
+                if (left < 0) return refusals.getKey();
+            }
+            return 0;
+        }
+    }
+
+    Object burst(AsyncHoldfast<String, String> client) {
+        var tally = new Tally(0);
+        var prefix = text("prefix");
+        var value = text("value");
+        for (long count = number("count"); tally.started < count; ) tally.put(client, prefix + tally.started, value);
+        return tally.await();
+    }
+
+    Object flood(AsyncHoldfast<String, String> client) {
+        var tally = new Tally((long) (1000 * fields.get("seconds").getAsDouble()));
+        var prefix = text("prefix");
+        var value = text("value");
+        long keys = number("keys");
+        long rate = number("rate");
+        while (tally.elapsedMs() < tally.inTimeMs) {
+            long due = Math.min(rate * tally.elapsedMs() / 1000, tally.started + rate / 100 + 1);
+            while (tally.started < due) tally.put(client, prefix + tally.started % keys, value);
+            if (tally.started >= rate * tally.elapsedMs() / 1000) LockSupport.parkNanos(2_000_000);
+        }
+        var answer = tally.await();
+        answer.put("elapsed_ms", tally.elapsedMs());
+        answer.put("in_time", tally.inTime);
+        answer.put("refusal_p50_ms", tally.medianRefusalMs());
+        answer.put("peak_rss_mb", peakRssMb());
+        return answer;
+    }
+
+    static long peakRssMb() {
+        try (var lines = Files.lines(Path.of("/proc/self/status"))) {
+            var peak = lines.filter(line -> line.startsWith("VmHWM")).findFirst().orElseThrow();
+            return Long.parseLong(peak.replaceAll("\\D", "")) / 1024;
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
+        }
+    }
+
+    Object pipeline(AsyncHoldfast<String, String> client) {
+        var answers = new ArrayList<CompletableFuture<?>>();
+        for (var call : parts("calls")) {
+            answers.add(call.start(client)
+                    .handle((result, error) -> error == null
+                            ? Collections.singletonMap("ok", result)
+                            : Map.of("error", described(error))));
+        }
+        return answers.stream().map(CompletableFuture::join).toList();
+    }
+
+    CompletableFuture<?> start(AsyncHoldfast<String, String> client) {
+        var key = text("key");
+        try {
+            return switch (text("op")) {
+                case "get" -> client.get(key, read())
+                        .thenApply(found -> found.map(Driver::item).orElse(null));
+                case "put" -> client.put(key, text("value"), putOptions()).thenApply(String::valueOf);
+                case "delete" -> has("if_revision") ? client.delete(key, number("if_revision")) : client.delete(key);
+                case "increment" -> client.increment(key, number("by"), incrementOptions())
+                        .thenApply(String::valueOf);
+                default -> throw new UnsupportedOperationException(text("op"));
+            };
+        } catch (IllegalArgumentException error) {
+            return CompletableFuture.failedFuture(error);
         }
     }
 
@@ -220,8 +363,15 @@ public record Driver(JsonObject fields) {
                 .toList();
     }
 
-    void fail(String reason, String outcome, Exception error) {
-        print("error", Map.of("reason", reason, "outcome", outcome, "message", error.toString()));
+    static Map<String, String> described(Throwable error) {
+        if (error instanceof CompletionException) return described(error.getCause());
+        var reason = error instanceof IllegalArgumentException ? "INVALID" : "";
+        var outcome = error instanceof IllegalArgumentException ? "REFUSED" : "";
+        if (error instanceof HoldfastException known) {
+            reason = known.reason().name().substring("REASON_".length());
+            outcome = known.outcome().name().substring("OUTCOME_".length());
+        }
+        return Map.of("reason", reason, "outcome", outcome, "message", error.toString());
     }
 
     void print(String name, Object value) {

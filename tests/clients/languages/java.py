@@ -17,7 +17,7 @@ def install(home: Path) -> Installed:
     project = (DRIVERS / "pom.xml").read_text().replace("<dependencies>", f"<dependencies>{dependency}")
     (home / "pom.xml").write_text(project)
     (home / "First.java").write_text(readme_program(readme, "java"))
-    for words in (("install", "-f", str(package)), (COPY_LIBRARIES,)):
+    for words in (("install", "-DskipTests", "-f", str(package)), (COPY_LIBRARIES,)):
         run("mvn", "--batch-mode", "--quiet", *words, cwd=home, environment={"MAVEN_OPTS": " ".join(QUICK)})
     path = ("-cp", f"{home}/target:{home}/target/dependency/*")
     run(

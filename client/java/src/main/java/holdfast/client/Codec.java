@@ -1,7 +1,6 @@
 package holdfast.client;
 
 import static holdfast.client.Options.require;
-import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
 import static holdfast.v1.Types.Reason.REASON_WRONG_TYPE;
 
 import com.google.protobuf.ByteString;
@@ -22,6 +21,6 @@ public record Codec<T>(Function<T, ByteString> encode, Function<ByteString, T> d
 
     private static String toText(ByteString bytes) {
         if (bytes.isValidUtf8()) return bytes.toStringUtf8();
-        throw new HoldfastException(REASON_WRONG_TYPE, OUTCOME_REFUSED, "the bytes are not UTF-8: use Codec.BYTES");
+        throw new HoldfastException(Failures.refused(REASON_WRONG_TYPE, "the bytes are not UTF-8: use Codec.BYTES"));
     }
 }

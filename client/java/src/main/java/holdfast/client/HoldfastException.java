@@ -1,46 +1,25 @@
 package holdfast.client;
 
-import static holdfast.v1.Types.Outcome.OUTCOME_UNKNOWN;
-import static holdfast.v1.Types.Reason.*;
-
 import holdfast.v1.Types;
 import holdfast.v1.Types.Outcome;
 import holdfast.v1.Types.Reason;
-import io.grpc.Metadata;
-import io.grpc.Status;
-import io.grpc.protobuf.ProtoUtils;
-import java.util.Objects;
 
 /** A call has failed. types.proto explains reasons and outcomes. */
 public final class HoldfastException extends RuntimeException {
     private static final long serialVersionUID = 1;
-    private static final Metadata.Key<Types.Error> DETAILS =
-            Metadata.Key.of("holdfast-error-bin", ProtoUtils.metadataMarshaller(Types.Error.getDefaultInstance()));
     private final Types.Error details;
 
     HoldfastException(Types.Error details) {
-        super(details.getReason() + ", " + details.getOutcome() + ": " + details.getMessage());
+        this(details, true);
+    }
+
+    /** @param hasStackTrace false for futures: a pool's stack tells nothing, and refusals must be cheap in an overload */
+    HoldfastException(Types.Error details, boolean hasStackTrace) {
+        super(details.getReason() + ", " + details.getOutcome() + ": " + details.getMessage(), null, true, hasStackTrace);
         this.details = details;
     }
 
-    HoldfastException(Reason reason, Outcome outcome, String text) {
-        this(Types.Error.newBuilder()
-                .setReason(reason)
-                .setOutcome(outcome)
-                .setMessage(text)
-                .build());
-    }
-
-    static HoldfastException of(Exception failure) {
-        if (failure instanceof HoldfastException known) return known;
-        var trailers = Status.trailersFromThrowable(failure);
-        if (trailers != null && trailers.containsKey(DETAILS)) return new HoldfastException(trailers.get(DETAILS));
-        boolean isLate = Status.fromThrowable(failure).getCode() == Status.Code.DEADLINE_EXCEEDED;
-        var text = Objects.requireNonNullElse(failure.getMessage(), failure.toString());
-        for (var cause = failure.getCause(); cause != null; cause = cause.getCause()) text += ": " + cause;
-        return new HoldfastException(isLate ? REASON_DEADLINE : REASON_STOPPED, OUTCOME_UNKNOWN, text);
-    }
-
+    /** Why the call has failed. Of several attempts, it is the most telling failure. */
     public Reason reason() {
         return details.getReason();
     }
@@ -55,15 +34,7 @@ public final class HoldfastException extends RuntimeException {
         return details;
     }
 
-    HoldfastException under(Outcome outcome) {
-        return new HoldfastException(details.toBuilder().setOutcome(outcome).build());
-    }
-
-    boolean mayPass() {
-        return switch (reason()) {
-            case REASON_NOT_LEADER, REASON_WRONG_SHARD, REASON_LEADERSHIP_LOST, REASON_NO_QUORUM -> true;
-            case REASON_BUSY, REASON_LAGGING, REASON_DISK_FULL, REASON_DEADLINE, REASON_STOPPED -> true;
-            default -> false;
-        };
+    HoldfastException withOutcome(Outcome outcome) {
+        return new HoldfastException(Failures.withOutcome(details, outcome));
     }
 }

@@ -1,176 +1,279 @@
 package holdfast.client;
 
-import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
-import static holdfast.v1.Types.Reason.*;
-import static java.util.concurrent.TimeUnit.MILLISECONDS;
-import static java.util.concurrent.TimeUnit.SECONDS;
+import static holdfast.v1.Types.Reason.REASON_DEADLINE;
+import static holdfast.v1.Types.Reason.REASON_INVALID;
+import static holdfast.v1.Types.Reason.REASON_PERMISSION_DENIED;
+import static holdfast.v1.Types.Reason.REASON_STOPPED;
+import static holdfast.v1.Types.Reason.REASON_UNAUTHENTICATED;
 
-import holdfast.v1.CacheGrpc;
-import holdfast.v1.CacheGrpc.CacheBlockingStub;
-import holdfast.v1.CacheOuterClass.GetTimeRequest;
-import holdfast.v1.Types.Reason;
-import io.grpc.*;
-import java.net.InetAddress;
+import com.google.protobuf.ByteString;
+import holdfast.v1.CacheOuterClass.Answers;
+import holdfast.v1.CacheOuterClass.Welcome;
+import holdfast.v1.Types;
+import io.grpc.ManagedChannel;
 import java.net.InetSocketAddress;
-import java.net.UnknownHostException;
-import java.util.*;
-import java.util.concurrent.Executor;
-import java.util.concurrent.Executors;
-import java.util.concurrent.ThreadLocalRandom;
-import java.util.function.Supplier;
+import java.util.ArrayList;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.StringJoiner;
 
 /**
- * One channel for each address of each endpoint. Calls go only to nodes that have answered a probe.
- *
- * <p>gRPC's round_robin keeps calling a frozen node, and grpc-java waits up to two minutes before it reconnects. So
- * names are resolved here, and a channel whose probe has failed is replaced. This object's lock guards all nodes.
+ * Keeps a connection to each endpoint, and to each other node of the map that it can reach. No call waits for a
+ * particular one. Each attempt gets a new channel, because gRPC waits up to two minutes before it reconnects.
  */
-final class Nodes {
-    private static final long REFRESH_MS = 250;
-    private static final long PROBE_MS = 3000;
-    private static final long AVOID_MS = 3000;
-    private static final long LOOKUP_MS = 1000; // most are answered by the JVM's cache
-    private static final Set<Reason> ALIVE = Set.of(REASON_UNAUTHENTICATED, REASON_PERMISSION_DENIED, REASON_BUSY);
-    private static final long START = System.nanoTime();
-    private static final Executor BACKGROUND = Executors.newCachedThreadPool(task -> {
-        var thread = new Thread(task, "holdfast-nodes");
-        thread.setDaemon(true);
-        return thread;
-    });
+final class Nodes implements Connection.Events {
+    private static final long TOKEN_CHECK_MS = 1000;
 
-    private final Map<InetSocketAddress, Long> nextLookups = new LinkedHashMap<>();
-    private final List<Node> all = new ArrayList<>();
-    private final String serverName;
-    private final Supplier<ChannelCredentials> credentials;
-    private int turn = ThreadLocalRandom.current().nextInt();
-    private long nextRefresh;
-    volatile boolean isClosed;
+    /** What the connections mean for calls. */
+    interface Events {
+        /** @param isNewCluster it is the first, or the cluster was created again */
+        void connected(Welcome welcome, boolean isNewCluster);
 
-    Nodes(List<InetSocketAddress> endpoints, String serverName, Supplier<ChannelCredentials> credentials) {
-        endpoints.forEach(endpoint -> nextLookups.put(endpoint, 0L));
-        this.serverName = serverName;
+        void answered(Connection connection, Answers answers, long now);
+
+        /** It takes no more calls. If it has ended, it also gives no more results. */
+        void left(Connection connection);
+
+        /** No node can be used, for a reason that waiting does not mend. */
+        void rejected(Types.Error why);
+    }
+
+    /** The connections that take calls. */
+    final List<Connection> ready = new ArrayList<>();
+    /** Rises when the cluster is created again. 0: no node has answered yet. */
+    int generation;
+
+    private final Credentials credentials;
+    private final ByteString session;
+    private final Guard guard;
+    private final Events events;
+    private final Addresses addresses;
+    private final Map<InetSocketAddress, Link> links = new LinkedHashMap<>();
+    private final List<Connection> open = new ArrayList<>();
+    /** Channels on which calls of generated stubs may still run. */
+    private final List<ManagedChannel> closing = new ArrayList<>();
+
+    private ClusterIdentity cluster;
+    private long nextTokenCheck;
+    private boolean isClosed;
+
+    Nodes(List<Endpoint> endpoints, Credentials credentials, ByteString session, Guard guard, Events events) {
         this.credentials = credentials;
-        // Loading gRPC's classes can take longer than the timeout of the first call.
-        Grpc.newChannelBuilder("unused", credentials.get()).build().shutdown();
+        this.session = session;
+        this.guard = guard;
+        this.events = events;
+        addresses = new Addresses(endpoints, guard, () -> guard.run(this::updateLinks));
     }
 
-    static long nowMs() {
-        return (System.nanoTime() - START) / 1_000_000;
+    /** The ready connection to a node, or null. */
+    Connection to(int node) {
+        for (var connection : ready) {
+            if (connection.node == node) return connection;
+        }
+        return null;
     }
 
-    final class Node {
-        private final InetSocketAddress endpoint;
-        private final InetAddress address;
-        private boolean isProbing;
-        private String problem = "no answer yet";
-        private long avoidedUntil;
-        volatile ManagedChannel channel;
-
-        private Node(InetSocketAddress endpoint, InetAddress address) {
-            this.endpoint = endpoint;
-            this.address = address;
-            probe();
-        }
-
-        CacheBlockingStub stub(long ms) {
-            return CacheGrpc.newBlockingStub(channel).withDeadlineAfter(ms, MILLISECONDS);
-        }
-
-        private boolean isUsable() {
-            return !isProbing && problem == null && channel.getState(false) == ConnectivityState.READY;
-        }
-
-        private void probe() {
-            if (isProbing) return;
-            if (problem != null) reopen();
-            isProbing = true;
-            BACKGROUND.execute(() -> {
-                String found = null;
-                try {
-                    stub(PROBE_MS).getTime(GetTimeRequest.getDefaultInstance());
-                } catch (StatusRuntimeException status) {
-                    var details = HoldfastException.of(status).details();
-                    if (!ALIVE.contains(details.getReason())) found = details.getMessage();
-                }
-                synchronized (Nodes.this) {
-                    problem = found;
-                    isProbing = false;
-                }
-            });
-        }
-
-        private void reopen() {
-            if (channel != null) channel.shutdown();
-            channel = Grpc.newChannelBuilderForAddress(address.getHostAddress(), endpoint.getPort(), credentials.get())
-                    .overrideAuthority(
-                            (serverName == null ? endpoint.getHostString() : serverName) + ":" + endpoint.getPort())
-                    .proxyDetector(target -> null) // https.proxyHost is meant for the web
-                    .disableRetry()
-                    .disableServiceConfigLookUp()
-                    .keepAliveTime(10, SECONDS)
-                    .keepAliveTimeout(5, SECONDS)
-                    .keepAliveWithoutCalls(true)
-                    .maxInboundMessageSize(16 << 20)
-                    .build();
-        }
+    void setAddresses(Map<Integer, String> byNode) {
+        addresses.setNodes(byNode);
     }
 
-    /** Throws if no node is usable now. */
-    synchronized Node pick() {
-        if (isClosed) throw new HoldfastException(REASON_STOPPED, OUTCOME_REFUSED, "the client is closed");
-        long now = nowMs();
-        if (now >= nextRefresh) refresh(now);
-        Node avoided = null;
-        for (int left = all.size(); left > 0; left--) {
-            var node = all.get(Math.floorMod(turn++, all.size()));
-            if (!node.isUsable()) continue;
-            if (node.avoidedUntil <= now) return node;
-            if (avoided == null || node.avoidedUntil < avoided.avoidedUntil) avoided = node;
-        }
-        if (avoided != null) return avoided;
-        var text = new StringJoiner("; ", "no node answers: ", "")
-                .setEmptyValue("no name resolves: " + nextLookups.keySet());
-        for (var node : all) text.add(node.channel.authority() + ": " + Objects.toString(node.problem, "no answer"));
-        throw new HoldfastException(REASON_DEADLINE, OUTCOME_REFUSED, text.toString());
+    /**
+     * Checks the connections, and opens those that are due.
+     *
+     * @param isInUse whether there were calls lately
+     */
+    void tick(long now, boolean isInUse, boolean wasPaused) {
+        for (var connection : List.copyOf(open)) connection.check(now, wasPaused);
+        closing.removeIf(ManagedChannel::isTerminated);
+        addresses.refresh(now);
+        dialDue(now, isInUse && ready.isEmpty());
+        if (isInUse && credentials.hasApiToken() && now >= nextTokenCheck) checkApiToken();
     }
 
-    synchronized void failed(Node node, Reason reason) {
-        if (reason != REASON_BUSY) node.avoidedUntil = nowMs() + AVOID_MS;
-        // The node may have waited for a frozen one, to which the next attempt must not go.
-        if (reason == REASON_DEADLINE) all.stream().filter(Node::isUsable).forEach(Node::probe);
+    /** Replaces the connection, and lets it finish its calls. */
+    void retire(Connection connection, String why) {
+        if (connection.isRetired || connection.ending != null) return;
+        connection.isRetired = true;
+        release(connection, Failures.refused(REASON_STOPPED, why));
+        events.left(connection);
     }
 
-    synchronized void close() {
+    void close() {
         isClosed = true;
-        all.forEach(node -> node.channel.shutdownNow());
+        List.copyOf(open).forEach(connection -> connection.end(Failures.CLOSED));
+        closing.forEach(ManagedChannel::shutdownNow);
     }
 
-    private void refresh(long now) {
-        nextRefresh = now + REFRESH_MS;
-        all.stream().filter(node -> !node.isUsable()).forEach(Node::probe);
-        for (var lookup : nextLookups.entrySet()) {
-            if (now < lookup.getValue()) continue;
-            lookup.setValue(Long.MAX_VALUE);
-            var endpoint = lookup.getKey();
-            BACKGROUND.execute(() -> {
-                try {
-                    resolved(endpoint, InetAddress.getAllByName(endpoint.getHostString()));
-                } catch (UnknownHostException unknown) {
-                    resolved(endpoint);
+    /** The failure of a call whose time has passed without a node. */
+    Types.Error noAnswer() {
+        var text = new StringJoiner("; ", "no node answers: ", "");
+        for (var endpoint : addresses.unresolvedEndpoints()) text.add(endpoint + ": the name does not resolve");
+        for (var link : links.values()) {
+            text.add(link + ": " + (link.problem == null ? "no answer yet" : link.problem.getMessage()));
+        }
+        return Failures.refused(REASON_DEADLINE, text.toString());
+    }
+
+    @Override
+    public void welcomed(Connection connection, Welcome welcome) {
+        var named = ClusterIdentity.of(welcome);
+        var link = connection.link;
+        boolean isNewCluster = cluster == null || !cluster.fits(named);
+        if (cluster != null && isNewCluster) {
+            link.foreignCluster = named;
+            if (!hasReplacedCluster(link)) {
+                connection.end(Failures.refused(REASON_STOPPED, "it is of " + named + ", not of " + cluster));
+                return;
+            }
+            for (var other : List.copyOf(open)) {
+                if (other == connection || other.window == null) continue;
+                other.end(Failures.unknown(REASON_STOPPED, "the cluster was created again"));
+            }
+        }
+        if (isNewCluster) {
+            cluster = named;
+            generation++;
+        }
+        link.welcomed(Clock.nowMs() - connection.openedAt);
+        ready.add(connection);
+        events.connected(welcome, isNewCluster);
+    }
+
+    @Override
+    public void answered(Connection connection, Answers answers, long now) {
+        events.answered(connection, answers, now);
+    }
+
+    @Override
+    public void saidGoodbye(Connection connection) {
+        retire(connection, "the node shuts down");
+    }
+
+    @Override
+    public void ended(Connection connection, Types.Error why) {
+        open.remove(connection);
+        closing.add(connection.channel);
+        if (!connection.isRetired) release(connection, why);
+        if (connection.window != null) events.left(connection);
+        else if (!isClosed && connection.link.target.isGiven()) explain(connection, why);
+    }
+
+    /**
+     * Whether the other cluster at this address has taken the place of ours. Only endpoints can tell: where the client
+     * runs, an address of the map may mean another machine.
+     */
+    private boolean hasReplacedCluster(Link link) {
+        if (!link.target.isGiven()) return false;
+        if (link.foreignCluster.succeeds(cluster)) return true;
+        var endpoints = givenLinks();
+        long alike = endpoints.stream()
+                .filter(other -> link.foreignCluster.equals(other.foreignCluster))
+                .count();
+        return ready.isEmpty() && 2 * alike >= endpoints.size();
+    }
+
+    private List<Link> givenLinks() {
+        return links.values().stream().filter(link -> link.target.isGiven()).toList();
+    }
+
+    private void release(Connection connection, Types.Error why) {
+        ready.remove(connection);
+        connection.link.release(why, Clock.nowMs());
+    }
+
+    /** An endpoint has not welcomed the client. If that is the user's mistake, calls need not wait. */
+    private void explain(Connection connection, Types.Error why) {
+        if (!ready.isEmpty()) return;
+        if (why.getReason() == REASON_UNAUTHENTICATED || why.getReason() == REASON_PERMISSION_DENIED) {
+            events.rejected(why);
+        } else if (generation == 0 && !connection.wasSilent) {
+            diagnose(connection.link);
+        }
+    }
+
+    private void diagnose(Link link) {
+        link.isBusy = true;
+        Threads.BACKGROUND.execute(() -> {
+            var mistake = TlsDiagnosis.mistakeAt(link.address, credentials.hasTls());
+            guard.run(() -> {
+                link.isBusy = false;
+                if (mistake.isEmpty()) return;
+                link.problem = Failures.refused(REASON_INVALID, mistake.get());
+                boolean haveAllFailed = givenLinks().stream().allMatch(other -> other.problem != null);
+                if (generation == 0 && haveAllFailed) {
+                    events.rejected(Failures.refused(REASON_INVALID, "cannot connect to " + link + ": " + mistake.get()));
                 }
             });
+        });
+    }
+
+    private void updateLinks() {
+        if (isClosed) return;
+        var resolved = addresses.resolved();
+        for (var link : List.copyOf(links.values())) {
+            if (resolved.containsKey(link.address)) continue;
+            links.remove(link.address);
+            if (link.connection != null) replace(link.connection, "the address is no longer in use");
+        }
+        resolved.forEach((address, target) -> {
+            var link = links.computeIfAbsent(address, added -> new Link(added, target));
+            link.target = target;
+        });
+        dialDue(Clock.nowMs(), false);
+    }
+
+    private void replace(Connection connection, String why) {
+        if (connection.window == null) connection.end(Failures.refused(REASON_STOPPED, why));
+        else retire(connection, why);
+    }
+
+    private void dialDue(long now, boolean isUrgent) {
+        for (var link : links.values()) {
+            boolean isNeeded = link.target.isGiven() || to(link.target.node) == null;
+            if (isNeeded && link.isDue(now, isUrgent)) dial(link);
         }
     }
 
-    private synchronized void resolved(InetSocketAddress endpoint, InetAddress... found) {
-        nextLookups.put(endpoint, nowMs() + LOOKUP_MS);
-        if (isClosed || found.length == 0) return; // known addresses outlast a failure of DNS
-        var added = new HashSet<>(List.of(found));
-        for (var node : List.copyOf(all)) {
-            if (!node.endpoint.equals(endpoint) || added.remove(node.address)) continue;
-            all.remove(node);
-            node.channel.shutdown();
+    private void dial(Link link) {
+        link.isBusy = true;
+        var endpoint = link.target.endpoint;
+        Threads.BACKGROUND.execute(() -> {
+            try {
+                var apiToken = credentials.apiToken();
+                var channel = Channels.open(link.address, endpoint, credentials);
+                guard.run(() -> connect(link, channel, apiToken));
+            } catch (RuntimeException | LinkageError problem) {
+                guard.run(() -> {
+                    link.isBusy = false;
+                    link.failed(Failures.refused(REASON_STOPPED, problem.toString()), Clock.nowMs());
+                });
+            }
+        });
+    }
+
+    private void connect(Link link, ManagedChannel channel, String apiToken) {
+        link.isBusy = false;
+        if (isClosed || links.get(link.address) != link) {
+            channel.shutdownNow();
+            return;
         }
-        added.forEach(address -> all.add(new Node(endpoint, address)));
+        link.connection = new Connection(link, channel, apiToken, guard, this);
+        open.add(link.connection);
+        link.connection.open(session);
+    }
+
+    /** A stream keeps the permissions of the token that opened it, so a new token needs new streams. */
+    private void checkApiToken() {
+        nextTokenCheck = Long.MAX_VALUE;
+        Threads.BACKGROUND.execute(() -> {
+            var present = credentials.apiToken();
+            guard.run(() -> {
+                nextTokenCheck = Clock.nowMs() + TOKEN_CHECK_MS;
+                for (var connection : List.copyOf(ready)) {
+                    if (!connection.apiToken.equals(present)) retire(connection, "the API token was replaced");
+                }
+            });
+        });
     }
 }

@@ -9,19 +9,21 @@ import holdfast.client.Options.ForPut;
 import holdfast.v1.CacheOuterClass.Compare;
 import holdfast.v1.CacheOuterClass.Delete;
 import holdfast.v1.CacheOuterClass.Get;
-import holdfast.v1.CacheOuterClass.Key;
+import holdfast.v1.CacheOuterClass.Operation;
 import holdfast.v1.CacheOuterClass.Result;
 import holdfast.v1.CacheOuterClass.Txn;
 import holdfast.v1.CacheOuterClass.TxnOperation;
-import holdfast.v1.CacheOuterClass.TxnRequest;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Optional;
+import java.util.Set;
 
 /** Compares and steps on keys of one shard. Nothing is sent before {@link #commit}. */
 public final class Transaction<K, V> {
-    private final Holdfast<K, V> client;
+    private final Pipeline pipeline;
+    private final Operations<K, V> operations;
     private final Txn.Builder txn = Txn.newBuilder();
-    private Key anyKey;
+    private final Set<ByteString> keys = new LinkedHashSet<>();
     private boolean isOtherwise;
 
     /** Whether all compares held, and the result of each step that ran. */
@@ -32,20 +34,23 @@ public final class Transaction<K, V> {
             try {
                 return found.map(Result::getValue).map(codec.decode());
             } catch (HoldfastException ofCodec) {
-                throw ofCodec.under(OUTCOME_UNKNOWN); // REFUSED would invite the caller to commit again
+                throw ofCodec.withOutcome(OUTCOME_UNKNOWN); // REFUSED would invite the caller to commit again
             }
         }
     }
 
-    Transaction(Holdfast<K, V> client) {
-        this.client = client;
+    Transaction(Pipeline pipeline, Operations<K, V> operations) {
+        this.pipeline = pipeline;
+        this.operations = operations;
     }
 
+    /** Compares whether the key exists. */
     public Transaction<K, V> ifExists(K key, boolean exists) {
         txn.addCompares(Compare.newBuilder().setKey(bytes(key)).setExists(exists));
         return this;
     }
 
+    /** Compares the key's revision; 0: it does not exist. */
     public Transaction<K, V> ifRevision(K key, long revision) {
         txn.addCompares(Compare.newBuilder().setKey(bytes(key)).setRevision(revision));
         return this;
@@ -57,34 +62,38 @@ public final class Transaction<K, V> {
         return this;
     }
 
+    /** Reads the key, with the changes of earlier steps. */
     public Transaction<K, V> get(K key) {
         return add(key, TxnOperation.newBuilder().setGet(Get.newBuilder()));
     }
 
+    /** Writes the key. */
     public Transaction<K, V> put(K key, V value, ForPut... options) {
-        return add(key, TxnOperation.newBuilder().setPut(client.putOf(value, options)));
+        return add(key, TxnOperation.newBuilder().setPut(operations.putOf(value, options)));
     }
 
+    /** Deletes the key. */
     public Transaction<K, V> delete(K key) {
         return add(key, TxnOperation.newBuilder().setDelete(Delete.newBuilder()));
     }
 
+    /** Adds to the key's number. */
     public Transaction<K, V> increment(K key, long by, ForIncrement... options) {
         return add(key, TxnOperation.newBuilder().setIncrement(Options.increment(by, options)));
     }
 
+    /** Sends the transaction. Compares that do not hold are no failure: see {@link Committed#succeeded}. */
     public Committed<V> commit() {
-        require(anyKey != null, "the transaction is empty: add a compare or a step");
-        var request =
-                TxnRequest.newBuilder().setNamespace(anyKey.getNamespace()).setTxn(txn);
-        var answer = client.write(anyKey, request::setRequestId, stub -> stub.txn(request.build()));
-        var result = answer.getResult();
-        return new Committed<>(result.getSucceeded(), result.getResultsList(), client.values);
+        require(!keys.isEmpty(), "the transaction is empty: add a compare or a step");
+        var operation = Operation.newBuilder().setTxn(txn).build();
+        var result = pipeline.call(new OperationCall(operation, List.copyOf(keys))).getTxn();
+        return new Committed<>(result.getSucceeded(), result.getResultsList(), operations.values());
     }
 
     private ByteString bytes(K key) {
-        anyKey = client.key(key);
-        return anyKey.getKey();
+        var bytes = operations.bytesOf(key);
+        keys.add(bytes);
+        return bytes;
     }
 
     private Transaction<K, V> add(K key, TxnOperation.Builder step) {

@@ -1,28 +1,26 @@
 package holdfast.client;
 
-import static holdfast.client.Nodes.nowMs;
-import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
-import static holdfast.v1.Types.Reason.REASON_DEADLINE;
-import static java.util.concurrent.TimeUnit.MILLISECONDS;
-
+import com.google.protobuf.ByteString;
 import holdfast.v1.CacheOuterClass.Event;
-import holdfast.v1.CacheOuterClass.Key;
 import holdfast.v1.CacheOuterClass.WatchPrefixRequest;
 import holdfast.v1.CacheOuterClass.WatchPrefixResponse;
 import holdfast.v1.WatchGrpc;
-import io.grpc.Status;
-import io.grpc.StatusException;
-import io.grpc.stub.BlockingClientCall;
-import java.util.*;
-import java.util.concurrent.TimeoutException;
+import java.util.ArrayDeque;
+import java.util.Iterator;
+import java.util.List;
+import java.util.Objects;
+import java.util.Queue;
 import java.util.stream.Stream;
 
-/** The existing keys and then each change once, also when nodes fail. One thread iterates, and any may close. */
+/**
+ * The existing keys and then each change once, also when nodes fail. One thread iterates, and any may close. A SESSION
+ * read of its client is never older than a change that it has shown.
+ *
+ * @param <K> the type of keys
+ * @param <V> the type of values
+ */
 public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoCloseable {
     private static final long SILENCE_MS = 7000; // a node responds every 5 s
-    private static final long FOREVER_MS = Long.MAX_VALUE / 2;
-    private static final String STALLED =
-            "the watch has not caught up within the timeout: see whether each shard has a majority";
 
     /** START_OVER: forget all keys. They follow as SNAPSHOT, and are complete at CAUGHT_UP. */
     public enum Kind {
@@ -39,21 +37,23 @@ public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoClos
     /** START_OVER and CAUGHT_UP have no key. Only SNAPSHOT and PUT have a value. */
     public record Change<K, V>(Kind kind, K key, V value, long revision) {}
 
-    private final Holdfast<K, V> client;
+    private final Pipeline pipeline;
+    private final Operations<K, V> operations;
     private final WatchPrefixRequest.Builder request;
+    private final ResumingStream<WatchPrefixRequest, WatchPrefixResponse> responses;
     private final Queue<Change<K, V>> received = new ArrayDeque<>();
-    private Nodes.Node node;
     private boolean isCaughtUp;
-    private long patienceMs = 2000; // for the first response of a call: its node may be frozen
-    private long leftMs; // of the timeout, which holds until the first CAUGHT_UP
-    private volatile BlockingClientCall<?, WatchPrefixResponse> call;
-    private volatile boolean isClosed;
 
-    Watch(Holdfast<K, V> client, Key prefix, boolean exact) {
-        this.client = client;
-        request = WatchPrefixRequest.newBuilder().setNamespace(prefix.getNamespace());
-        request.setPrefix(prefix.getKey()).setExact(exact).setOrSnapshot(true);
-        leftMs = client.session.deadline() - nowMs();
+    Watch(Pipeline pipeline, Operations<K, V> operations, ByteString prefix, boolean isExact) {
+        this.pipeline = pipeline;
+        this.operations = operations;
+        request = WatchPrefixRequest.newBuilder()
+                .setNamespace(pipeline.namespace)
+                .setPrefix(prefix)
+                .setExact(isExact)
+                .setOrSnapshot(true)
+                .setWithToken(true);
+        responses = new ResumingStream<>(pipeline, WatchGrpc.getWatchPrefixMethod(), request::build, SILENCE_MS);
     }
 
     /** Ends when the watch or its client is closed. A second loop continues the first. */
@@ -62,68 +62,54 @@ public final class Watch<K, V> implements Iterable<Watch.Change<K, V>>, AutoClos
         return Stream.generate(this::next).takeWhile(Objects::nonNull).iterator();
     }
 
+    /** Ends the iteration. */
     @Override
     public void close() {
-        isClosed = true;
-        cancel();
-    }
-
-    private void cancel() {
-        if (call != null) call.cancel("the watch has left this call", null);
-    }
-
-    private boolean isOver() {
-        return isClosed || client.session.nodes.isClosed;
+        responses.close();
     }
 
     private Change<K, V> next() {
-        long deadline = nowMs() + leftMs;
-        for (int failures = 1; !isOver(); failures++) {
-            if (!received.isEmpty()) return received.remove();
-            try {
-                receive(deadline);
-            } catch (StatusException | TimeoutException | InterruptedException | RuntimeException failure) {
-                cancel();
-                var last = node;
-                node = null;
-                if (failure instanceof RuntimeException ofCodec && last != null) throw ofCodec;
-                if (failure instanceof InterruptedException)
-                    Thread.currentThread().interrupt();
-                var error = failure instanceof TimeoutException
-                        ? new HoldfastException(REASON_DEADLINE, OUTCOME_REFUSED, STALLED)
-                        : HoldfastException.of(failure).under(OUTCOME_REFUSED);
-                if (!isOver() && !client.session.waitOut(last, error, failures, deadline) && !isOver()) throw error;
-            }
+        while (received.isEmpty()) {
+            var response = responses.next();
+            if (response == null) return null;
+            take(response);
         }
-        cancel();
-        return null;
+        return responses.isOver() ? null : received.remove();
     }
 
-    private void receive(long deadline) throws StatusException, TimeoutException, InterruptedException {
-        leftMs = deadline - nowMs();
-        long waitMs = Math.min(node == null ? patienceMs : SILENCE_MS, leftMs);
-        if (node == null) {
-            node = client.session.nodes.pick();
-            call = WatchGrpc.newBlockingV2Stub(node.channel).watchPrefix(request.build());
-            patienceMs = Math.min(2 * patienceMs, SILENCE_MS);
-        }
-        var response = call.read(waitMs, MILLISECONDS);
-        if (response == null) throw Status.UNAVAILABLE.asException();
-        var changes = response.getEventsList().stream().map(this::change).toList();
+    private void take(WatchPrefixResponse response) {
+        var changes = decode(response);
+        if (response.hasToken()) pipeline.tokens.learn(response.getToken());
+        else if (!changes.isEmpty() || response.getCaughtUp()) pipeline.tokens.markUnproven(pipeline.positions);
+
         // A node without a majority responds too, so only keys of the snapshot count as progress.
-        if (response.getCaughtUp()) leftMs = FOREVER_MS;
-        else if (changes.stream().noneMatch(change -> change.kind == Kind.SNAPSHOT)) leftMs = deadline - nowMs();
-        if (response.getStartOver()) received.add(new Change<>(Kind.START_OVER, null, null, 0));
-        isCaughtUp &= !response.getStartOver();
+        if (response.getCaughtUp()) responses.noteEstablished();
+        else if (changes.stream().anyMatch(change -> change.kind == Kind.SNAPSHOT)) responses.noteProgress();
+
+        if (response.getStartOver()) {
+            received.add(new Change<>(Kind.START_OVER, null, null, 0));
+            isCaughtUp = false;
+        }
         received.addAll(changes);
-        if (response.getCaughtUp() && !isCaughtUp) received.add(new Change<>(Kind.CAUGHT_UP, null, null, 0));
-        isCaughtUp |= response.getCaughtUp();
+        if (response.getCaughtUp() && !isCaughtUp) {
+            received.add(new Change<>(Kind.CAUGHT_UP, null, null, 0));
+            isCaughtUp = true;
+        }
         request.setPoint(response.getPoint());
+    }
+
+    private List<Change<K, V>> decode(WatchPrefixResponse response) {
+        try {
+            return response.getEventsList().stream().map(this::change).toList();
+        } catch (RuntimeException ofCodec) {
+            responses.restart(); // a later loop must not skip these changes
+            throw ofCodec;
+        }
     }
 
     private Change<K, V> change(Event event) {
         var kind = Kind.valueOf(event.getKind().name().replace("KIND_", ""));
-        var value = event.hasValue() ? client.values.decode().apply(event.getValue()) : null;
-        return new Change<>(kind, client.keys.decode().apply(event.getKey()), value, event.getRevision());
+        var value = event.hasValue() ? operations.values().decode().apply(event.getValue()) : null;
+        return new Change<>(kind, operations.keys().decode().apply(event.getKey()), value, event.getRevision());
     }
 }

@@ -1,0 +1,161 @@
+package holdfast.client;
+
+import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
+import static holdfast.v1.Types.Outcome.OUTCOME_UNKNOWN;
+
+import com.google.protobuf.ByteString;
+import holdfast.v1.CacheOuterClass.Get;
+import holdfast.v1.Types;
+import holdfast.v1.Types.Level;
+import holdfast.v1.Types.Units;
+import java.util.List;
+import java.util.concurrent.locks.LockSupport;
+
+/**
+ * One call of a user, over all its attempts. From its submission to its delivery, only tasks of the {@link Guard}
+ * change it.
+ *
+ * @param <T> its result
+ */
+abstract class Call<T> {
+    /** Decides its shard. Empty: it has no single key. */
+    final ByteString key;
+
+    /** Tells a future that the call has ended. Null: its caller blocks. */
+    Runnable onEnd;
+
+    long timeoutMs;
+    long deadline;
+    Turn turn;
+    /** The position among the calls of its turn. */
+    int position;
+
+    /** An attempt was sent, and has no result yet. */
+    boolean isInFlight;
+    /** An attempt may have taken effect. */
+    boolean isInDoubt;
+
+    boolean isEnded;
+    long sentAt;
+    /** When the first attempt that is in doubt was sent. */
+    long doubtSince;
+    /** {@link Nodes#generation} at the latest attempt. */
+    int generation;
+
+    /** With {@link #notAfterMs}, the identity of a write, which all its attempts share. 0: it has none yet. */
+    long sequence;
+
+    long notAfterMs;
+    /** How often the client has removed the cause of a final failure, such as a wrong clock, and tried again. */
+    int repairs;
+
+    /** Of a read: {@link SessionTokens#latestClaim} when it was sent. */
+    long latestClaim;
+    /** Of a SESSION read: its latest attempt depended on an imported token. */
+    boolean hasClaim;
+    /** Of a SESSION read: no token can serve it. */
+    boolean mustBeLinearizable;
+
+    T result;
+    /** The most telling failure so far. After the end, null means success. */
+    Types.Error failure;
+
+    private final Thread caller = Thread.currentThread();
+    private volatile boolean isDelivered;
+    private ByteString place;
+    private Units placedBy;
+
+    Call(ByteString key) {
+        this.key = key;
+    }
+
+    /** How fresh it must be. Null: it is a write. */
+    abstract Get freshness();
+
+    /** Makes an attempt as a call of its own, outside the stream. */
+    abstract void send(UnaryAttempt attempt);
+
+    /** Whether it needs a sequence and a time limit of the session. */
+    boolean needsIdentity() {
+        return isWrite();
+    }
+
+    /** The keys at which it waits for earlier calls. */
+    List<ByteString> keys() {
+        return List.of(key);
+    }
+
+    /** About how many bytes it takes in a frame. */
+    int size() {
+        return key.size();
+    }
+
+    /** Why it must not be sent, or null. */
+    Types.Error problem() {
+        return null;
+    }
+
+    /** Drops its request, because a queue or a frame may still refer to the call after its end. */
+    void release() {}
+
+    final boolean isWrite() {
+        return freshness() == null;
+    }
+
+    /** Whether its caller goes on before it has ended. Only then can a program tell the order of calls. */
+    final boolean isAsync() {
+        return onEnd != null;
+    }
+
+    final boolean isSessionRead() {
+        return !isWrite() && freshness().getLevel() == Level.LEVEL_SESSION;
+    }
+
+    /** Whether it is a read that need not see the client's own writes. */
+    final boolean mayBeStale() {
+        if (isWrite()) return false;
+        return freshness().getLevel() == Level.LEVEL_BOUNDED || freshness().getLevel() == Level.LEVEL_ANY;
+    }
+
+    /** An attempt that starts later would only turn a refusal into an unknown outcome. */
+    final long lastStart() {
+        return isInDoubt ? deadline : deadline - timeoutMs / 10;
+    }
+
+    final ByteString place(Units units) {
+        if (place == null || placedBy != units) {
+            place = Places.of(key, units);
+            placedBy = units;
+        }
+        return place;
+    }
+
+    /** Records that an attempt, or the wait for one, has failed. */
+    final void note(Types.Error latest) {
+        if (latest.getOutcome() != OUTCOME_REFUSED) doubt();
+        failure = Failures.moreTelling(failure, latest);
+    }
+
+    /** The attempt that was sent last may take effect. */
+    final void doubt() {
+        if (isInDoubt || !isWrite()) return;
+        isInDoubt = true;
+        doubtSince = sentAt;
+    }
+
+    /** The failure of an ended call, with an outcome that covers all attempts. */
+    final Types.Error finalFailure() {
+        return Failures.withOutcome(failure, isInDoubt ? OUTCOME_UNKNOWN : OUTCOME_REFUSED);
+    }
+
+    /** Hands the ended call back to its caller. */
+    final void deliver() {
+        isDelivered = true;
+        if (isAsync()) onEnd.run();
+        else if (caller != Thread.currentThread()) LockSupport.unpark(caller);
+    }
+
+    final boolean isDelivered() {
+        return isDelivered;
+    }
+}

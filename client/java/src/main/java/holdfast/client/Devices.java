@@ -1,0 +1,142 @@
+package holdfast.client;
+
+import static holdfast.client.Options.require;
+
+import holdfast.client.Options.Read;
+import holdfast.v1.DevicesOuterClass.DeviceDocument;
+import holdfast.v1.DevicesOuterClass.DeviceSection;
+import holdfast.v1.DevicesOuterClass.DevicesDeleteRequest;
+import java.time.Instant;
+import java.util.Locale;
+import java.util.Objects;
+import java.util.Optional;
+
+/**
+ * The device documents of a namespace that does not evict. JSON is passed as text, so that any library fits.
+ *
+ * <p>Calls block and are retried as those of {@link Holdfast} are, and a write takes effect at most once. The other
+ * methods of the service are reached by {@code DevicesGrpc} on {@link Holdfast#channel}.
+ */
+public final class Devices {
+    private final Pipeline pipeline;
+
+    /** The sections of a document. */
+    public enum Section {
+        DESIRED,
+        REPORTED,
+        LABELS
+    }
+
+    /**
+     * One section of a document.
+     *
+     * @param json an object
+     * @param revision of its last change; 0: there was none
+     * @param point where a watch continues after this state
+     */
+    public record Content(String json, long revision, String point) {
+        private static Content of(DeviceSection section) {
+            var json = section.getJson().isEmpty() ? "{}" : section.getJson();
+            return new Content(json, section.getRevision(), section.getPoint());
+        }
+    }
+
+    /**
+     * The document of a device.
+     *
+     * @param delta a JSON object of the desired fields that are not reported with the same value
+     * @param version rises with each update that changes a section
+     * @param heard its last report, if there was one
+     */
+    public record Document(
+            String device,
+            Content desired,
+            Content reported,
+            Content labels,
+            String delta,
+            long version,
+            Instant created,
+            Optional<Instant> heard) {
+        private static Document of(DeviceDocument found) {
+            return new Document(
+                    found.getDevice(),
+                    Content.of(found.getDesired()),
+                    Content.of(found.getReported()),
+                    Content.of(found.getLabels()),
+                    found.getDelta().isEmpty() ? "{}" : found.getDelta(),
+                    Integer.toUnsignedLong(found.getVersion()),
+                    Instant.ofEpochMilli(found.getCreatedMs()),
+                    Optional.of(found.getHeardMs()).filter(ms -> ms != 0).map(Instant::ofEpochMilli));
+        }
+    }
+
+    /**
+     * The state after an update.
+     *
+     * @param version of the document
+     * @param revision the highest one of the patched sections
+     * @param isCreated whether there was no document
+     */
+    public record Updated(long version, long revision, boolean isCreated) {}
+
+    Devices(Pipeline pipeline) {
+        this.pipeline = pipeline;
+    }
+
+    /** Reads a document linearizably. */
+    public Optional<Document> get(String device) {
+        return get(device, Options.LINEARIZABLE);
+    }
+
+    /** Reads a document at a level. Nodes of release 0.4.0 always read linearizably. */
+    public Optional<Document> get(String device, Read read) {
+        var response = pipeline.call(new DeviceCalls.Read(device, read.get()));
+        return response.hasDocument() ? Optional.of(Document.of(response.getDocument())) : Optional.empty();
+    }
+
+    /** Patches a document atomically, and creates it if there is none. A failed condition is CONDITION_FAILED. */
+    public Updated update(String device, DeviceUpdate update) {
+        var response = pipeline.call(new DeviceCalls.Update(device, update.request));
+        long version = Integer.toUnsignedLong(response.getVersion());
+        return new Updated(version, response.getRevision(), response.getCreated());
+    }
+
+    /** Returns whether the document existed. */
+    public boolean delete(String device) {
+        return delete(device, DevicesDeleteRequest.newBuilder());
+    }
+
+    /** Deletes a document that has this version. Another version is CONDITION_FAILED; without a document, false. */
+    public boolean deleteIfVersion(String device, long version) {
+        return delete(device, DevicesDeleteRequest.newBuilder().setIfVersion(checkedVersion(version)));
+    }
+
+    /** As {@link #deleteIfVersion}, for the revision of the section {@code desired}. */
+    public boolean deleteIfRevision(String device, long revision) {
+        return delete(device, DevicesDeleteRequest.newBuilder().setIfRevision(revision));
+    }
+
+    /** Watches the desired settings of a device, beginning with all of them. */
+    public DeviceWatch watch(String device) {
+        return watch(device, Section.DESIRED, "");
+    }
+
+    /**
+     * Watches one section of a device.
+     *
+     * @param since the point of the state that the caller has; empty: it has none
+     */
+    public DeviceWatch watch(String device, Section section, String since) {
+        var name = section.name().toLowerCase(Locale.ROOT);
+        return new DeviceWatch(pipeline, DeviceCalls.keyOf(device), name, Objects.requireNonNull(since));
+    }
+
+    private boolean delete(String device, DevicesDeleteRequest.Builder request) {
+        return pipeline.call(new DeviceCalls.Delete(device, request));
+    }
+
+    static int checkedVersion(long version) {
+        require(version >= 0 && version < 1L << 32, "a version must be from 0 to 2^32 - 1, not %s", version);
+        return (int) version;
+    }
+}

@@ -1,0 +1,163 @@
+package holdfast.client;
+
+import com.google.protobuf.ByteString;
+import holdfast.v1.CacheGrpc;
+import holdfast.v1.CacheOuterClass.DeleteRequest;
+import holdfast.v1.CacheOuterClass.Get;
+import holdfast.v1.CacheOuterClass.GetRequest;
+import holdfast.v1.CacheOuterClass.GetResponse;
+import holdfast.v1.CacheOuterClass.Header;
+import holdfast.v1.CacheOuterClass.IncrementRequest;
+import holdfast.v1.CacheOuterClass.Key;
+import holdfast.v1.CacheOuterClass.Operation;
+import holdfast.v1.CacheOuterClass.PutRequest;
+import holdfast.v1.CacheOuterClass.Result;
+import holdfast.v1.CacheOuterClass.TouchRequest;
+import holdfast.v1.CacheOuterClass.TxnRequest;
+import holdfast.v1.Types;
+import java.util.List;
+
+/**
+ * A call that travels in frames: an operation on one key, or a transaction.
+ *
+ * <p>Nodes of release 0.4.0 do not forward frames, so it also has a unary form. From that the node encodes the same
+ * bytes as a frame would carry: fields by number, without defaults.
+ */
+final class OperationCall extends Call<Result> {
+    private static final int KEY_BYTES_MAX = 1024;
+    /** More than a node accepts. A larger operation could make its frame too large, which would end the stream. */
+    private static final int OPERATION_BYTES_MAX = 2 << 20;
+
+    private final List<ByteString> keys;
+    private final Get freshness;
+    private final int size;
+    private Operation operation;
+
+    OperationCall(Operation operation) {
+        this(operation, List.of(operation.getKey()));
+    }
+
+    /** @param keys all that it reads or writes; at least one */
+    OperationCall(Operation operation, List<ByteString> keys) {
+        super(keys.get(0));
+        this.operation = operation;
+        this.keys = keys;
+        freshness = operation.hasGet() ? operation.getGet() : null;
+        size = operation.getSerializedSize();
+    }
+
+    @Override
+    Get freshness() {
+        return freshness;
+    }
+
+    @Override
+    List<ByteString> keys() {
+        return keys;
+    }
+
+    @Override
+    int size() {
+        return size;
+    }
+
+    @Override
+    Types.Error problem() {
+        if (!operation.hasTxn() && (key.isEmpty() || key.size() > KEY_BYTES_MAX)) {
+            return Failures.invalid("key", "a key must have 1 to " + KEY_BYTES_MAX + " bytes, not " + key.size());
+        }
+        if (size > OPERATION_BYTES_MAX) {
+            var field = operation.hasTxn() ? "txn" : "put.value";
+            return Failures.invalid(field, "an operation may have 1 MiB, not " + size + " bytes");
+        }
+        return null;
+    }
+
+    @Override
+    void release() {
+        operation = null;
+    }
+
+    /** The operation for a frame. */
+    Operation encode() {
+        var encoded = operation.toBuilder().setSequence(sequence).setNotAfterMs(notAfterMs);
+        if (mustBeLinearizable) encoded.setGet(Options.LINEARIZABLE.get());
+        return encoded.build();
+    }
+
+    @Override
+    void send(UnaryAttempt attempt) {
+        var name = Key.newBuilder().setNamespace(attempt.namespace()).setKey(key).build();
+        switch (operation.getKindCase()) {
+            case GET -> get(attempt, name);
+            case PUT -> put(attempt, name);
+            case DELETE -> delete(attempt, name);
+            case INCREMENT -> increment(attempt, name);
+            case TOUCH -> touch(attempt, name);
+            case TXN -> commit(attempt);
+            default -> throw new IllegalStateException("no unary call for " + operation.getKindCase());
+        }
+    }
+
+    private void get(UnaryAttempt attempt, Key name) {
+        var request = GetRequest.newBuilder().setKey(name);
+        request.setGet(attempt.freshness(request::setToken));
+        attempt.start(
+                CacheGrpc.getGetMethod(),
+                request.build(),
+                response -> succeed(attempt, response.getHeader(), resultOf(response)));
+    }
+
+    private static Result.Builder resultOf(GetResponse response) {
+        var found = Result.newBuilder();
+        if (!response.getFound()) return found;
+        var item = response.getItem();
+        return found.setValue(item.getValue()).setRevision(item.getRevision()).setTtlMs(item.getTtlMs());
+    }
+
+    private void put(UnaryAttempt attempt, Key name) {
+        var request = PutRequest.newBuilder().setKey(name).setPut(operation.getPut());
+        request.setRequestId(attempt.requestId());
+        attempt.start(CacheGrpc.getPutMethod(), request.build(), response -> {
+            succeed(attempt, response.getHeader(), Result.newBuilder().setRevision(response.getRevision()));
+        });
+    }
+
+    private void delete(UnaryAttempt attempt, Key name) {
+        var request = DeleteRequest.newBuilder().setKey(name).setDelete(operation.getDelete());
+        request.setRequestId(attempt.requestId());
+        attempt.start(CacheGrpc.getDeleteMethod(), request.build(), response -> {
+            succeed(attempt, response.getHeader(), Result.newBuilder().setDeleted(response.getDeleted()));
+        });
+    }
+
+    private void increment(UnaryAttempt attempt, Key name) {
+        var request = IncrementRequest.newBuilder().setKey(name).setIncrement(operation.getIncrement());
+        request.setRequestId(attempt.requestId());
+        attempt.start(CacheGrpc.getIncrementMethod(), request.build(), response -> {
+            succeed(attempt, response.getHeader(), Result.newBuilder().setNumber(response.getNumber()));
+        });
+    }
+
+    private void touch(UnaryAttempt attempt, Key name) {
+        var request = TouchRequest.newBuilder().setKey(name).setTouch(operation.getTouch());
+        request.setRequestId(attempt.requestId());
+        attempt.start(CacheGrpc.getTouchMethod(), request.build(), response -> {
+            succeed(attempt, response.getHeader(), Result.newBuilder().setRevision(response.getRevision()));
+        });
+    }
+
+    private void commit(UnaryAttempt attempt) {
+        var request = TxnRequest.newBuilder().setNamespace(attempt.namespace()).setTxn(operation.getTxn());
+        request.setRequestId(attempt.requestId());
+        attempt.start(CacheGrpc.getTxnMethod(), request.build(), response -> {
+            succeed(attempt, response.getHeader(), Result.newBuilder().setTxn(response.getResult()));
+        });
+    }
+
+    private void succeed(UnaryAttempt attempt, Header header, Result.Builder found) {
+        attempt.learn(header);
+        result = found.build();
+        attempt.succeed();
+    }
+}

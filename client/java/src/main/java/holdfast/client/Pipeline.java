@@ -1,0 +1,326 @@
+package holdfast.client;
+
+import static holdfast.v1.Types.Reason.REASON_DEADLINE;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import holdfast.v1.CacheOuterClass.Answers;
+import holdfast.v1.CacheOuterClass.Welcome;
+import holdfast.v1.Types;
+import io.grpc.Context;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.locks.LockSupport;
+
+/**
+ * Holds a client's calls from their submission to their end, and connects the parts that they pass:
+ *
+ * <pre>
+ * Admission, KeyOrder, Sender (with Router), Outbox, Connection, Results, and perhaps Sender again
+ * </pre>
+ *
+ * <p>Every call ends exactly once, at the latest by its deadline. Unless a method says otherwise, only tasks of the
+ * {@link Guard} call it.
+ */
+final class Pipeline implements Nodes.Events {
+    private static final long TICK_MS = 10;
+    private static final long IDLE_TICK_MS = 200;
+    private static final long IDLE_AFTER_MS = 1000;
+    /** A tick that is so late means that this process did not run. */
+    private static final long PAUSE_MS = 150;
+
+    final String namespace;
+    /** The positions of the namespace. */
+    final Span positions;
+
+    final Guard guard;
+    final Session session = new Session();
+    final SessionTokens tokens;
+    final ShardTable shards;
+    final Nodes nodes;
+    final Router router;
+    final Sender sender;
+    final Results results;
+
+    private final long timeoutMs;
+    private final long firstTimeoutMs;
+    private final KeyOrder order;
+    private final Admission admission = new Admission(Runtime.getRuntime().maxMemory() / 4);
+    /** The open calls with the usual timeout, and so in the order of their deadlines. */
+    private final Set<Call<?>> calls = new LinkedHashSet<>();
+    /** The same for those with the longer timeout that holds until the first answer. */
+    private final Set<Call<?>> firstCalls = new LinkedHashSet<>();
+
+    private final Thread timer = Threads.daemon("holdfast-timer", this::keepTime);
+    private long usedAt = Clock.nowMs();
+    private volatile boolean isInUse = true;
+    private volatile boolean wasServed;
+    private volatile boolean isClosed;
+
+    Pipeline(List<Endpoint> endpoints, Credentials credentials, String namespace, long timeoutMs, long firstTimeoutMs) {
+        this.namespace = namespace;
+        this.timeoutMs = timeoutMs;
+        this.firstTimeoutMs = firstTimeoutMs;
+        positions = Span.ofNamespace(namespace);
+        tokens = new SessionTokens(positions);
+        shards = new ShardTable(namespace);
+        sender = new Sender(this);
+        results = new Results(this);
+        guard = new Guard(sender::flush);
+        nodes = new Nodes(endpoints, credentials, session.id, guard, this);
+        router = new Router(nodes, shards, namespace);
+        order = new KeyOrder(turn -> guard.run(() -> sender.route(turn)));
+    }
+
+    // ---- for any thread ----
+
+    void start() {
+        timer.start();
+    }
+
+    /** The timeout of a call that is made now. */
+    long timeoutMs() {
+        return wasServed ? timeoutMs : firstTimeoutMs;
+    }
+
+    boolean isClosed() {
+        return isClosed;
+    }
+
+    /** Makes a call and waits for its result. Throws HoldfastException. */
+    <T> T call(Call<T> call) {
+        submitAll(List.of(call));
+        awaitEnd(call);
+        if (call.failure != null) throw new HoldfastException(call.finalFailure());
+        return call.result;
+    }
+
+    /** Starts blocking calls of this thread, which must then await each. */
+    void submitAll(List<? extends Call<?>> blocking) {
+        var cancellation = cancellation();
+        blocking.forEach(call -> call.place(shards.units())); // hashing needs no lock
+        guard.run(() -> {
+            for (var call : blocking) {
+                call.failure = cancellation == null ? admit(call) : cancellation;
+                if (call.failure == null) continue;
+                call.isEnded = true;
+                guard.deliverLater(call);
+            }
+        });
+    }
+
+    /** Starts an asynchronous call. False: it is refused with its {@code failure}, and will not be delivered. */
+    boolean submit(Call<?> call) {
+        call.place(shards.units());
+        guard.run(() -> call.failure = admit(call));
+        return call.turn != null;
+    }
+
+    /** Waits for a blocking call. An interrupt cancels it, and so does the end of the thread's gRPC context. */
+    void awaitEnd(Call<?> call) {
+        var context = Context.current();
+        if (context == Context.ROOT) {
+            park(call);
+        } else {
+            Context.CancellationListener listener = cancelled -> cancel(call, cancellationOf(cancelled));
+            context.addListener(listener, Runnable::run);
+            park(call);
+            context.removeListener(listener);
+        }
+    }
+
+    /** Ends a call, unless it has ended. */
+    void cancel(Call<?> call, Types.Error why) {
+        guard.run(() -> {
+            if (call.isEnded || call.turn == null) return;
+            call.failure = null; // whatever has failed before, this is why the call ends
+            fail(call, why);
+        });
+    }
+
+    /** Ends all calls and connections. */
+    void close() {
+        guard.run(() -> {
+            isClosed = true;
+            firstCalls.forEach(call -> cancel(call, Failures.CLOSED));
+            calls.forEach(call -> cancel(call, Failures.CLOSED));
+            guard.run(nodes::close);
+        });
+        LockSupport.unpark(timer);
+    }
+
+    /** Why this thread must make no call, or null. */
+    static Types.Error cancellation() {
+        if (Thread.currentThread().isInterrupted()) return Failures.CANCELLED;
+        var context = Context.current();
+        return context.isCancelled() ? cancellationOf(context) : null;
+    }
+
+    private static Types.Error cancellationOf(Context context) {
+        if (!(context.cancellationCause() instanceof TimeoutException)) return Failures.CANCELLED;
+        return Failures.refused(REASON_DEADLINE, "the deadline of the caller's gRPC context has passed");
+    }
+
+    private void park(Call<?> call) {
+        while (!call.isDelivered()) {
+            if (Thread.currentThread().isInterrupted()) {
+                cancel(call, Failures.CANCELLED);
+                return; // it has ended under the lock, by this thread or another
+            }
+            LockSupport.park(this);
+        }
+    }
+
+    // ---- the life of a call ----
+
+    /** Returns why the call is refused, or null. */
+    private Types.Error admit(Call<?> call) {
+        if (isClosed) return Failures.CLOSED;
+        call.timeoutMs = timeoutMs();
+        var problem = call.problem();
+        var refusal = problem == null ? admission.refusal(call) : problem;
+        if (refusal != null) return refusal;
+        usedAt = Clock.nowMs();
+        call.deadline = usedAt + call.timeoutMs;
+        openCallsLike(call).add(call);
+        admission.opened(call);
+        order.add(call);
+        if (!isInUse) {
+            isInUse = true;
+            LockSupport.unpark(timer);
+        }
+        return null;
+    }
+
+    /** An attempt of the call is sent. */
+    void takeOff(Call<?> call) {
+        call.isInFlight = true;
+        call.turn.inFlight++;
+        admission.sent();
+    }
+
+    /** The call no longer waits for the result of an attempt. */
+    void land(Call<?> call) {
+        call.isInFlight = false;
+        call.turn.inFlight--;
+        admission.landed();
+    }
+
+    /** A node has served the call. */
+    void noteService(Call<?> call) {
+        admission.served();
+        if (!wasServed && !(call instanceof ConnectionCall)) wasServed = true;
+    }
+
+    /** Ends a call in any state, for a reason of the client. An attempt in flight may still take effect. */
+    void fail(Call<?> call, Types.Error why) {
+        boolean wasInFlight = call.isInFlight;
+        if (wasInFlight) {
+            call.doubt();
+            land(call);
+        }
+        call.note(why);
+        end(call);
+        if (wasInFlight) results.settle(call.turn);
+    }
+
+    /** Ends a call that is not in flight, with its result or its failure. */
+    void end(Call<?> call) {
+        call.isEnded = true;
+        call.release();
+        openCallsLike(call).remove(call);
+        session.forget(call);
+        admission.ended(call);
+        guard.deliverLater(call);
+        call.turn.open--;
+        if (call.turn.open == 0) order.finish(call.turn);
+    }
+
+    private Set<Call<?>> openCallsLike(Call<?> call) {
+        return call.timeoutMs == timeoutMs ? calls : firstCalls;
+    }
+
+    // ---- news of the nodes ----
+
+    @Override
+    public void connected(Welcome welcome, boolean isNewCluster) {
+        if (isNewCluster) {
+            tokens.confirm(ClusterIdentity.of(welcome));
+            shards.clear();
+        }
+        router.learn(welcome, Clock.nowMs());
+        sender.takeAwaitingNode().forEach(sender::route);
+    }
+
+    @Override
+    public void answered(Connection connection, Answers answers, long now) {
+        results.answered(connection, answers, now);
+    }
+
+    @Override
+    public void left(Connection connection) {
+        if (connection.ending != null) results.lost(connection);
+        for (var outbox : List.of(connection.forwarded, connection.direct)) {
+            var unsent = outbox.drain();
+            guard.run(() -> unsent.forEach(sender::route));
+        }
+    }
+
+    @Override
+    public void rejected(Types.Error why) {
+        var refusal = Failures.withOutcome(why, Types.Outcome.OUTCOME_REFUSED);
+        for (var turn : sender.takeAwaitingNode()) {
+            for (var call : turn.calls) {
+                if (!call.isEnded) fail(call, refusal);
+            }
+        }
+    }
+
+    // ---- time ----
+
+    private void keepTime() {
+        long dueAt = Clock.nowMs();
+        while (!isClosed) {
+            long planned = dueAt;
+            try {
+                guard.run(() -> tick(planned));
+            } catch (RuntimeException | OutOfMemoryError problem) { // without the timer, calls would have no deadline
+                timer.getUncaughtExceptionHandler().uncaughtException(timer, problem);
+            }
+            long pauseMs = isInUse ? TICK_MS : IDLE_TICK_MS;
+            dueAt = Clock.nowMs() + pauseMs;
+            LockSupport.parkNanos(this, MILLISECONDS.toNanos(pauseMs));
+        }
+    }
+
+    private void tick(long dueAt) {
+        if (isClosed) return;
+        long now = Clock.nowMs();
+        isInUse = !admission.isIdle() || now - usedAt < IDLE_AFTER_MS;
+        expire(firstCalls, now);
+        expire(calls, now);
+        nodes.tick(now, isInUse, now - dueAt > PAUSE_MS);
+        results.tick(now);
+        router.tick(now);
+        sender.dropEnded();
+        if (nodes.generation > 0) admission.tick(now, timeoutMs);
+    }
+
+    private void expire(Set<Call<?>> open, long now) {
+        Types.Error late = null;
+        while (!open.isEmpty()) {
+            var oldest = open.iterator().next();
+            if (oldest.deadline > now) return;
+            if (late == null) late = lateFailure(oldest.timeoutMs);
+            boolean hasOtherCause = oldest.failure != null && nodes.ready.isEmpty();
+            if (hasOtherCause) oldest.failure = Failures.withNote(oldest.failure, late.getMessage());
+            fail(oldest, late);
+        }
+    }
+
+    private Types.Error lateFailure(long waitedMs) {
+        if (nodes.ready.isEmpty()) return nodes.noAnswer();
+        return Failures.refused(REASON_DEADLINE, "no result within the timeout of " + waitedMs + " ms");
+    }
+}

@@ -1,0 +1,31 @@
+package holdfast.client;
+
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ForkJoinWorkerThread;
+
+/** The pools that all clients share. Their threads are daemons, and end when they are idle. */
+final class Threads {
+    /** For work that may block: resolving names, reading files, and asking for the API token. */
+    static final Executor BACKGROUND = Executors.newCachedThreadPool(task -> daemon("holdfast-background", task));
+
+    /** Completes futures. It adds a thread whenever a callback waits for another future, so that cannot deadlock. */
+    static final Executor CALLBACKS =
+            new ForkJoinPool(Math.max(4, Runtime.getRuntime().availableProcessors()), CallbackThread::new, null, true);
+
+    private Threads() {}
+
+    static Thread daemon(String name, Runnable task) {
+        var thread = new Thread(task, name);
+        thread.setDaemon(true);
+        return thread;
+    }
+
+    private static final class CallbackThread extends ForkJoinWorkerThread {
+        CallbackThread(ForkJoinPool pool) {
+            super(pool);
+            setName("holdfast-callback");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+package holdfast.client;
+
+import java.util.ArrayList;
+import java.util.List;
+
+/**
+ * Calls that are routed, sent and retried together: one call, or consecutive asynchronous writes of one key. They
+ * travel in one frame, so the node applies them in order.
+ */
+final class Turn {
+    final List<Call<?>> calls = new ArrayList<>(1);
+    /** The turns that wait for this one. */
+    final List<Turn> followers = new ArrayList<>(0);
+    /** How many turns this one waits for. */
+    int blockers;
+
+    /** How many of its calls have not ended. */
+    int open;
+
+    int inFlight;
+    int size;
+    /** Once it was sent, no further write joins it. */
+    boolean isSealed;
+    /** The position of the last write that a node has applied, or has compared with the key. -1: none. */
+    int lastServed = -1;
+
+    Shard shard;
+    /** How many rounds of attempts have failed in a row. */
+    int failures;
+    /** Whether an attempt of the present round has failed, and is to be retried. */
+    boolean hasFailed;
+    /** The connection that has failed the last round. Null: the turn may go to its leader. */
+    Connection failedAt;
+    /** The end of its backoff. */
+    long retryAt;
+
+    void add(Call<?> call) {
+        call.turn = this;
+        call.position = calls.size();
+        calls.add(call);
+        open++;
+        size += call.size();
+    }
+
+    /** Whether the call still fits a frame together with this turn. */
+    boolean accepts(Call<?> call) {
+        return !isSealed && calls.size() < Outbox.FRAME_OPERATIONS && size + call.size() <= Outbox.FRAME_BYTES;
+    }
+
+    /** Null: all have ended. */
+    Call<?> firstOpen() {
+        for (var call : calls) {
+            if (!call.isEnded) return call;
+        }
+        return null;
+    }
+}

@@ -1,0 +1,101 @@
+package holdfast.client;
+
+import com.google.protobuf.ByteString;
+import holdfast.v1.CacheOuterClass.Get;
+import holdfast.v1.CacheOuterClass.Header;
+import holdfast.v1.CacheOuterClass.RequestId;
+import holdfast.v1.Types;
+import holdfast.v1.Types.Level;
+import holdfast.v1.Types.Token;
+import io.grpc.MethodDescriptor;
+import java.util.function.Consumer;
+
+/** One attempt of a call outside the stream. It gives the call what its request needs, and takes the outcome. */
+final class UnaryAttempt {
+    private final Pipeline pipeline;
+    private final Call<?> call;
+    private final Connection connection;
+    private final long timeoutMs;
+
+    UnaryAttempt(Pipeline pipeline, Call<?> call, Connection connection, long timeoutMs) {
+        this.pipeline = pipeline;
+        this.call = call;
+        this.connection = connection;
+        this.timeoutMs = timeoutMs;
+    }
+
+    String namespace() {
+        return pipeline.namespace;
+    }
+
+    Connection connection() {
+        return connection;
+    }
+
+    RequestId requestId() {
+        return pipeline.session.requestId(call);
+    }
+
+    /** The level of this attempt of a read. If that is SESSION, it also sets the token. */
+    Get freshness(Consumer<Token> setToken) {
+        if (!call.isSessionRead()) return call.freshness();
+        var entries = new RangeMap();
+        pipeline.sender.collectToken(call, entries);
+        // A node of release 0.4.0 would wait for a false claim until the deadline.
+        if (call.hasClaim && !connection.forwards) call.mustBeLinearizable = true;
+        if (call.mustBeLinearizable) return Options.LINEARIZABLE.get();
+        setToken.accept(pipeline.tokens.toToken(entries));
+        return call.freshness();
+    }
+
+    /** @param onResponse must end the attempt, by {@link #succeed} or {@link #proceed} */
+    <Q, R> void start(MethodDescriptor<Q, R> method, Q request, Consumer<R> onResponse) {
+        pipeline.sender.unaryCallStarted();
+        Consumer<R> responded = response -> {
+            pipeline.sender.unaryCallEnded();
+            if (!call.isEnded) onResponse.accept(response);
+        };
+        connection.call(method, request, timeoutMs, responded, this::fail);
+    }
+
+    /** Takes the token and the time of a response. */
+    void learn(Header header) {
+        var token = header.getToken();
+        learn(token, header.getLevel() == Level.LEVEL_LINEARIZABLE);
+        if (token.getEntriesCount() == 1 && call.generation == pipeline.nodes.generation) {
+            pipeline.router.answeredBy(token.getEntries(0).getGroup(), header.getStampMs(), Clock.nowMs());
+        }
+    }
+
+    /** Takes the token of a response of Devices, which a node of release 0.4.0 leaves out. */
+    void learn(ByteString encoded, boolean isLinearizable) {
+        var token = SessionTokens.parse(encoded);
+        if (token.getEntriesCount() == 0) markUnproven();
+        else learn(token, isLinearizable);
+    }
+
+    void succeed() {
+        pipeline.results.succeeded(call);
+    }
+
+    /** The call has a further step, which is routed like a new attempt. */
+    void proceed() {
+        pipeline.results.proceed(call);
+    }
+
+    private void learn(Token token, boolean isLinearizable) {
+        pipeline.tokens.learn(token);
+        if (isLinearizable && !call.isWrite()) pipeline.tokens.prove(token, call.latestClaim);
+    }
+
+    private void fail(Types.Error failure) {
+        pipeline.sender.unaryCallEnded();
+        if (call.isEnded) return;
+        if (Failures.revealsState(failure)) markUnproven(); // a status has no token
+        pipeline.results.failed(call, failure, new Results.Origin(connection, true, 0));
+    }
+
+    private void markUnproven() {
+        pipeline.tokens.markUnproven(pipeline.sender.shardPositionsOf(call));
+    }
+}

@@ -1,0 +1,56 @@
+package holdfast.client;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import org.junit.jupiter.api.Test;
+
+class AdmissionTest {
+    private static final long TIMEOUT_MS = 4000;
+    private final Call<?> call = new Operations<>(Codec.UTF8, Codec.UTF8).put("k", "v".repeat(100_000));
+    private Admission admission = new Admission(Long.MAX_VALUE);
+
+    /** Opens calls until one is refused or so many are open. Returns how many it has opened. */
+    private int open(int most) {
+        call.timeoutMs = TIMEOUT_MS;
+        int opened = 0;
+        while (opened < most && admission.refusal(call) == null) {
+            admission.opened(call);
+            opened++;
+        }
+        return opened;
+    }
+
+    /** With a constant backlog. */
+    private void serveForASecond(int calls) {
+        for (int now = 10; now <= 1000; now += 10) {
+            for (int served = 0; served < calls / 100; served++) admission.served();
+            admission.tick(now, TIMEOUT_MS);
+        }
+    }
+
+    @Test
+    void whileTheRateIsUnknownOnlyTheQueueHasALimit() {
+        assertEquals(Admission.WAITING_MAX, open(Integer.MAX_VALUE));
+    }
+
+    @Test
+    void aCallIsRefusedIfItWouldWaitForMoreThanHalfOfItsTime() {
+        int backlog = open(1000);
+        serveForASecond(5000);
+        assertEquals(10_001, backlog + open(Integer.MAX_VALUE));
+    }
+
+    @Test
+    void aShortQueueIsAdmittedAlsoInAnOutage() {
+        int backlog = open(1000);
+        serveForASecond(0);
+        assertEquals(Admission.ALWAYS_ADMITTED, backlog + open(Integer.MAX_VALUE));
+    }
+
+    @Test
+    void asynchronousCallsHaveALimitOfMemory() {
+        admission = new Admission(1_050_000);
+        call.onEnd = () -> {};
+        assertEquals(10, open(Integer.MAX_VALUE));
+    }
+}

@@ -1,0 +1,214 @@
+package holdfast.client;
+
+import com.google.protobuf.ByteString;
+import holdfast.v1.CacheGrpc;
+import holdfast.v1.CacheOuterClass.Answers;
+import holdfast.v1.CacheOuterClass.IncrementRequest;
+import holdfast.v1.CacheOuterClass.IncrementResponse;
+import holdfast.v1.CacheOuterClass.Operation;
+import holdfast.v1.CacheOuterClass.Result;
+import holdfast.v1.CacheOuterClass.StreamRequest;
+import holdfast.v1.CacheOuterClass.StreamResponse;
+import holdfast.v1.Types;
+import holdfast.v1.Types.Level;
+import holdfast.v1.Types.Reason;
+import holdfast.v1.Types.TokenEntry;
+import io.grpc.Server;
+import io.grpc.Status;
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
+import io.grpc.stub.ServerCallStreamObserver;
+import io.grpc.stub.StreamObserver;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.function.Function;
+import java.util.function.Predicate;
+
+/** A node in this process, with the shards [, "m") and ["m", ) of "default". A test decides the fate of operations. */
+final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
+    enum Fate {
+        SERVE,
+        /** Until {@link #release}. */
+        HOLD,
+        REFUSE_AS_BUSY,
+        SERVE_AND_BREAK_STREAM
+    }
+
+    /** An operation that has arrived. A unary one has an empty frame. */
+    record Arrival(Operation operation, StreamRequest frame) {
+        String key() {
+            return operation.getKey().toStringUtf8();
+        }
+
+        String value() {
+            return operation.getPut().getValue().toStringUtf8();
+        }
+    }
+
+    private record Write(ByteString bytes, Result result) {}
+
+    private static final ByteString CUT = ByteString.copyFromUtf8("m");
+
+    volatile Function<Arrival, Fate> fate = arrival -> Fate.SERVE;
+    /** False: it is of release 0.4.0. */
+    volatile boolean forwards = true;
+
+    volatile long incarnation = 1;
+
+    private final Server server;
+    private final List<Arrival> arrivals = new ArrayList<>();
+    private final List<Runnable> held = new ArrayList<>();
+    private final Map<ByteString, Result> stored = new HashMap<>();
+    private final Map<Long, Write> writes = new HashMap<>();
+    private long revision;
+
+    FakeNode() throws IOException {
+        var loopback = new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0);
+        server = NettyServerBuilder.forAddress(loopback).addService(this).directExecutor().build();
+        server.start();
+    }
+
+    String endpoint() {
+        return "127.0.0.1:" + server.getPort();
+    }
+
+    synchronized List<Arrival> arrivals() {
+        return List.copyOf(arrivals);
+    }
+
+    /** The test's timeout ends the wait. */
+    synchronized void awaitArrival(Predicate<Arrival> wanted) throws InterruptedException {
+        while (arrivals.stream().noneMatch(wanted)) wait();
+    }
+
+    synchronized void release() {
+        held.forEach(Runnable::run);
+        held.clear();
+    }
+
+    @Override
+    public void close() {
+        server.shutdownNow();
+    }
+
+    @Override
+    public StreamObserver<StreamRequest> stream(StreamObserver<StreamResponse> responses) {
+        ((ServerCallStreamObserver<?>) responses).setOnCancelHandler(() -> {});
+        return new StreamObserver<>() {
+            private boolean isBroken;
+
+            @Override
+            public void onNext(StreamRequest frame) {
+                isBroken = isBroken || !take(frame, responses);
+            }
+
+            @Override
+            public void onError(Throwable problem) {}
+
+            @Override
+            public void onCompleted() {}
+        };
+    }
+
+    /** Encodes the operation again, as a real node does. */
+    @Override
+    public synchronized void increment(IncrementRequest request, StreamObserver<IncrementResponse> responses) {
+        var operation = Operation.newBuilder()
+                .setSequence(request.getRequestId().getSequence())
+                .setKey(request.getKey().getKey())
+                .setNotAfterMs(request.getRequestId().getNotAfterMs())
+                .setIncrement(request.getIncrement())
+                .build();
+        arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
+        responses.onNext(IncrementResponse.newBuilder().setNumber(write(operation).getNumber()).build());
+        responses.onCompleted();
+    }
+
+    /** False: it has broken the stream. */
+    private synchronized boolean take(StreamRequest frame, StreamObserver<StreamResponse> responses) {
+        if (frame.hasHello()) responses.onNext(welcome());
+        if (frame.getPing()) responses.onNext(StreamResponse.newBuilder().setPong(true).build());
+        for (var operation : frame.getOperationsList()) {
+            var arrival = new Arrival(operation, frame);
+            arrivals.add(arrival);
+            notifyAll();
+            switch (fate.apply(arrival)) {
+                case SERVE -> responses.onNext(serve(arrival));
+                case HOLD -> held.add(() -> responses.onNext(serve(arrival)));
+                case REFUSE_AS_BUSY -> responses.onNext(refusal(operation, Reason.REASON_BUSY));
+                case SERVE_AND_BREAK_STREAM -> {
+                    serve(arrival);
+                    responses.onError(Status.UNAVAILABLE.asException());
+                    return false;
+                }
+            }
+        }
+        return true;
+    }
+
+    private StreamResponse welcome() {
+        var response = StreamResponse.newBuilder();
+        var welcome = response.getWelcomeBuilder().setClusterId("fake").setIncarnation(incarnation);
+        welcome.setNode(1).setForwards(forwards).setFramesInFlightMax(16);
+        var shard = Types.Shard.newBuilder().setNamespace("default").setLeader(1);
+        shard.addReplicasBuilder().setNode(1).setAddress(endpoint());
+        welcome.getMapBuilder().addShards(shard.clone().setGroup(1).setEnd(CUT));
+        welcome.getMapBuilder().addShards(shard.clone().setGroup(2).setStart(CUT));
+        return response.build();
+    }
+
+    private StreamResponse serve(Arrival arrival) {
+        var operation = arrival.operation();
+        var token = tokenOf(operation.getKey());
+        var level = operation.getGet().getLevel();
+        boolean isBehind = arrival.frame().getToken().getEntriesList().stream()
+                .anyMatch(entry -> entry.getGroup() == token.getGroup() && entry.getIndex() > revision);
+        if (level == Level.LEVEL_SESSION && isBehind) return refusal(operation, Reason.REASON_LAGGING);
+        var result = operation.hasGet()
+                ? stored.getOrDefault(operation.getKey(), Result.getDefaultInstance())
+                : write(operation);
+        var answers = Answers.newBuilder().setNode(1).setLeader(1).setLevel(level);
+        answers.setToken(tokenOf(operation.getKey()));
+        answers.addResults(result.toBuilder().setSequence(operation.getSequence()));
+        return StreamResponse.newBuilder().addAnswers(answers).build();
+    }
+
+    private Result write(Operation operation) {
+        var earlier = writes.get(operation.getSequence());
+        if (earlier != null) {
+            if (earlier.bytes().equals(operation.toByteString())) return earlier.result();
+            var reused = Failures.unknown(Reason.REASON_SEQUENCE_REUSED, "other bytes");
+            return Result.newBuilder().setError(reused).build();
+        }
+        revision++;
+        var before = stored.getOrDefault(operation.getKey(), Result.getDefaultInstance());
+        long sum = before.getNumber() + operation.getIncrement().getBy();
+        var value = operation.hasPut() ? operation.getPut().getValue() : ByteString.copyFromUtf8("" + sum);
+        var result = Result.newBuilder().setRevision(revision).setNumber(sum).setValue(value).build();
+        stored.put(operation.getKey(), result);
+        writes.put(operation.getSequence(), new Write(operation.toByteString(), result));
+        return result;
+    }
+
+    private TokenEntry tokenOf(ByteString key) {
+        boolean isLow = Places.compare(key, CUT) < 0;
+        var span = Span.ofNamespace("default").places(isLow ? ByteString.EMPTY : CUT, isLow ? CUT : ByteString.EMPTY);
+        return TokenEntry.newBuilder()
+                .setStart(span.start())
+                .setEnd(span.end())
+                .setGroup(isLow ? 1 : 2)
+                .setIndex(revision)
+                .build();
+    }
+
+    private static StreamResponse refusal(Operation operation, Reason reason) {
+        var response = StreamResponse.newBuilder();
+        var result = response.addAnswersBuilder().setNode(1).addResultsBuilder();
+        result.setSequence(operation.getSequence()).setError(Failures.refused(reason, "as the test wants"));
+        return response.build();
+    }
+}

@@ -1,0 +1,38 @@
+package holdfast.client;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import holdfast.client.Liveness.Action;
+import holdfast.client.Liveness.Expectation;
+import org.junit.jupiter.api.Test;
+
+class LivenessTest {
+    /** The last time at which a node that is silent from the time 0 on is kept. */
+    private static long keptUntil(Liveness liveness, Expectation expectation) {
+        long now = 0;
+        while (now < 60_000 && liveness.check(now + 1, expectation) != Action.GIVE_UP) now++;
+        return now;
+    }
+
+    @Test
+    void theWaitForAPongGrowsWithTheRoundTripAndWithEachLoss() {
+        assertEquals(200 + 500, keptUntil(new Liveness(0, 1, 0), Expectation.RESULTS));
+        assertEquals(200 + 2400, keptUntil(new Liveness(0, 600, 0), Expectation.RESULTS));
+        assertEquals(200 + 2000, keptUntil(new Liveness(0, 1, 2), Expectation.RESULTS));
+        assertEquals(200 + 8000, keptUntil(new Liveness(0, 1, 99), Expectation.RESULTS));
+    }
+
+    @Test
+    void anIdleNodeIsGivenUpOnlyIfSomethingDependsOnIt() {
+        assertEquals(60_000, keptUntil(new Liveness(0, 1, 0), Expectation.NOTHING));
+        assertEquals(1000 + 500, keptUntil(new Liveness(0, 1, 0), Expectation.PRESENCE));
+    }
+
+    @Test
+    void aPauseOfThisProcessBlamesNoNode() {
+        var liveness = new Liveness(0, 1, 0);
+        assertEquals(Action.PING, liveness.check(200, Expectation.RESULTS));
+        liveness.excuse(9000);
+        assertEquals(Action.NONE, liveness.check(9000, Expectation.RESULTS));
+    }
+}

@@ -1,0 +1,247 @@
+package holdfast.client;
+
+import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
+import static holdfast.v1.Types.Outcome.OUTCOME_UNKNOWN;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import holdfast.client.FakeNode.Arrival;
+import holdfast.client.FakeNode.Fate;
+import holdfast.v1.Types.Level;
+import holdfast.v1.Types.Reason;
+import holdfast.v1.Types.Token;
+import holdfast.v1.Types.TokenEntry;
+import io.grpc.Context;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+
+/** The whole client against a node that loses answers, refuses and stalls. */
+@Timeout(value = 120, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+class PipelineTest {
+    private FakeNode node;
+    private Holdfast<String, String> cache;
+
+    @BeforeEach
+    void startNode() throws IOException {
+        node = new FakeNode();
+    }
+
+    @AfterEach
+    void stop() {
+        cache.close();
+        node.close();
+    }
+
+    private void connect() {
+        cache = Holdfast.builder()
+                .endpoints(node.endpoint())
+                .tls(null)
+                .timeout(Duration.ofMinutes(5))
+                .connect();
+    }
+
+    private void loseFirstAnswer() {
+        var isFirst = new AtomicBoolean(true);
+        node.fate = arrival -> isFirst.getAndSet(false) ? Fate.SERVE_AND_BREAK_STREAM : Fate.SERVE;
+    }
+
+    /** Starts a put that the node holds, and waits until it has arrived. */
+    private CompletableFuture<Long> heldPut(String key) throws InterruptedException {
+        node.fate = arrival -> arrival.value().equals("held") ? Fate.HOLD : Fate.SERVE;
+        var put = cache.async().put(key, "held");
+        node.awaitArrival(arrival -> arrival.value().equals("held"));
+        return put;
+    }
+
+    private static HoldfastException failureOf(CompletableFuture<?> call) {
+        return (HoldfastException) assertThrows(CompletionException.class, call::join).getCause();
+    }
+
+    private Arrival lastArrival() {
+        var arrivals = node.arrivals();
+        return arrivals.get(arrivals.size() - 1);
+    }
+
+    @Test
+    void aWriteWhoseAnswerIsLostIsForwardedAndCountsOnce() {
+        loseFirstAnswer();
+        connect();
+        assertEquals(1, cache.increment("n", 1));
+        assertEquals(node.arrivals().get(0).operation(), lastArrival().operation());
+        assertFalse(node.arrivals().get(0).frame().getForward());
+        assertTrue(lastArrival().frame().getForward());
+    }
+
+    @Test
+    void atAnOldNodeTheRetryIsAUnaryCallWithTheSameBytes() {
+        node.forwards = false;
+        loseFirstAnswer();
+        connect();
+        assertEquals(1, cache.increment("n", 1, Options.between(0, 9), Options.FOREVER));
+        assertEquals(0, lastArrival().frame().getOperationsCount());
+        assertEquals(
+                node.arrivals().get(0).operation().toByteString(),
+                lastArrival().operation().toByteString());
+    }
+
+    @Test
+    void aWriteInDoubtIsNotSentToANewIncarnation() {
+        node.fate = arrival -> {
+            node.incarnation = 2;
+            return Fate.SERVE_AND_BREAK_STREAM;
+        };
+        connect();
+        var failure = assertThrows(HoldfastException.class, () -> cache.increment("n", 1));
+        assertEquals(OUTCOME_UNKNOWN, failure.outcome());
+        assertEquals(1, node.arrivals().size());
+        node.fate = arrival -> Fate.SERVE;
+        cache.put("k", "v");
+    }
+
+    @Test
+    void theShardKeepsItsRecordOfAWriteThatIsStillOpen() throws InterruptedException {
+        connect();
+        heldPut("a");
+        cache.put("b", "v");
+        long open = node.arrivals().get(0).operation().getSequence();
+        assertEquals(open, lastArrival().frame().getAnsweredBelow());
+    }
+
+    @Test
+    void asynchronousCallsOfAKeyTakeEffectInTheirOrder() {
+        var refusesNextRead = new AtomicBoolean(true);
+        node.fate = arrival ->
+                arrival.operation().hasGet() && refusesNextRead.getAndSet(false) ? Fate.REFUSE_AS_BUSY : Fate.SERVE;
+        connect();
+        var reads = new ArrayList<CompletableFuture<String>>();
+        for (int round = 0; round < 20; round++) {
+            cache.async().put("k", "overwritten");
+            cache.async().put("k", "" + round);
+            reads.add(cache.async().get("k").thenApply(item -> item.orElseThrow().value()));
+        }
+        for (int round = 0; round < reads.size(); round++) assertEquals("" + round, reads.get(round).join());
+    }
+
+    @Test
+    void aRefusedWriteIsNotRetriedAfterALaterOneOfItsKeyHasSucceeded() throws InterruptedException {
+        connect();
+        heldPut("k");
+        var earlier = cache.async().put("k", "earlier");
+        var later = cache.async().put("k", "later");
+        node.fate = arrival -> arrival.value().equals("earlier") ? Fate.REFUSE_AS_BUSY : Fate.SERVE;
+        node.release();
+        later.join();
+        assertEquals(Reason.REASON_BUSY, failureOf(earlier).reason());
+        assertEquals("later", cache.get("k").orElseThrow().value());
+    }
+
+    @Test
+    void aStuckShardHoldsUpNoOther() throws InterruptedException {
+        node.fate = arrival -> arrival.key().startsWith("z") ? Fate.HOLD : Fate.SERVE;
+        connect();
+        for (int number = 0; number < 40; number++) { // each in a frame of its own, and more than the window has
+            cache.async().put("z" + number, "v");
+            cache.put("a", "v");
+        }
+        assertTrue(node.arrivals().stream().noneMatch(arrival -> arrival.key().equals("z39")));
+        node.fate = arrival -> Fate.SERVE;
+        node.release();
+        assertEquals("v", cache.get("z39").orElseThrow().value());
+    }
+
+    @Test
+    void aCallbackMayWaitForOtherCalls() throws InterruptedException {
+        connect();
+        var put = heldPut("k");
+        var callbacks = new ArrayList<CompletableFuture<Long>>();
+        callbacks.add(put.thenApply(revision -> cache.increment("n", 1)));
+        for (int number = 0; number < 50; number++) {
+            callbacks.add(cache.async().get("k").thenApply(item -> cache.async().increment("n", 1).join()));
+        }
+        node.fate = arrival -> Fate.SERVE;
+        node.release();
+        assertEquals(51, callbacks.stream().map(CompletableFuture::join).distinct().count());
+    }
+
+    @Test
+    void afterCloseOnlyAWriteThatWasSentIsUnknown() throws InterruptedException {
+        connect();
+        var sent = heldPut("k");
+        var waiting = cache.async().put("k", "waiting");
+        cache.close();
+        assertEquals(OUTCOME_UNKNOWN, failureOf(sent).outcome());
+        assertEquals(OUTCOME_REFUSED, failureOf(waiting).outcome());
+        assertEquals(OUTCOME_REFUSED, failureOf(cache.async().put("k", "late")).outcome());
+    }
+
+    @Test
+    void aCancelledWriteIsNotSent() throws InterruptedException {
+        connect();
+        heldPut("k");
+        cache.async().put("k", "cancelled").cancel(false);
+        node.fate = arrival -> Fate.SERVE;
+        node.release();
+        assertEquals("held", cache.get("k").orElseThrow().value());
+    }
+
+    @Test
+    void theContextOfACallerCancelsOnlyItsOwnCall() {
+        var context = Context.current().withCancellation();
+        node.fate = arrival -> {
+            if (!arrival.key().equals("cancelled")) return Fate.SERVE;
+            context.cancel(null);
+            return Fate.HOLD;
+        };
+        connect();
+        var failure = assertThrows(HoldfastException.class, () -> context.run(() -> cache.put("cancelled", "v")));
+        assertEquals(OUTCOME_UNKNOWN, failure.outcome());
+        cache.put("other", "v");
+    }
+
+    @Test
+    void aSessionReadSendsOnlyTheEntryOfItsKey() {
+        connect();
+        cache.put("a", "v");
+        long revision = cache.put("z", "v");
+        cache.get("z", Options.SESSION);
+        var token = lastArrival().frame().getToken();
+        assertEquals("fake", token.getClusterId());
+        assertEquals(1, token.getIncarnation());
+        assertEquals(List.of(revision), token.getEntriesList().stream().map(TokenEntry::getIndex).toList());
+    }
+
+    @Test
+    void aFalseTokenCostsOneLinearizableRead() throws IOException {
+        connect();
+        cache.put("a", "v");
+        var token = Token.parseFrom(cache.exportToken()).toBuilder();
+        token.getEntriesBuilder(0).setIndex(1_000_000);
+        cache.importToken(token.build().toByteArray());
+        for (var level : List.of(Level.LEVEL_LINEARIZABLE, Level.LEVEL_SESSION)) {
+            assertEquals("v", cache.get("a", Options.SESSION).orElseThrow().value());
+            assertEquals(level, lastArrival().operation().getGet().getLevel());
+        }
+    }
+
+    @Test
+    void tlsAtANodeWithoutItIsReportedAsThat() {
+        cache = Holdfast.builder()
+                .endpoints("https://" + node.endpoint())
+                .timeout(Duration.ofMinutes(5))
+                .connect();
+        var failure = assertThrows(HoldfastException.class, () -> cache.get("k"));
+        assertEquals(Reason.REASON_INVALID, failure.reason());
+        assertTrue(failure.getMessage().contains("does not use TLS"), failure.getMessage());
+    }
+}
