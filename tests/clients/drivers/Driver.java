@@ -315,7 +315,8 @@ public record Driver(JsonObject fields) {
         var options = new ArrayList<Options.ForIncrement>(List.of(ttl()));
         if (has("initial")) options.add(Options.initial(number("initial")));
         long minimum = has("minimum") ? number("minimum") : Long.MIN_VALUE;
-        options.add(Options.between(minimum, has("maximum") ? number("maximum") : Long.MAX_VALUE));
+        long maximum = has("maximum") ? number("maximum") : Long.MAX_VALUE;
+        if (has("minimum") || has("maximum")) options.add(Options.between(minimum, maximum));
         return options.toArray(Options.ForIncrement[]::new);
     }
 

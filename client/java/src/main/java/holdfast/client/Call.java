@@ -18,6 +18,16 @@ import java.util.concurrent.locks.LockSupport;
  * @param <T> its result
  */
 abstract class Call<T> {
+    /**
+     * Which consecutive writes of a key may share a frame. A shard records no failed write. So if a write could make a
+     * failed one before it succeed, a retry of the frame would apply them in the wrong order.
+     */
+    enum Run {
+        NONE,
+        PUTS_WITHOUT_CONDITION,
+        INCREMENTS_WITHOUT_BOUNDS
+    }
+
     /** Decides its shard. Empty: it has no single key. */
     final ByteString key;
 
@@ -83,6 +93,10 @@ abstract class Call<T> {
     /** The keys at which it waits for earlier calls. */
     List<ByteString> keys() {
         return List.of(key);
+    }
+
+    Run run() {
+        return Run.NONE;
     }
 
     /** About how many bytes it takes in a frame. */

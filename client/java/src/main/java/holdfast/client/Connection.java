@@ -32,7 +32,8 @@ final class Connection {
     /** Responses are handled on the network thread, which saves a change of threads. */
     static final CallOptions ON_NETWORK_THREAD = CallOptions.DEFAULT.withExecutor(Runnable::run);
 
-    private static final StreamRequest PING = StreamRequest.newBuilder().setPing(true).build();
+    private static final StreamRequest PING =
+            StreamRequest.newBuilder().setPing(true).build();
     private static final long AVOID_MS = 2000;
     private static final long PROBE_MS = 60_000;
     private static final int HANDSHAKE_ROUND_TRIPS = 2; // at least; TLS needs more

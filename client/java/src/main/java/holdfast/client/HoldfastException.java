@@ -15,7 +15,11 @@ public final class HoldfastException extends RuntimeException {
 
     /** @param hasStackTrace false for futures: a pool's stack tells nothing, and refusals must be cheap in an overload */
     HoldfastException(Types.Error details, boolean hasStackTrace) {
-        super(details.getReason() + ", " + details.getOutcome() + ": " + details.getMessage(), null, true, hasStackTrace);
+        super(
+                details.getReason() + ", " + details.getOutcome() + ": " + details.getMessage(),
+                null,
+                true,
+                hasStackTrace);
         this.details = details;
     }
 

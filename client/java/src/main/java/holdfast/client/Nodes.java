@@ -202,7 +202,8 @@ final class Nodes implements Connection.Events {
                 link.problem = Failures.refused(REASON_INVALID, mistake.get());
                 boolean haveAllFailed = givenLinks().stream().allMatch(other -> other.problem != null);
                 if (generation == 0 && haveAllFailed) {
-                    events.rejected(Failures.refused(REASON_INVALID, "cannot connect to " + link + ": " + mistake.get()));
+                    events.rejected(
+                            Failures.refused(REASON_INVALID, "cannot connect to " + link + ": " + mistake.get()));
                 }
             });
         });

@@ -31,6 +31,7 @@ final class OperationCall extends Call<Result> {
     private final List<ByteString> keys;
     private final Get freshness;
     private final int size;
+    private final Run run;
     private Operation operation;
 
     OperationCall(Operation operation) {
@@ -44,6 +45,26 @@ final class OperationCall extends Call<Result> {
         this.keys = keys;
         freshness = operation.hasGet() ? operation.getGet() : null;
         size = operation.getSerializedSize();
+        run = runOf(operation);
+    }
+
+    private static Run runOf(Operation operation) {
+        if (operation.hasPut()) {
+            var put = operation.getPut();
+            boolean hasCondition = put.hasIfRevision() || put.getIfAbsent() || put.getIfPresent() || put.getCached();
+            return hasCondition ? Run.NONE : Run.PUTS_WITHOUT_CONDITION;
+        }
+        if (operation.hasIncrement()) {
+            var increment = operation.getIncrement();
+            boolean hasCondition = increment.hasMinimum() || increment.hasMaximum() || increment.getCached();
+            return hasCondition ? Run.NONE : Run.INCREMENTS_WITHOUT_BOUNDS;
+        }
+        return Run.NONE;
+    }
+
+    @Override
+    Run run() {
+        return run;
     }
 
     @Override
@@ -87,7 +108,8 @@ final class OperationCall extends Call<Result> {
 
     @Override
     void send(UnaryAttempt attempt) {
-        var name = Key.newBuilder().setNamespace(attempt.namespace()).setKey(key).build();
+        var name =
+                Key.newBuilder().setNamespace(attempt.namespace()).setKey(key).build();
         switch (operation.getKindCase()) {
             case GET -> get(attempt, name);
             case PUT -> put(attempt, name);

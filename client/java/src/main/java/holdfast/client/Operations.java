@@ -39,11 +39,13 @@ record Operations<K, V>(Codec<K> keys, Codec<V> values) {
     }
 
     OperationCall increment(K key, long by, ForIncrement... options) {
-        return new OperationCall(on(key).setIncrement(Options.increment(by, options)).build());
+        return new OperationCall(
+                on(key).setIncrement(Options.increment(by, options)).build());
     }
 
     OperationCall touch(K key, Ttl ttl) {
-        return new OperationCall(on(key).setTouch(Touch.newBuilder().setTtlMs(ttl.ms)).build());
+        return new OperationCall(
+                on(key).setTouch(Touch.newBuilder().setTtlMs(ttl.ms)).build());
     }
 
     ByteString bytesOf(K key) {

@@ -47,7 +47,11 @@ final class PrivateKeys {
         if (kind == null) return block.group();
         boolean isEncrypted = "ENCRYPTED ".equals(kind) || block.group("body").contains("ENCRYPTED");
         require(!isEncrypted, "the private key is encrypted: %s", CONVERT);
-        require("RSA ".equals(kind) || "EC ".equals(kind), "the private key is of the kind %s: %s", kind.strip(), CONVERT);
+        require(
+                "RSA ".equals(kind) || "EC ".equals(kind),
+                "the private key is of the kind %s: %s",
+                kind.strip(),
+                CONVERT);
         var key = ByteString.copyFrom(Base64.getMimeDecoder().decode(block.group("body")));
         var algorithm = "RSA ".equals(kind) ? RSA_ALGORITHM : EC_ALGORITHM.concat(curveOf(key));
         var fields = VERSION.concat(element(SEQUENCE, algorithm)).concat(element(OCTET_STRING, key));
@@ -63,7 +67,8 @@ final class PrivateKeys {
             if (field.tag() == EC_PARAMETERS && field.content().byteAt(0) == OBJECT_IDENTIFIER) return field.content();
             fields = field.rest();
         }
-        throw new IllegalArgumentException("the private key names no curve: make one with a named curve, such as P-256");
+        throw new IllegalArgumentException(
+                "the private key names no curve: make one with a named curve, such as P-256");
     }
 
     private static ByteString element(int tag, ByteString content) {

@@ -27,7 +27,9 @@ final class RangeMap {
         }
 
         private boolean continues(Entry before) {
-            return group == before.group && index == before.index && span.start().equals(before.span.end());
+            return group == before.group
+                    && index == before.index
+                    && span.start().equals(before.span.end());
         }
     }
 
@@ -78,7 +80,8 @@ final class RangeMap {
         if (byStart.isEmpty() || span.isEmpty()) return List.of();
         var first = byStart.floorKey(span.start());
         var found = new ArrayList<Entry>();
-        for (var entry : byStart.subMap(first == null ? span.start() : first, span.end()).values()) {
+        for (var entry :
+                byStart.subMap(first == null ? span.start() : first, span.end()).values()) {
             if (entry.span().overlaps(span)) found.add(entry);
         }
         return found;
@@ -90,7 +93,9 @@ final class RangeMap {
         for (var entry : byStart.values()) {
             int last = joined.size() - 1;
             if (last >= 0 && entry.continues(joined.get(last))) {
-                joined.set(last, entry.over(joined.get(last).span().start(), entry.span().end()));
+                joined.set(
+                        last,
+                        entry.over(joined.get(last).span().start(), entry.span().end()));
             } else {
                 joined.add(entry);
             }

@@ -104,7 +104,8 @@ final class Results {
         for (var call : turn.calls) {
             if (call.isEnded) continue;
             if (call.position < turn.lastServed) {
-                call.failure = Failures.withNote(call.failure, "not retried, because a later write of its key was served");
+                call.failure =
+                        Failures.withNote(call.failure, "not retried, because a later write of its key was served");
                 pipeline.end(call);
             } else if (call.failure != null && turn.retryAt > call.lastStart()) {
                 pipeline.end(call);

@@ -129,7 +129,8 @@ final class Router {
         Connection avoided = null;
         rotation++;
         for (int step = 0; step < count; step++) {
-            var connection = nodes.to(shard.replicas.get(Math.floorMod(rotation + step, count)).getNode());
+            var connection = nodes.to(
+                    shard.replicas.get(Math.floorMod(rotation + step, count)).getNode());
             if (connection == null) continue;
             if (!connection.isAvoided(now)) return connection;
             avoided = connection;

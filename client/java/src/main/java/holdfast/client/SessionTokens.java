@@ -67,7 +67,8 @@ final class SessionTokens {
     synchronized Types.Error takeRefutation() {
         if (!isRefuted) return null;
         isRefuted = false;
-        return bad("that was imported is of another cluster, and is now dropped").details();
+        return bad("that was imported is of another cluster, and is now dropped")
+                .details();
     }
 
     synchronized void learn(TokenEntry entry) {

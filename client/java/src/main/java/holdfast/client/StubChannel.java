@@ -27,7 +27,8 @@ final class StubChannel extends Channel {
         } catch (HoldfastException error) {
             // The node has refused the stream as it would refuse this call, and a stub expects that as a status.
             if (error.reason() == REASON_UNAUTHENTICATED) return new Refused<>(Status.UNAUTHENTICATED, error.details());
-            if (error.reason() == REASON_PERMISSION_DENIED) return new Refused<>(Status.PERMISSION_DENIED, error.details());
+            if (error.reason() == REASON_PERMISSION_DENIED)
+                return new Refused<>(Status.PERMISSION_DENIED, error.details());
             throw error;
         }
     }

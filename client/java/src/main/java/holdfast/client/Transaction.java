@@ -86,7 +86,8 @@ public final class Transaction<K, V> {
     public Committed<V> commit() {
         require(!keys.isEmpty(), "the transaction is empty: add a compare or a step");
         var operation = Operation.newBuilder().setTxn(txn).build();
-        var result = pipeline.call(new OperationCall(operation, List.copyOf(keys))).getTxn();
+        var result =
+                pipeline.call(new OperationCall(operation, List.copyOf(keys))).getTxn();
         return new Committed<>(result.getSucceeded(), result.getResultsList(), operations.values());
     }
 

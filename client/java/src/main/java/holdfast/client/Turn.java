@@ -4,7 +4,7 @@ import java.util.ArrayList;
 import java.util.List;
 
 /**
- * Calls that are routed, sent and retried together: one call, or consecutive asynchronous writes of one key. They
+ * Calls that are routed, sent and retried together: one call, or a run of asynchronous writes of one key. They
  * travel in one frame, so the node applies them in order.
  */
 final class Turn {
@@ -42,9 +42,12 @@ final class Turn {
         size += call.size();
     }
 
-    /** Whether the call still fits a frame together with this turn. */
+    /** Whether the write may share a frame with those of this turn. */
     boolean accepts(Call<?> call) {
-        return !isSealed && calls.size() < Outbox.FRAME_OPERATIONS && size + call.size() <= Outbox.FRAME_BYTES;
+        if (isSealed
+                || call.run() == Call.Run.NONE
+                || call.run() != calls.get(0).run()) return false;
+        return calls.size() < Outbox.FRAME_OPERATIONS && size + call.size() <= Outbox.FRAME_BYTES;
     }
 
     /** Null: all have ended. */

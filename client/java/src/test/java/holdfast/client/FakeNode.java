@@ -68,7 +68,10 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
 
     FakeNode() throws IOException {
         var loopback = new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0);
-        server = NettyServerBuilder.forAddress(loopback).addService(this).directExecutor().build();
+        server = NettyServerBuilder.forAddress(loopback)
+                .addService(this)
+                .directExecutor()
+                .build();
         server.start();
     }
 
@@ -124,14 +127,17 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
                 .setIncrement(request.getIncrement())
                 .build();
         arrivals.add(new Arrival(operation, StreamRequest.getDefaultInstance()));
-        responses.onNext(IncrementResponse.newBuilder().setNumber(write(operation).getNumber()).build());
+        responses.onNext(IncrementResponse.newBuilder()
+                .setNumber(write(operation).getNumber())
+                .build());
         responses.onCompleted();
     }
 
     /** False: it has broken the stream. */
     private synchronized boolean take(StreamRequest frame, StreamObserver<StreamResponse> responses) {
         if (frame.hasHello()) responses.onNext(welcome());
-        if (frame.getPing()) responses.onNext(StreamResponse.newBuilder().setPong(true).build());
+        if (frame.getPing())
+            responses.onNext(StreamResponse.newBuilder().setPong(true).build());
         for (var operation : frame.getOperationsList()) {
             var arrival = new Arrival(operation, frame);
             arrivals.add(arrival);
@@ -188,7 +194,11 @@ final class FakeNode extends CacheGrpc.CacheImplBase implements AutoCloseable {
         var before = stored.getOrDefault(operation.getKey(), Result.getDefaultInstance());
         long sum = before.getNumber() + operation.getIncrement().getBy();
         var value = operation.hasPut() ? operation.getPut().getValue() : ByteString.copyFromUtf8("" + sum);
-        var result = Result.newBuilder().setRevision(revision).setNumber(sum).setValue(value).build();
+        var result = Result.newBuilder()
+                .setRevision(revision)
+                .setNumber(sum)
+                .setValue(value)
+                .build();
         stored.put(operation.getKey(), result);
         writes.put(operation.getSequence(), new Write(operation.toByteString(), result));
         return result;

@@ -50,6 +50,23 @@ class KeyOrderTest {
     }
 
     @Test
+    void onlyWritesOfOneKindWithoutAConditionShareATurn() {
+        async(put());
+        var increments = async(operations.increment("k", 1));
+        assertSame(increments, async(operations.increment("k", 2)));
+        var apart = List.of(
+                increments,
+                async(operations.increment("k", 1, Options.between(0, 9))),
+                async(operations.increment("k", 1)),
+                async(put()),
+                async(operations.put("k", "v", Options.IF_ABSENT)),
+                async(operations.put("k", "v", Options.IF_ABSENT)),
+                async(operations.delete("k")),
+                async(put()));
+        assertEquals(apart.size(), apart.stream().distinct().count());
+    }
+
+    @Test
     void aWriteWaitsForAllEarlierAsynchronousReads() {
         var reads = List.of(async(get()), async(get()));
         var write = blocking(put());

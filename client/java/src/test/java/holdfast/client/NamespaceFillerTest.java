@@ -33,7 +33,9 @@ class NamespaceFillerTest {
         methods.forEach(method -> {
             Message request = DynamicMessage.getDefaultInstance(method.getInputType());
             if (method.getInputType() == WatchRequest.getDescriptor()) {
-                request = WatchRequest.newBuilder().setStart(CacheOuterClass.WatchStart.getDefaultInstance()).build();
+                request = WatchRequest.newBuilder()
+                        .setStart(CacheOuterClass.WatchStart.getDefaultInstance())
+                        .build();
             }
             var filled = NamespaceFiller.filled(request, "lamps");
             assertTrue(filled.toString().contains("namespace: \"lamps\""), method.getFullName());
@@ -48,7 +50,9 @@ class NamespaceFillerTest {
 
     @Test
     void theCancellationOfAWatchDoesNotBecomeAStart() {
-        var request = WatchRequest.newBuilder().setCancel(CacheOuterClass.WatchCancel.getDefaultInstance()).build();
+        var request = WatchRequest.newBuilder()
+                .setCancel(CacheOuterClass.WatchCancel.getDefaultInstance())
+                .build();
         assertEquals(request, NamespaceFiller.filled(request, "lamps"));
     }
 

@@ -65,7 +65,8 @@ class PipelineTest {
     }
 
     private static HoldfastException failureOf(CompletableFuture<?> call) {
-        return (HoldfastException) assertThrows(CompletionException.class, call::join).getCause();
+        return (HoldfastException)
+                assertThrows(CompletionException.class, call::join).getCause();
     }
 
     private Arrival lastArrival() {
@@ -128,9 +129,11 @@ class PipelineTest {
         for (int round = 0; round < 20; round++) {
             cache.async().put("k", "overwritten");
             cache.async().put("k", "" + round);
-            reads.add(cache.async().get("k").thenApply(item -> item.orElseThrow().value()));
+            reads.add(
+                    cache.async().get("k").thenApply(item -> item.orElseThrow().value()));
         }
-        for (int round = 0; round < reads.size(); round++) assertEquals("" + round, reads.get(round).join());
+        for (int round = 0; round < reads.size(); round++)
+            assertEquals("" + round, reads.get(round).join());
     }
 
     @Test
@@ -167,11 +170,14 @@ class PipelineTest {
         var callbacks = new ArrayList<CompletableFuture<Long>>();
         callbacks.add(put.thenApply(revision -> cache.increment("n", 1)));
         for (int number = 0; number < 50; number++) {
-            callbacks.add(cache.async().get("k").thenApply(item -> cache.async().increment("n", 1).join()));
+            callbacks.add(cache.async()
+                    .get("k")
+                    .thenApply(item -> cache.async().increment("n", 1).join()));
         }
         node.fate = arrival -> Fate.SERVE;
         node.release();
-        assertEquals(51, callbacks.stream().map(CompletableFuture::join).distinct().count());
+        assertEquals(
+                51, callbacks.stream().map(CompletableFuture::join).distinct().count());
     }
 
     @Test
@@ -218,7 +224,9 @@ class PipelineTest {
         var token = lastArrival().frame().getToken();
         assertEquals("fake", token.getClusterId());
         assertEquals(1, token.getIncarnation());
-        assertEquals(List.of(revision), token.getEntriesList().stream().map(TokenEntry::getIndex).toList());
+        assertEquals(
+                List.of(revision),
+                token.getEntriesList().stream().map(TokenEntry::getIndex).toList());
     }
 
     @Test

@@ -17,7 +17,8 @@ class SessionTokensTest {
     private final SessionTokens tokens = new SessionTokens(NAMESPACE);
 
     private static Span places(int from, int to) {
-        return NAMESPACE.places(ByteString.copyFrom(new byte[] {(byte) from}), ByteString.copyFrom(new byte[] {(byte) to}));
+        return NAMESPACE.places(
+                ByteString.copyFrom(new byte[] {(byte) from}), ByteString.copyFrom(new byte[] {(byte) to}));
     }
 
     private static TokenEntry entry(int from, int to, long group, long index) {
@@ -31,7 +32,8 @@ class SessionTokensTest {
     }
 
     private void claim(TokenEntry entry) {
-        tokens.claim(Token.newBuilder().setClusterId("c").addEntries(entry).build().toByteArray());
+        tokens.claim(
+                Token.newBuilder().setClusterId("c").addEntries(entry).build().toByteArray());
     }
 
     private Basis basisAt(int place) {
@@ -55,7 +57,11 @@ class SessionTokensTest {
                 var collected = new RangeMap();
                 tokens.collect(places(place, place + 1), collected);
                 var found = collected.overlapping(places(place, place + 1));
-                assertEquals(expected[place], found.stream().mapToLong(at -> 100 * at.group() + at.index()).sum());
+                assertEquals(
+                        expected[place],
+                        found.stream()
+                                .mapToLong(at -> 100 * at.group() + at.index())
+                                .sum());
             }
         }
     }

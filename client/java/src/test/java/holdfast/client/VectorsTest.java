@@ -21,7 +21,10 @@ class VectorsTest {
     private static List<JsonElement> vectors(String name) throws IOException {
         var file = Path.of("../vectors.json");
         assumeTrue(Files.exists(file), "client/java was copied without client/vectors.json");
-        return JsonParser.parseString(Files.readString(file)).getAsJsonObject().getAsJsonArray(name).asList();
+        return JsonParser.parseString(Files.readString(file))
+                .getAsJsonObject()
+                .getAsJsonArray(name)
+                .asList();
     }
 
     @Test
@@ -29,10 +32,12 @@ class VectorsTest {
         for (var element : vectors("places")) {
             var vector = element.getAsJsonObject();
             var key = ByteString.copyFromUtf8(vector.get("key").getAsString());
-            var hash = ByteString.copyFrom(HexFormat.of().parseHex(vector.get("hash").getAsString()));
+            var hash = ByteString.copyFrom(
+                    HexFormat.of().parseHex(vector.get("hash").getAsString()));
             var units = Units.newBuilder()
                     .setParts(vector.get("parts").getAsInt())
-                    .setSeparator(ByteString.copyFromUtf8(vector.get("separator").getAsString()));
+                    .setSeparator(
+                            ByteString.copyFromUtf8(vector.get("separator").getAsString()));
             assertEquals(hash.concat(key), Places.of(key, units.build()), vector.toString());
         }
     }
