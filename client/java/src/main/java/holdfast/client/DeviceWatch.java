@@ -57,14 +57,18 @@ public final class DeviceWatch implements Iterable<DeviceWatch.Change>, AutoClos
     private Change next() {
         for (var response = responses.next(); response != null; response = responses.next()) {
             responses.noteEstablished();
-            if (response.getPoint().equals(request.getSince())) continue; // a new call, and nothing was missed
-            var token = SessionTokens.parse(response.getToken());
-            if (token.getEntriesCount() == 0) pipeline.tokens.markUnproven(pipeline.positions);
-            else pipeline.tokens.learn(token);
-            request.setSince(response.getPoint());
-            var patch = response.getPatch().isEmpty() ? "{}" : response.getPatch();
-            return new Change(patch, response.getFull(), response.getMissing(), response.getPoint());
+            boolean isNews = !response.getPoint().equals(request.getSince()); // a new call responds in any case
+            if (isNews) return take(response);
         }
         return null;
+    }
+
+    private Change take(DevicesWatchResponse response) {
+        var token = SessionTokens.parse(response.getToken());
+        if (token.getEntriesCount() == 0) pipeline.tokens.markUnproven(pipeline.positions);
+        else pipeline.tokens.learn(token);
+        request.setSince(response.getPoint());
+        var patch = response.getPatch().isEmpty() ? "{}" : response.getPatch();
+        return new Change(patch, response.getFull(), response.getMissing(), response.getPoint());
     }
 }

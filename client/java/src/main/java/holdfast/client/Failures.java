@@ -2,13 +2,6 @@ package holdfast.client;
 
 import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
 import static holdfast.v1.Types.Outcome.OUTCOME_UNKNOWN;
-import static holdfast.v1.Types.Reason.REASON_BUSY;
-import static holdfast.v1.Types.Reason.REASON_CONDITION_FAILED;
-import static holdfast.v1.Types.Reason.REASON_DEADLINE;
-import static holdfast.v1.Types.Reason.REASON_INVALID;
-import static holdfast.v1.Types.Reason.REASON_STOPPED;
-import static holdfast.v1.Types.Reason.REASON_TOO_LATE;
-import static holdfast.v1.Types.Reason.REASON_WRONG_TYPE;
 
 import holdfast.v1.Types;
 import holdfast.v1.Types.Outcome;
@@ -24,8 +17,8 @@ final class Failures {
     static final Metadata.Key<Types.Error> DETAILS =
             Metadata.Key.of("holdfast-error-bin", ProtoUtils.metadataMarshaller(Types.Error.getDefaultInstance()));
 
-    static final Types.Error CLOSED = refused(REASON_STOPPED, "the client is closed");
-    static final Types.Error CANCELLED = refused(REASON_STOPPED, "the call is cancelled");
+    static final Types.Error CLOSED = refused(Reason.REASON_STOPPED, "the client is closed");
+    static final Types.Error CANCELLED = refused(Reason.REASON_STOPPED, "the call is cancelled");
 
     private static final long BACKOFF_MS_MIN = 10;
     private static final long BACKOFF_MS_MAX = 100; // much shorter than an election
@@ -48,7 +41,9 @@ final class Failures {
     }
 
     static Types.Error invalid(String field, String message) {
-        return refused(REASON_INVALID, message).toBuilder().setField(field).build();
+        return refused(Reason.REASON_INVALID, message).toBuilder()
+                .setField(field)
+                .build();
     }
 
     /** The failure of a gRPC call. Unless a node has explained it, the request may have been served. */
@@ -60,7 +55,7 @@ final class Failures {
             text.append(": ").append(cause);
         }
         boolean isLate = status.getCode() == Status.Code.DEADLINE_EXCEEDED;
-        return unknown(isLate ? REASON_DEADLINE : REASON_STOPPED, text.toString());
+        return unknown(isLate ? Reason.REASON_DEADLINE : Reason.REASON_STOPPED, text.toString());
     }
 
     private static Types.Error of(Reason reason, Outcome outcome, String message) {
@@ -102,12 +97,13 @@ final class Failures {
 
     /** Whether the write was compared with the key's state, which the caller has then learned of. */
     static boolean revealsState(Types.Error failure) {
-        return failure.getReason() == REASON_CONDITION_FAILED || failure.getReason() == REASON_WRONG_TYPE;
+        return failure.getReason() == Reason.REASON_CONDITION_FAILED || failure.getReason() == Reason.REASON_WRONG_TYPE;
     }
 
     /** Whether the write's {@code not_after_ms} has passed, or is too far ahead. */
     static boolean hasWrongTime(Types.Error failure) {
-        return failure.getReason() == REASON_TOO_LATE || failure.getField().endsWith("not_after_ms");
+        return failure.getReason() == Reason.REASON_TOO_LATE
+                || failure.getField().endsWith("not_after_ms");
     }
 
     /** Which of two failures of a call to report. Of two equals it is the later one. */
@@ -126,7 +122,7 @@ final class Failures {
 
     /** The pause before the next attempt. The first retry starts at once, unless the node is busy. */
     static long backoffMs(Types.Error failure, int earlierFailures) {
-        if (earlierFailures == 0 && failure.getReason() != REASON_BUSY) return 0;
+        if (earlierFailures == 0 && failure.getReason() != Reason.REASON_BUSY) return 0;
         double jitter = ThreadLocalRandom.current().nextDouble(0.5);
         long fullMs = Math.min(BACKOFF_MS_MAX, BACKOFF_MS_MIN << Math.min(earlierFailures, 10));
         return (long) Math.max(fullMs * (0.5 + jitter), failure.getRetryAfterMs() * (1 + jitter));

@@ -1,15 +1,10 @@
 package holdfast.client;
 
-import static holdfast.v1.Types.Reason.REASON_DEADLINE;
-import static holdfast.v1.Types.Reason.REASON_INVALID;
-import static holdfast.v1.Types.Reason.REASON_PERMISSION_DENIED;
-import static holdfast.v1.Types.Reason.REASON_STOPPED;
-import static holdfast.v1.Types.Reason.REASON_UNAUTHENTICATED;
-
 import com.google.protobuf.ByteString;
 import holdfast.v1.CacheOuterClass.Answers;
 import holdfast.v1.CacheOuterClass.Welcome;
 import holdfast.v1.Types;
+import holdfast.v1.Types.Reason;
 import io.grpc.ManagedChannel;
 import java.net.InetSocketAddress;
 import java.util.ArrayList;
@@ -95,7 +90,7 @@ final class Nodes implements Connection.Events {
     void retire(Connection connection, String why) {
         if (connection.isRetired || connection.ending != null) return;
         connection.isRetired = true;
-        release(connection, Failures.refused(REASON_STOPPED, why));
+        release(connection, Failures.refused(Reason.REASON_STOPPED, why));
         events.left(connection);
     }
 
@@ -112,7 +107,7 @@ final class Nodes implements Connection.Events {
         for (var link : links.values()) {
             text.add(link + ": " + (link.problem == null ? "no answer yet" : link.problem.getMessage()));
         }
-        return Failures.refused(REASON_DEADLINE, text.toString());
+        return Failures.refused(Reason.REASON_DEADLINE, text.toString());
     }
 
     @Override
@@ -123,12 +118,12 @@ final class Nodes implements Connection.Events {
         if (cluster != null && isNewCluster) {
             link.foreignCluster = named;
             if (!hasReplacedCluster(link)) {
-                connection.end(Failures.refused(REASON_STOPPED, "it is of " + named + ", not of " + cluster));
+                connection.end(Failures.refused(Reason.REASON_STOPPED, "it is of " + named + ", not of " + cluster));
                 return;
             }
             for (var other : List.copyOf(open)) {
                 if (other == connection || other.window == null) continue;
-                other.end(Failures.unknown(REASON_STOPPED, "the cluster was created again"));
+                other.end(Failures.unknown(Reason.REASON_STOPPED, "the cluster was created again"));
             }
         }
         if (isNewCluster) {
@@ -185,7 +180,7 @@ final class Nodes implements Connection.Events {
     /** An endpoint has not welcomed the client. If that is the user's mistake, calls need not wait. */
     private void explain(Connection connection, Types.Error why) {
         if (!ready.isEmpty()) return;
-        if (why.getReason() == REASON_UNAUTHENTICATED || why.getReason() == REASON_PERMISSION_DENIED) {
+        if (why.getReason() == Reason.REASON_UNAUTHENTICATED || why.getReason() == Reason.REASON_PERMISSION_DENIED) {
             events.rejected(why);
         } else if (generation == 0 && !connection.wasSilent) {
             diagnose(connection.link);
@@ -199,11 +194,11 @@ final class Nodes implements Connection.Events {
             guard.run(() -> {
                 link.isBusy = false;
                 if (mistake.isEmpty()) return;
-                link.problem = Failures.refused(REASON_INVALID, mistake.get());
+                link.problem = Failures.refused(Reason.REASON_INVALID, mistake.get());
                 boolean haveAllFailed = givenLinks().stream().allMatch(other -> other.problem != null);
                 if (generation == 0 && haveAllFailed) {
-                    events.rejected(
-                            Failures.refused(REASON_INVALID, "cannot connect to " + link + ": " + mistake.get()));
+                    events.rejected(Failures.refused(
+                            Reason.REASON_INVALID, "cannot connect to " + link + ": " + mistake.get()));
                 }
             });
         });
@@ -225,7 +220,7 @@ final class Nodes implements Connection.Events {
     }
 
     private void replace(Connection connection, String why) {
-        if (connection.window == null) connection.end(Failures.refused(REASON_STOPPED, why));
+        if (connection.window == null) connection.end(Failures.refused(Reason.REASON_STOPPED, why));
         else retire(connection, why);
     }
 
@@ -247,7 +242,7 @@ final class Nodes implements Connection.Events {
             } catch (RuntimeException | LinkageError problem) {
                 guard.run(() -> {
                     link.isBusy = false;
-                    link.failed(Failures.refused(REASON_STOPPED, problem.toString()), Clock.nowMs());
+                    link.failed(Failures.refused(Reason.REASON_STOPPED, problem.toString()), Clock.nowMs());
                 });
             }
         });

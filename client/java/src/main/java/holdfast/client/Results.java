@@ -1,12 +1,6 @@
 package holdfast.client;
 
 import static holdfast.v1.Types.Outcome.OUTCOME_REFUSED;
-import static holdfast.v1.Types.Reason.REASON_BAD_TOKEN;
-import static holdfast.v1.Types.Reason.REASON_BUSY;
-import static holdfast.v1.Types.Reason.REASON_CONDITION_FAILED;
-import static holdfast.v1.Types.Reason.REASON_PREVIOUS_NOT_KEPT;
-import static holdfast.v1.Types.Reason.REASON_STOPPED;
-import static holdfast.v1.Types.Reason.REASON_TOO_LATE;
 
 import holdfast.v1.CacheGrpc;
 import holdfast.v1.CacheOuterClass.Answers;
@@ -14,6 +8,7 @@ import holdfast.v1.CacheOuterClass.GetTimeRequest;
 import holdfast.v1.CacheOuterClass.Result;
 import holdfast.v1.Types;
 import holdfast.v1.Types.Level;
+import holdfast.v1.Types.Reason;
 import java.util.Comparator;
 import java.util.PriorityQueue;
 import java.util.Queue;
@@ -131,7 +126,7 @@ final class Results {
 
     private void failed(Window.Sent sent, Result result, Answers answers, Connection connection) {
         var failure = result.getError();
-        if (failure.getReason() == REASON_CONDITION_FAILED && failure.getRevision() == 0) {
+        if (failure.getReason() == Reason.REASON_CONDITION_FAILED && failure.getRevision() == 0) {
             failure = failure.toBuilder().setRevision(result.getRevision()).build();
         }
         if (Failures.revealsState(failure) && !answers.hasToken()) {
@@ -147,16 +142,18 @@ final class Results {
         pipeline.land(call);
         call.note(failure);
         if (Failures.blamesNode(failure)) origin.connection().avoid();
-        if (call.hasClaim && failure.getReason() != REASON_BUSY && failure.getReason() != REASON_STOPPED) {
+        if (call.hasClaim
+                && failure.getReason() != Reason.REASON_BUSY
+                && failure.getReason() != Reason.REASON_STOPPED) {
             call.mustBeLinearizable = true; // the claim may be false
         }
         if (Failures.mayPass(failure) || repair(call, failure, origin)) {
             turn.hasFailed = true;
             turn.retryAt = Math.max(turn.retryAt, Clock.nowMs() + Failures.backoffMs(failure, turn.failures));
             // A detour around a busy leader would only add load.
-            if (failure.getReason() != REASON_BUSY || origin.isForwarded()) turn.failedAt = origin.connection();
+            if (failure.getReason() != Reason.REASON_BUSY || origin.isForwarded()) turn.failedAt = origin.connection();
         } else {
-            if (Failures.revealsState(failure) || failure.getReason() == REASON_PREVIOUS_NOT_KEPT) served(call);
+            if (Failures.revealsState(failure) || failure.getReason() == Reason.REASON_PREVIOUS_NOT_KEPT) served(call);
             pipeline.end(call);
         }
         settle(turn);
@@ -173,7 +170,7 @@ final class Results {
                 yield true;
             }
             default -> {
-                call.mustBeLinearizable = call.isSessionRead() && failure.getReason() == REASON_BAD_TOKEN;
+                call.mustBeLinearizable = call.isSessionRead() && failure.getReason() == Reason.REASON_BAD_TOKEN;
                 yield call.mustBeLinearizable;
             }
         };
@@ -210,7 +207,8 @@ final class Results {
     private void renewIdentity(Call<?> call, Types.Error failure, Origin origin, long stampMs) {
         var shards = pipeline.shards;
         shards.learnTime(call.turn.shard, stampMs, Clock.nowMs());
-        if (failure.getReason() == REASON_TOO_LATE && shards.stampAt(call.turn.shard, call.sentAt) <= call.notAfterMs) {
+        if (failure.getReason() == Reason.REASON_TOO_LATE
+                && shards.stampAt(call.turn.shard, call.sentAt) <= call.notAfterMs) {
             retryOrEnd(call, failure, origin);
             return;
         }
