@@ -1,12 +1,22 @@
-// Checks arguments, because protobufjs drops unknown fields and turns any value into some number or bytes.
+// Checks arguments. Plain JavaScript can pass anything, and a misspelt condition must not become a plain write.
 import { setMaxListeners } from "node:events";
 import { isUint8Array } from "node:util/types";
-import { HoldfastError } from "./wire";
+import { toError } from "./errors";
+import type { Bytes } from "./types";
+import type { Binary } from "./wire/protobuf";
 
-type Check<T> = (value: unknown, name: string) => T;
+/** Returns the value as the package uses it, or throws INVALID. */
+type Check<Value> = (value: unknown, name: string) => Value;
+type Checks = Record<string, Check<unknown>>;
+export type Checked<Known extends Checks> = { [Name in keyof Known]?: ReturnType<Known[Name]> };
+
+const KEY_BYTES_MAX = 1024;
+const VALUE_BYTES_MAX = 2 ** 20;
+/** `ifRevision: item?.revision` must not become a write without a condition. */
+const NEVER_UNDEFINED = new Set(["ifRevision", "ifVersion"]);
 
 export function invalid(field: string, problem: string): never {
-  throw Object.assign(new HoldfastError("INVALID", `${field} ${problem}`), { field });
+  throw toError({ reason: "INVALID", outcome: "REFUSED", message: `${field} ${problem}`, field });
 }
 
 function wrong(name: string, expected: string, value: unknown): never {
@@ -14,40 +24,92 @@ function wrong(name: string, expected: string, value: unknown): never {
   return invalid(name, `must be ${expected}, not ${isShown ? value : `this ${typeof value}`}`);
 }
 
-export const text: Check<string> = (value, name) =>
-  typeof value === "string" && value ? value : wrong(name, "a string that is not empty", value);
-export const flag: Check<boolean> = (value, name) =>
-  typeof value === "boolean" ? value : wrong(name, "true or false", value);
-export const list: Check<unknown[]> = (value, name) =>
-  Array.isArray(value) ? [...value] : wrong(name, "an array", value);
-const signal: Check<AbortSignal> = (value, name) => {
+function isRecord(value: unknown): value is Record<string, unknown> {
+  return Object.prototype.toString.call(value) === "[object Object]";
+}
+
+export function anyText(value: unknown, name: string): string {
+  return typeof value === "string" && value.isWellFormed() ? value : wrong(name, "a well-formed string", value);
+}
+
+export function text(value: unknown, name: string): string {
+  return typeof value === "string" && value ? anyText(value, name) : wrong(name, "a string that is not empty", value);
+}
+
+export function flag(value: unknown, name: string): boolean {
+  return typeof value === "boolean" ? value : wrong(name, "true or false", value);
+}
+
+export function list(value: unknown, name: string): unknown[] {
+  return Array.isArray(value) ? [...value] : wrong(name, "an array", value);
+}
+
+function signal(value: unknown, name: string): AbortSignal {
   if (!(value instanceof AbortSignal)) wrong(name, "an AbortSignal", value);
-  setMaxListeners(Infinity, value); // any number of calls may share it, and each removes its listener
+  setMaxListeners(Infinity, value); // any number of watches may share it, and each removes its listener
   return value;
-};
+}
 
-/** A copy, so that every attempt sends the same. */
-export const bytes: Check<Buffer> = (value, name) => {
+/** No copy: encode it before the caller can change it. */
+export function bytes(value: unknown, name: string): Bytes {
   const isBytes = typeof value === "string" ? value.isWellFormed() : isUint8Array(value);
-  const copy = isBytes ? Buffer.from(value as string) : wrong(name, "a well-formed string or a Uint8Array", value);
-  return copy.length <= 2 ** 20 ? copy : wrong(name, "at most 1 MiB", copy.length);
-};
+  if (!isBytes) wrong(name, "a well-formed string or a Uint8Array", value);
+  const length = Buffer.byteLength(value as Bytes);
+  return length <= VALUE_BYTES_MAX ? (value as Bytes) : wrong(name, "at most 1 MiB", length);
+}
 
-const integer = (least: bigint) => (value: unknown, name: string) => {
-  const isExact = typeof value === "bigint" || Number.isSafeInteger(value);
-  const fits = isExact && (value as bigint) >= least && (value as bigint) < least + 2n ** 64n;
-  return fits ? `${value}` : wrong(name, `a safe integer or a bigint of 64 bits, at least ${least}`, value);
-};
-const duration = (least: number, most: number) => (value: unknown, name: string) => {
-  const fits = typeof value === "number" && value >= least && value <= most;
-  return fits ? Math.ceil(value) : wrong(name, `${least} to ${most} milliseconds`, value);
-};
-const int64 = integer(-(2n ** 63n));
-const revision = integer(0n);
+export function binary(value: unknown, name: string): Binary {
+  const checked = bytes(value, name);
+  const isAscii = typeof checked === "string" && Buffer.byteLength(checked) === checked.length;
+  return isAscii ? checked : Buffer.from(checked).toString("latin1");
+}
+
+export function key(value: unknown, name = "key"): Binary {
+  const checked = binary(value, name);
+  const fits = checked.length >= 1 && checked.length <= KEY_BYTES_MAX;
+  return fits ? checked : invalid(name, `must have 1 to ${KEY_BYTES_MAX} bytes, but has ${checked.length}`);
+}
+
+/** Returns JSON text. `JSON.stringify` alone would turn NaN into null, which deletes a field, and a Map into {}. */
+export function jsonObject(value: unknown, name: string): string {
+  const checkPart = (_: string, part: unknown) => {
+    const isScalar = part == null || typeof part === "string" || typeof part === "boolean" || Number.isFinite(part);
+    if (isScalar || Array.isArray(part) || isRecord(part)) return part;
+    throw new TypeError(`it contains ${typeof part === "number" ? part : Object.prototype.toString.call(part)}`);
+  };
+  if (!isRecord(value)) wrong(name, "an object", value);
+  try {
+    return JSON.stringify(value, checkPart);
+  } catch (error) {
+    return invalid(name, `must have only the values of JSON: ${(error as Error).message}`);
+  }
+}
+
+export function oneOf<const Name extends string>(...names: Name[]): Check<Name> {
+  return (value, name) => names.find((each) => each === value) ?? wrong(name, names.join(" or "), value);
+}
+
+function integer(least: bigint, bits: bigint): Check<bigint> {
+  const limit = least + 2n ** bits;
+  return (value, name) => {
+    const exact = typeof value === "bigint" || Number.isSafeInteger(value) ? BigInt(value as number) : undefined;
+    const fits = exact !== undefined && exact >= least && exact < limit;
+    return fits ? exact : wrong(name, `a safe integer or a bigint of ${bits} bits, at least ${least}`, value);
+  };
+}
+
+function duration(least: number, most: number): Check<number> {
+  return (value, name) => {
+    const fits = typeof value === "number" && value >= least && value <= most;
+    return fits ? Math.ceil(value) : wrong(name, `${least} to ${most} milliseconds`, value);
+  };
+}
+
+const int64 = integer(-(2n ** 63n), 64n);
+export const revision = integer(0n, 64n);
+export const version = integer(0n, 32n);
 export const ttlMs = duration(10, 315_360_000_000);
-const LEVELS = ["LINEARIZABLE", "SESSION", "BOUNDED", "ANY"] as const;
-const level = (value: unknown, name: string) =>
-  `LEVEL_${LEVELS.find((each) => each === value) ?? wrong(name, LEVELS.join(" or "), value)}` as const;
+const level = oneOf("LINEARIZABLE", "SESSION", "BOUNDED", "ANY");
 
 export const TIMEOUT = { timeoutMs: duration(1, 300_000) };
 export const CALL = { ...TIMEOUT, signal };
@@ -56,38 +118,20 @@ export const DELETE = { ifRevision: revision };
 export const PUT = { ...DELETE, ttlMs, ifAbsent: flag, ifPresent: flag };
 export const INCREMENT = { ttlMs, by: int64, initial: int64, minimum: int64, maximum: int64 };
 
-/** Returns the options as the protos want them. */
-export function options<Known extends Record<string, Check<unknown>>>(given: unknown, known: Known) {
+/** Checks an object of options. An unknown one is INVALID. */
+export function options<Known extends Checks>(given: unknown, known: Known): Checked<Known> {
+  if (!isRecord(given)) wrong("options", `an object { ${Object.keys(known).join(", ")} }`, given);
   const checked: Record<string, unknown> = {};
-  if (Object.prototype.toString.call(given) !== "[object Object]") {
-    wrong("options", `an object { ${Object.keys(known).join(", ")} }`, given);
-  }
-  for (const name in given as object) {
-    const value = (given as typeof checked)[name];
+  for (const name in given) {
     if (!Object.hasOwn(known, name)) invalid(name, `is not an option here: use ${Object.keys(known).join(", ")}`);
-    // `ifRevision: item?.revision` must not become a write without a condition.
-    if (value !== undefined || name === "ifRevision") checked[name] = known[name](value, name);
+    const value = given[name];
+    if (value !== undefined || NEVER_UNDEFINED.has(name)) checked[name] = known[name](value, name);
   }
-  return checked as { [Name in keyof Known]?: ReturnType<Known[Name]> };
+  return checked as Checked<Known>;
 }
 
 /** The same for the rest of a call's arguments. */
-export function last<Known extends Record<string, Check<unknown>>>([given = {}, ...more]: unknown[], known: Known) {
-  return more.length ? invalid("options", "must be one object, and the last argument") : options(given, known);
-}
-
-export function compare(given: unknown) {
-  const found = options(given, { key: bytes, exists: flag, revision });
-  return "exists" in found !== "revision" in found ? found : invalid("compare", "needs either exists or revision");
-}
-
-export function step(given: unknown) {
-  const { op, key: name, ...rest } = Object(given);
-  const key = bytes(name, "key");
-  if (op === "get") return { key, get: options(rest, {}) };
-  if (op === "delete") return { key, delete: options(rest, DELETE) };
-  if (op === "increment") return { key, increment: { by: 1, ...options(rest, INCREMENT) } };
-  if (op !== "put") wrong("op", "get, put, delete or increment", op);
-  const { value, ...conditions } = rest;
-  return { key, put: { value: bytes(value, "value"), ...options(conditions, PUT) } };
+export function last<Known extends Checks>(rest: unknown[], known: Known): Checked<Known> {
+  if (rest.length > 1) invalid("options", "must be one object, and the last argument");
+  return rest[0] === undefined ? {} : options(rest[0], known);
 }

@@ -1,75 +1,95 @@
 // Where the cluster is and how to prove who calls: the options of `connect`, completed from the environment.
 import { readFileSync } from "node:fs";
-import { checkServerIdentity, createSecureContext } from "node:tls";
-import { credentials, Metadata } from "@grpc/grpc-js";
-import { invalid, last as lastArgument, options, TIMEOUT, text } from "./arguments";
+import { createSecureContext, type SecureContext } from "node:tls";
+import * as check from "./arguments";
+import { type Endpoint, parseEndpoints } from "./endpoints";
+import type { Tls } from "./types";
 
-const ENDPOINT = /^(?:(?:http|grpc)(s)?:\/\/)?(?:([\w.-]+)|\[([\w:.%]+)\]):(\d+)\/?$/i;
-const TLS = { ca: text, cert: text, key: text, serverName: text };
-const CONNECT = {
-  ...TIMEOUT,
-  endpoints: (value: unknown, name: string) => text(Array.isArray(value) ? value.join() : value, name),
-  namespace: text,
-  tls: (value: unknown) => (typeof value === "boolean" ? value && options({}, TLS) : options(value, TLS)),
-  apiToken: text,
-  apiTokenFile: text,
+export interface Settings {
+  readonly namespace: string;
+  readonly timeoutMs: number;
+  readonly endpoints: readonly Endpoint[];
+  /** Undefined: plaintext. `context` reads the files again. */
+  readonly tls: { readonly serverName?: string; context(): SecureContext } | undefined;
+  /** The value of the header, from the token file as it is now. */
+  authorization(): string | undefined;
+}
+
+const TLS_OPTIONS = { ca: check.text, cert: check.text, key: check.text, serverName: check.text };
+const CONNECT_OPTIONS = {
+  ...check.TIMEOUT,
+  endpoints: (value: unknown, name: string) => check.text(Array.isArray(value) ? value.join() : value, name),
+  namespace: check.text,
+  tls: (value: unknown): Tls | false => value !== false && check.options(value === true ? {} : value, TLS_OPTIONS),
+  apiToken: check.text,
+  apiTokenFile: check.text,
 };
-const variable = (name: string) => process.env[`HOLDFAST_${name}`] || undefined;
-export type Settings = ReturnType<typeof settings>;
 
-export function settings(given: unknown[]) {
-  const { namespace = "default", timeoutMs = 5000, ...rest } = lastArgument(given, CONNECT);
-  const written = (rest.endpoints ?? variable("ENDPOINTS") ?? "127.0.0.1:7400").match(/[^,\s]+/g) ?? [""];
-  const endpoints = written.map((endpoint) => {
-    const [, secure, name, ipv6, port] = ENDPOINT.exec(endpoint) ?? [];
-    if (+port > 0 && +port < 65536) return { host: name ?? ipv6, port, secure };
-    return invalid("endpoints", `must be HOST:PORT, not "${endpoint.replace(/.*@|holdfast_\w+/g, "...")}"`);
-  });
-  const [ca, cert, key, serverName] = ["CA", "CERT", "KEY", "SERVER_NAME"].map((name) => variable(`TLS_${name}`));
-  const isDemanded = endpoints.some(({ secure }) => secure);
-  const tls = rest.tls ?? (Boolean(ca || cert || key || serverName || isDemanded) && { ca, cert, key, serverName });
-  const hasToken = rest.apiToken || rest.apiTokenFile;
-  if (rest.apiToken && rest.apiTokenFile) invalid("apiToken", "excludes apiTokenFile");
-  if (!tls && (isDemanded || hasToken)) invalid("tls", "is needed for a token and for https://: give the CA file");
-  if (!tls) return { namespace, timeoutMs, endpoints, credentials: (_: string) => credentials.createInsecure() };
+/** Throws INVALID. */
+export function readSettings(given: unknown[]): Settings {
+  const options = check.last(given, CONNECT_OPTIONS);
+  const { namespace = "default", timeoutMs = 5000, apiToken, apiTokenFile } = options;
+  const endpoints = parseEndpoints(options.endpoints ?? variable("ENDPOINTS") ?? "127.0.0.1:7400");
+  const isTlsDemanded = endpoints.some(({ demandsTls }) => demandsTls);
+  const tls = options.tls ?? tlsFromEnvironment(isTlsDemanded);
+  const hasToken = Boolean(apiToken || apiTokenFile);
+  if (apiToken && apiTokenFile) check.invalid("apiToken", "excludes apiTokenFile");
+  if (!tls) {
+    if (isTlsDemanded || hasToken) check.invalid("tls", "is needed for a token and for https://: give the CA file");
+    return { namespace, timeoutMs, endpoints, tls: undefined, authorization: () => undefined };
+  }
 
-  const [token, file] = hasToken ? [rest.apiToken, rest.apiTokenFile] : [variable("TOKEN"), variable("TOKEN_FILE")];
-  const metadata = reloaded("apiToken", () => authorization(token ?? read(file)?.toString()));
-  const caller = credentials.createFromMetadataGenerator((_, done) => done(null, metadata()));
-  if (tls.key && !tls.cert) invalid("tls.key", "needs tls.cert");
-  const context = reloaded("tls", () =>
+  const token = hasToken ? apiToken : variable("TOKEN");
+  const tokenFile = hasToken ? apiTokenFile : variable("TOKEN_FILE");
+  const authorization = reloading("apiToken", () => bearer(token ?? read(tokenFile)?.toString()));
+  if (tls.key && !tls.cert) check.invalid("tls.key", "needs tls.cert");
+  const context = reloading("tls", () =>
     createSecureContext({ ca: read(tls.ca), cert: read(tls.cert), key: read(tls.key ?? tls.cert) }),
   );
-  const secure = (name: string) =>
-    credentials
-      .createFromSecureContext(context(), { checkServerIdentity: (_, peer) => checkServerIdentity(name, peer) })
-      .compose(caller);
-  return { namespace, timeoutMs, endpoints, serverName: tls.serverName, credentials: secure };
+  return { namespace, timeoutMs, endpoints, tls: { serverName: tls.serverName, context }, authorization };
 }
 
-function read(file?: string) {
-  if (file && /-----BEGIN|^holdfast_\w{30,}$/.test(file)) throw new Error("give the name of a file, not its content");
-  return file ? readFileSync(file) : undefined;
+function variable(name: string): string | undefined {
+  return process.env[`HOLDFAST_${name}`] || undefined;
 }
 
-function authorization(written?: string) {
-  const token = written?.trim().replace(/^Bearer /, "");
-  if (token === undefined) return new Metadata();
+function tlsFromEnvironment(isDemanded: boolean): Tls | false {
+  const tls = {
+    ca: variable("TLS_CA"),
+    cert: variable("TLS_CERT"),
+    key: variable("TLS_KEY"),
+    serverName: variable("TLS_SERVER_NAME"),
+  };
+  return (isDemanded || Object.values(tls).some(Boolean)) && tls;
+}
+
+function read(file: string | undefined): Buffer | undefined {
+  if (!file) return undefined;
+  if (/-----BEGIN|^holdfast_\w{30,}$/.test(file)) throw new Error("give the name of a file, not its content");
+  return readFileSync(file);
+}
+
+function bearer(written: string | undefined): string | undefined {
+  if (written === undefined) return undefined;
+  const token = written.trim().replace(/^Bearer /, "");
   if (!/^holdfast_\w+$/.test(token)) throw new Error("it is not one word, as `holdfast token create` prints it");
-  return Metadata.fromHttp2Headers({ authorization: `Bearer ${token}` });
+  return `Bearer ${token}`;
 }
 
 /** Loads now and for each use. While a file is being replaced, its last good content stays. */
-function reloaded<T>(name: string, load: () => T): () => T {
-  let last: T;
-  const reload = () => {
+function reloading<Value>(option: string, load: () => Value): () => Value {
+  let latest: Value;
+  try {
+    latest = load();
+  } catch (error) {
+    check.invalid(option, `cannot be used: ${(error as Error).message}`);
+  }
+  return () => {
     try {
-      last = load();
-    } catch (error) {
-      if (!last) invalid(name, `cannot be used: ${(error as Error).message}`);
+      latest = load();
+    } catch {
+      // The next use tries again.
     }
-    return last;
+    return latest;
   };
-  reload();
-  return reload;
 }

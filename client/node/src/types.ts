@@ -1,6 +1,7 @@
 // What callers pass and get.
+
+import type { Unprefixed } from "./errors";
 import type { Event__Output } from "./generated/holdfast/v1/Event";
-import type { Unprefixed } from "./wire";
 
 /** A string is stored as UTF-8. */
 export type Bytes = string | Uint8Array;
@@ -49,3 +50,34 @@ export type Item = { key: Buffer; value: Buffer; revision: bigint; ttlMs?: numbe
 export type WatchEvent =
   | { kind: "START_OVER" | "CAUGHT_UP"; key?: never; value?: never }
   | { kind: Unprefixed<Event__Output["kind"]>; key: Buffer; value?: Buffer; revision: bigint };
+
+/** A value of JSON. Numbers beyond 2^53 lose precision, as in `JSON.parse`. */
+export type Json = null | boolean | number | string | Json[] | JsonObject;
+export type JsonObject = { [name: string]: Json };
+/** A JSON merge patch (RFC 7396). Fields that are undefined are left out. NaN, a bigint or a Map is INVALID. */
+export type JsonPatch = object;
+/** `point` is for the option `since` of a watch. `revision` is that of its last change, or 0n. */
+export type DeviceSection = { values: JsonObject; revision: bigint; point: string };
+/** `version` rises with each change. `delta` has the desired fields that are not reported with the same value. */
+export type DeviceDocument = {
+  device: string;
+  version: number;
+  desired: DeviceSection;
+  reported: DeviceSection;
+  labels: DeviceSection;
+  delta: JsonObject;
+};
+/** `ifVersion` is that of the document, and `ifRevision` the highest of the sections concerned. 0: there is none. */
+export type DeviceDeleteOptions = CallOptions & { ifVersion?: number; ifRevision?: Integer };
+/** `replace` also deletes the fields that the patches do not have, in the sections that have a patch. */
+export type DeviceUpdateOptions = DeviceDeleteOptions & {
+  reported?: JsonPatch;
+  labels?: Readonly<Record<string, string | null>>;
+  replace?: boolean;
+};
+/** The document's version and the highest revision of the patched sections, afterwards. */
+export type DeviceUpdate = { version: number; revision: bigint; created: boolean };
+/** The section is "desired" by default. The timeout limits only the wait for the first response. */
+export type DeviceWatchOptions = CallOptions & { section?: "desired" | "reported" | "labels"; since?: string };
+/** FULL: `patch` is the whole section, so drop what you have. PATCH: merge it. Store `point` with the settings. */
+export type DeviceEvent = { kind: "FULL" | "PATCH"; patch: JsonObject; point: string; exists: boolean };

@@ -38,6 +38,11 @@ for (const call of [
   () => client.deletePrefix("k", { namespace: "other" }),
   () => client.txn([{ key: "k", exists: true, revision: 1 }], []),
   () => client.txn([], [{ op: "put", key: "k", value: "v", ttl: 60 }]),
+  () => client.txn([], new Array(5).fill({ op: "put", key: "k", value: Buffer.alloc(2 ** 20) })),
+  () => client.devices.update("d", { limit: Number.NaN }),
+  () => client.devices.update("d", { limits: new Map() }),
+  () => client.devices.update("d", undefined),
+  () => client.devices.update("d", {}, { ifVersion: undefined }),
   () => client.scan("k", { limit: 1 }).next(),
   () => client.watch({ prefix: "k", key: "k" }).next(),
 ]) {

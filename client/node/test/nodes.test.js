@@ -5,6 +5,7 @@ const { createServer } = require("node:net");
 const { test } = require("node:test");
 const { promisify } = require("node:util");
 const { connect } = require("..");
+const { start } = require("./fake-node");
 
 /** Accepts connections and says nothing, as the kernel of a frozen node does. */
 async function silent(context) {
@@ -38,4 +39,23 @@ test("a signal ends a watch that has found no node yet", { timeout: 60_000 }, as
   const controller = new AbortController();
   server.on("connection", () => controller.abort());
   assert.ok((await client.watch({ key: "k" }, { signal: controller.signal }).next()).done);
+});
+
+test("an idle client with an open stream does not keep the process alive", async (context) => {
+  const { node } = await start(context);
+  const program = `require("..").connect({ endpoints: "${node.address}", timeoutMs: 60000 }).put("k", "v").then(console.log)`;
+  const ended = promisify(execFile)(process.execPath, ["-e", program], { cwd: __dirname, timeout: 60_000 });
+  (await node.frames.take()).answer();
+  assert.match((await ended).stdout, /1n/);
+});
+
+test("a blocked event loop is not taken for a dead node", async (context) => {
+  const { client, node } = await start(context);
+  const call = client.put("k", "v");
+  const frame = await node.frames.take();
+  await once(frame.stream, "data"); // a ping, whose pong the client cannot read before the block
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1500);
+  frame.answer();
+  await Promise.race([call, node.frames.take()]);
+  assert.equal(node.streams.length, 1);
 });

@@ -1,5 +1,6 @@
 // The driver of client/node: see ../README.md.
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import grpc from "@grpc/grpc-js";
 import loader from "@grpc/proto-loader";
 import { connect, Holdfast, protoDirectory } from "holdfast-client";
@@ -26,6 +27,64 @@ function converted(name, value) {
 function fields(request) {
   const camel = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
   return Object.fromEntries(Object.entries(request).map(([name, value]) => [camel(name), converted(name, value)]));
+}
+
+/** Counts how the calls end. */
+function tally() {
+  const counts = { succeeded: 0, failed: {} };
+  const succeed = () => counts.succeeded++;
+  const fail = ({ reason, outcome }) => {
+    counts.failed[`${reason} ${outcome}`] = (counts.failed[`${reason} ${outcome}`] ?? 0) + 1;
+  };
+  return { counts, succeed, fail };
+}
+
+async function flood(client, { rate, seconds, prefix, value, keys }) {
+  const { counts, succeed, fail } = tally();
+  const refusalsByMs = [];
+  const began = performance.now();
+  const stem = text(prefix);
+  let [started, ended, inTime] = [0, 0, 0];
+  while (started < rate * seconds || ended < started) {
+    const now = performance.now();
+    const due = Math.min(rate * seconds, (rate * (now - began)) / 1000, started + rate / 100 + 1);
+    for (; started < due; started++) {
+      const onSuccess = () => {
+        ended++;
+        succeed();
+        if (performance.now() - began <= 1000 * seconds) inTime++;
+      };
+      const onFailure = (error) => {
+        ended++;
+        fail(error);
+        const ms = Math.floor(performance.now() - now);
+        if (error.outcome === "REFUSED") refusalsByMs[ms] = (refusalsByMs[ms] ?? 0) + 1;
+      };
+      client.put(stem + (started % keys), value).then(onSuccess, onFailure);
+    }
+    await sleep(2);
+  }
+  let half = refusalsByMs.reduce((sum, count) => sum + count, 0) / 2;
+  const medianMs = refusalsByMs.findIndex((count) => {
+    half -= count ?? 0;
+    return half <= 0;
+  });
+  return {
+    ...counts,
+    elapsed_ms: Math.round(performance.now() - began),
+    in_time: inTime,
+    refusal_p50_ms: Math.max(0, medianMs),
+    peak_rss_mb: Math.round(process.resourceUsage().maxRSS / 1024),
+  };
+}
+
+/** Makes the call before it returns. */
+async function perform(client, op, request, context) {
+  try {
+    return { ok: (await operations[op](client, fields(request), context)) ?? null };
+  } catch ({ reason, outcome, message }) {
+    return { error: { reason, outcome, message } };
+  }
 }
 
 const operations = {
@@ -71,6 +130,30 @@ const operations = {
     const stub = new (stubs("placement").Placement)("", insecure, { channelOverride: await client.channel() });
     return (await unary(stub, "GetMap", {})).map.shards.length;
   },
+  async stub_get(client, { key }) {
+    const stub = new (stubs("cache").Cache)("", insecure, { channelOverride: await client.channel() });
+    return text((await unary(stub, "Get", { key: { key } })).item?.value);
+  },
+  async burst(client, { count, prefix, value }) {
+    const { counts, succeed, fail } = tally();
+    const put = (_, number) => client.put(Buffer.concat([prefix, bytes(`${number}`)]), value).then(succeed, fail);
+    await Promise.all(Array.from({ length: count }, put));
+    return counts;
+  },
+  flood,
+  pipeline: (client, { calls }) => Promise.all(calls.map(({ op, ...request }) => perform(client, op, request))),
+  async device_get(client, { device, ...options }) {
+    const document = await client.devices.get(device, options);
+    return document && { desired: JSON.stringify(document.desired.values), version: document.version };
+  },
+  device_update: async (client, { device, desired, ...options }) =>
+    (await client.devices.update(device, JSON.parse(desired), options)).version,
+  device_delete: (client, { device, ...options }) => client.devices.delete(device, options),
+  async device_watch(client, { device, ...options }, { id }) {
+    for await (const { kind, patch, point } of client.devices.watch(device, options)) {
+      print({ id, event: { kind, value: JSON.stringify(patch), point } });
+    }
+  },
   connect_bare(_, { endpoints, serviceConfig }, { client }) {
     const options = { "grpc.service_config": serviceConfig, "grpc.enable_http_proxy": 0 };
     clients.set(client, new (stubs("cache").Cache)(endpoints, insecure, options));
@@ -91,9 +174,5 @@ const input = createInterface({ input: process.stdin });
 input.on("close", () => process.exit());
 input.on("line", async (line) => {
   const { id, client, op, ...request } = JSON.parse(line);
-  try {
-    print({ id, ok: (await operations[op](clients.get(client), fields(request), { id, client })) ?? null });
-  } catch ({ reason, outcome, message }) {
-    print({ id, error: { reason, outcome, message } });
-  }
+  print({ id, ...(await perform(clients.get(client), op, request, { id, client })) });
 });

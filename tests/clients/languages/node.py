@@ -24,7 +24,8 @@ def install(home: Path) -> Installed:
     checkout = home / "checkout"
     package = build(ROOT, checkout)
     (home / "package.json").write_text("{}")
-    run(*NPM, "install", "--install-links", package, cwd=home)
+    run(*NPM, "pack", package, cwd=home)
+    run(*NPM, "install", *home.glob("holdfast-client-*.tgz"), cwd=home)
     (home / "first.mjs").write_text(readme_program(package / "README.md", "js"))
     shutil.rmtree(checkout)  # the project must not need it
     shutil.copy(DRIVERS / "driver.mjs", home)

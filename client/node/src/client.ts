@@ -1,0 +1,293 @@
+// The calls of a client. Each checks and copies its arguments before it returns, and leaves the rest to the pipeline.
+import type { ChannelInterface } from "@grpc/grpc-js";
+import * as check from "./arguments";
+import { StubChannel, waitForLink } from "./channel";
+import { Cluster } from "./cluster";
+import { Devices } from "./devices";
+import { type HoldfastError, unprefixed } from "./errors";
+import type { WatchPrefixResponse__Output } from "./generated/holdfast/v1/WatchPrefixResponse";
+import * as keys from "./operations/keys";
+import { deletePage, scanPage } from "./operations/ranges";
+import { mayPass } from "./pipeline/attempts";
+import type { Operation } from "./pipeline/call";
+import { readSettings } from "./settings";
+import type * as t from "./types";
+import { type Subject, Watch } from "./watching";
+import type { Result } from "./wire/frames";
+import { decode, encode, toToken } from "./wire/messages";
+import { type Binary, NO_BYTES, toBuffer } from "./wire/protobuf";
+
+/** A call on many keys has at most so much under way. */
+const WINDOW_KEYS = 1000;
+const WINDOW_BYTES = 2 ** 21;
+const LOST_PAGES_MAX = 10;
+/** A node responds every 5 s. */
+const WATCH_SILENCE_MS = 7000;
+
+const PUT_OPTIONS = { ...check.PUT, ...check.CALL };
+const TTL_OPTIONS = { ttlMs: check.ttlMs, ...check.CALL };
+const DELETE_OPTIONS = { ...check.DELETE, ...check.CALL };
+const INCREMENT_OPTIONS = { ...check.INCREMENT, ...check.CALL };
+const WATCHED_KEYS = { prefix: check.binary, key: check.binary };
+const WATCH_OPTIONS = { snapshot: check.flag, ...check.CALL };
+
+function toItem(key: Binary, { value, revision, ttlMs }: Result): t.Item | undefined {
+  return revision ? { key: toBuffer(key), value: value ?? NO_BYTES, revision, ttlMs: ttlMs || undefined } : undefined;
+}
+
+/** A call of several requests is not REFUSED once one of them may have had an effect. */
+function partly(error: HoldfastError, hadEffect: boolean): HoldfastError {
+  if (hadEffect) error.outcome = "UNKNOWN";
+  return error;
+}
+
+/** Returns at once: each call waits for a node within its own timeout. One client serves a whole process. */
+export function connect(...options: [t.ConnectOptions?]): Holdfast {
+  return new Holdfast(...options);
+}
+
+/**
+ * The keys of one namespace. Every failure is a HoldfastError.
+ *
+ * Calls on one key take effect in the order in which they were made, without waiting for each other.
+ */
+export class Holdfast {
+  /** The settings of devices. */
+  readonly devices: Devices;
+  readonly #cluster: Cluster;
+
+  constructor(...options: [t.ConnectOptions?]) {
+    this.#cluster = new Cluster(readSettings(options));
+    this.devices = new Devices(this.#cluster);
+  }
+
+  /** Reads a key, linearizably unless another level is given. Undefined: it does not exist. */
+  async get(key: t.Bytes, ...options: [t.ReadOptions?]): Promise<t.Item | undefined> {
+    const read = check.last(options, check.READ);
+    const name = check.key(key);
+    return toItem(name, await this.#cluster.submit(keys.get(name, read), read));
+  }
+
+  /** Returns the new revision. A condition that does not hold is CONDITION_FAILED. */
+  async put(key: t.Bytes, value: t.Bytes, ...options: [(t.PutOptions & t.CallOptions)?]): Promise<bigint> {
+    const call = check.last(options, PUT_OPTIONS);
+    const operation = keys.put(check.key(key), check.bytes(value, "value"), call);
+    return (await this.#cluster.submit(operation, call)).revision;
+  }
+
+  /** Writes if the key has this revision; 0: if it does not exist. */
+  async compareAndSet(key: t.Bytes, revision: t.Integer, value: t.Bytes, ...options: [(t.Ttl & t.CallOptions)?]) {
+    return this.put(key, value, { ...check.last(options, TTL_OPTIONS), ifRevision: revision });
+  }
+
+  /** Returns whether the key existed. */
+  async delete(key: t.Bytes, ...options: [(t.DeleteOptions & t.CallOptions)?]): Promise<boolean> {
+    const call = check.last(options, DELETE_OPTIONS);
+    return (await this.#cluster.submit(keys.remove(check.key(key), call), call)).deleted > 0;
+  }
+
+  /** Returns the sum. */
+  async increment(key: t.Bytes, ...options: [(t.IncrementOptions & t.CallOptions)?]): Promise<bigint> {
+    const call = check.last(options, INCREMENT_OPTIONS);
+    return (await this.#cluster.submit(keys.increment(check.key(key), call), call)).number;
+  }
+
+  /** Gives an existing key a new time to live. */
+  async touch(key: t.Bytes, ttlMs: number | "forever", ...options: [t.CallOptions?]): Promise<void> {
+    const operation = keys.touch(check.key(key), ttlMs === "forever" ? 0 : check.ttlMs(ttlMs, "ttlMs"));
+    await this.#cluster.submit(operation, check.last(options, check.CALL));
+  }
+
+  /** Runs `then` if all compares hold, else `otherwise`, atomically. All keys must be in one shard. */
+  async txn(
+    compares: t.Compare[],
+    then: t.Step[],
+    otherwise: t.Step[] = [],
+    ...options: [t.CallOptions?]
+  ): Promise<t.TxnResult> {
+    const call = check.last(options, check.CALL);
+    const thenSteps = check.list(then, "steps").map(keys.step);
+    const otherSteps = check.list(otherwise, "steps").map(keys.step);
+    const operation = keys.txn(check.list(compares, "compares").map(keys.compare), thenSteps, otherSteps);
+    const { succeeded = false, results = [] } = (await this.#cluster.submit(operation, call)).txn ?? {};
+    const steps = succeeded ? thenSteps : otherSteps;
+    return {
+      succeeded,
+      results: results.map(({ revision, value, number }, at) => ({
+        revision,
+        value,
+        sum: steps[at].isIncrement ? number : undefined,
+      })),
+    };
+  }
+
+  /** Reads any number of keys, but not at one moment. Fails if one of them cannot be read. */
+  async getMany(names: readonly t.Bytes[], ...options: [t.ReadOptions?]): Promise<(t.Item | undefined)[]> {
+    const read = check.last(options, check.READ);
+    const open = check.list(names, "keys").map((key, at) => ({ key: check.key(key), at }));
+    const items = new Array<t.Item | undefined>(open.length).fill(undefined);
+    while (open.length) {
+      const rows = open.splice(0, WINDOW_KEYS);
+      const outcomes = await this.#submitAll(
+        rows.map(({ key }) => keys.get(key, read)),
+        read,
+      );
+      // Large values may need more than one timeout. This ends, because a window without a success is a failure.
+      const hasProgress = outcomes.some(({ status }) => status === "fulfilled");
+      for (const [at, outcome] of outcomes.entries()) {
+        const row = rows[at];
+        if (outcome.status === "fulfilled") items[row.at] = toItem(row.key, outcome.value);
+        else if (hasProgress && mayPass(outcome.reason.reason)) open.push(row);
+        else throw outcome.reason;
+      }
+    }
+    return items;
+  }
+
+  /** Writes any number of keys, but not atomically. If only some are stored, the outcome is UNKNOWN. */
+  async putMany(entries: Iterable<readonly [t.Bytes, t.Bytes]>, ...options: [(t.Ttl & t.CallOptions)?]): Promise<void> {
+    const call = check.last(options, TTL_OPTIONS);
+    if (!entries?.[Symbol.iterator]) check.invalid("entries", "must be a Map or pairs, as from Object.entries");
+    const puts = Array.from(entries, (pair) => {
+      if (check.list(pair, "entry").length !== 2) check.invalid("entry", "must be [key, value]");
+      return keys.put(check.key(pair[0]), check.bytes(pair[1], "value"), call);
+    });
+    for (let start = 0, end = 0; start < puts.length; start = end) {
+      for (let size = 0; end < puts.length && end - start < WINDOW_KEYS && size < WINDOW_BYTES; end++) {
+        size += puts[end].framed?.sizeBytes ?? 0;
+      }
+      const outcomes = await this.#submitAll(puts.slice(start, end), call);
+      const failedAt = outcomes.findIndex(({ status }) => status === "rejected");
+      if (failedAt < 0) continue;
+      const error: HoldfastError = (outcomes[failedAt] as PromiseRejectedResult).reason;
+      error.message = error.message.replace(": ", `: entry ${start + failedAt}: `);
+      const areAllRefused = outcomes.every((each) => each.status === "rejected" && each.reason.outcome === "REFUSED");
+      throw partly(error, start > 0 || !areAllRefused);
+    }
+  }
+
+  /** Yields the keys with a prefix. Each page is consistent, but the whole is no snapshot. */
+  async *scan(prefix: t.Bytes, ...options: [t.ReadOptions?]): AsyncGenerator<t.Item, void> {
+    const read = check.last(options, check.READ);
+    const range = Buffer.from(check.bytes(prefix, "prefix"));
+    let from = NO_BYTES;
+    do {
+      const page = await this.#cluster.submit(scanPage(range, from, read), read);
+      for (const { key, value, revision, ttlMs } of page.items) {
+        yield { key, value, revision: BigInt(revision), ttlMs: Number(ttlMs) || undefined };
+      }
+      from = page.next;
+    } while (from.length);
+  }
+
+  /** Deletes page by page, not atomically. */
+  async deletePrefix(prefix: t.Bytes, ...options: [t.CallOptions?]): Promise<t.Deleted> {
+    const call = check.last(options, check.CALL);
+    const range = Buffer.from(check.bytes(prefix, "prefix"));
+    if (!range.length) check.invalid("prefix", "is empty, which would delete all keys");
+    const deleted = { count: 0, isExact: true };
+    let start = NO_BYTES;
+    let lostPages = 0;
+    for (;;) {
+      try {
+        const page = await this.#cluster.submit(deletePage(range, start), call);
+        deleted.count += Number(page.deleted);
+        deleted.isExact &&= !page.uncounted;
+        if (!page.more) return deleted;
+        if (page.next.length) start = page.next;
+      } catch (caught) {
+        const error = caught as HoldfastError;
+        // The shards of the page have changed between two attempts, so it is deleted again as a new write.
+        const isLost = error.reason === "SEQUENCE_REUSED" && lostPages++ < LOST_PAGES_MAX;
+        if (!isLost) throw partly(error, deleted.count > 0 || !deleted.isExact);
+        deleted.isExact = false;
+      }
+    }
+  }
+
+  /** Yields the existing keys and then each change once, also when nodes fail. `close` ends the loop. */
+  async *watch(
+    watched: { prefix: t.Bytes } | { key: t.Bytes },
+    ...options: [t.WatchOptions?]
+  ): AsyncGenerator<t.WatchEvent, void> {
+    const { prefix, key } = check.options(watched, WATCHED_KEYS);
+    const { snapshot = true, ...call } = check.last(options, WATCH_OPTIONS);
+    if ((prefix === undefined) === (key === undefined)) check.invalid("watch", "needs either { prefix } or { key }");
+    const watch = new Watch(this.#cluster, this.#watchSubject(key ?? prefix ?? "", key !== undefined, snapshot), call);
+    let isCaughtUp = false;
+    for await (const response of watch.responses()) {
+      const { startOver, events, caughtUp } = response;
+      this.#seeEvents(response, key);
+      const changes: t.WatchEvent[] = startOver ? [{ kind: "START_OVER" }] : [];
+      for (const { kind, key, value, revision } of events) {
+        changes.push({ kind: unprefixed(kind), key, value, revision: BigInt(revision) });
+      }
+      if (caughtUp && (startOver || !isCaughtUp)) changes.push({ kind: "CAUGHT_UP" });
+      isCaughtUp = caughtUp || (isCaughtUp && !startOver);
+      for (const change of changes) {
+        if (watch.isOver) return;
+        yield change;
+      }
+    }
+  }
+
+  /** What this client has read, written, watched and imported, for a client in any language. */
+  exportToken(): Buffer {
+    return this.#cluster.session.tokens.export();
+  }
+
+  /** SESSION reads now see what the token's client has seen. Another cluster's fails here, or in the next read. */
+  importToken(token: Uint8Array): void {
+    this.#cluster.session.tokens.import(Buffer.from(check.bytes(token, "token")));
+  }
+
+  /**
+   * The `channelOverride` for generated stubs. It has TLS and the API token, and retries no call. Requests without a
+   * namespace get the client's, in the services where none means "default".
+   */
+  async channel(): Promise<ChannelInterface> {
+    await waitForLink(this.#cluster);
+    return new StubChannel(this.#cluster);
+  }
+
+  /** Ends watches, retries and the calls that were not sent yet. An idle client does not keep the process alive anyway. */
+  close(): void {
+    this.#cluster.close();
+  }
+
+  #submitAll(operations: Operation<Result>[], call: t.CallOptions): Promise<PromiseSettledResult<Result>[]> {
+    return Promise.allSettled(operations.map((operation) => this.#cluster.submit(operation, call)));
+  }
+
+  #watchSubject(prefix: Binary, exact: boolean, orSnapshot: boolean): Subject<WatchPrefixResponse__Output> {
+    const { namespace } = this.#cluster.settings;
+    const request = { namespace, prefix: toBuffer(prefix), exact, orSnapshot, withToken: true, point: NO_BYTES };
+    return {
+      path: "/holdfast.v1.Watch/WatchPrefix",
+      silenceMs: WATCH_SILENCE_MS,
+      request: () => encode("WatchPrefixRequest", request),
+      decode(message) {
+        const response = decode<WatchPrefixResponse__Output>("WatchPrefixResponse", message);
+        request.point = response.point;
+        return response;
+      },
+      standing({ caughtUp, events }) {
+        if (caughtUp) return "started";
+        // A node without a majority responds too, so only keys of the snapshot count.
+        return events.some(({ kind }) => kind === "KIND_SNAPSHOT") ? "progress" : "waiting";
+      },
+    };
+  }
+
+  /** Before the caller sees them, so that its next SESSION read is at least as new. */
+  #seeEvents({ token, events, caughtUp }: WatchPrefixResponse__Output, watchedKey: Binary | undefined): void {
+    const { session } = this.#cluster;
+    if (token) {
+      session.see(watchedKey, toToken(token));
+    } else if (caughtUp) {
+      session.see(watchedKey, undefined); // a complete snapshot also tells which keys do not exist
+    } else {
+      for (const { key } of events) session.see(key.toString("latin1"), undefined);
+    }
+  }
+}

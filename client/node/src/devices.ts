@@ -1,0 +1,95 @@
+// The settings of devices.
+import * as check from "./arguments";
+import type { Cluster } from "./cluster";
+import type { DeviceSection__Output } from "./generated/holdfast/v1/DeviceSection";
+import type { DevicesWatchResponse__Output } from "./generated/holdfast/v1/DevicesWatchResponse";
+import { DeleteDevice, GetDevice, optionalToken, UpdateDevice } from "./operations/devices";
+import type * as t from "./types";
+import { type Subject, Watch } from "./watching";
+import { decode, encode } from "./wire/messages";
+
+const DELETE_OPTIONS = { ...check.CALL, ifRevision: check.revision, ifVersion: check.version };
+const UPDATE_OPTIONS = { ...DELETE_OPTIONS, reported: check.jsonObject, labels: check.jsonObject, replace: check.flag };
+const WATCH_OPTIONS = { ...check.CALL, section: check.oneOf("desired", "reported", "labels"), since: check.anyText };
+
+function parse(json: string | undefined): t.JsonObject {
+  return json ? JSON.parse(json) : {};
+}
+
+function toSection(section: DeviceSection__Output | null): t.DeviceSection {
+  return { values: parse(section?.json), revision: BigInt(section?.revision ?? 0), point: section?.point ?? "" };
+}
+
+/** The documents of the devices in the client's namespace, which must not evict. Get it as `client.devices`. */
+export class Devices {
+  readonly #cluster: Cluster;
+
+  constructor(cluster: Cluster) {
+    this.#cluster = cluster;
+  }
+
+  /** Reads a document, linearizably unless another level is given. Undefined: there is none. */
+  async get(device: string, ...options: [t.ReadOptions?]): Promise<t.DeviceDocument | undefined> {
+    const read = check.last(options, check.READ);
+    const operation = new GetDevice(check.text(device, "device"), read.level, read.boundMs);
+    const found = await this.#cluster.submit(operation, read);
+    if (!found) return undefined;
+    return {
+      device,
+      version: found.version,
+      desired: toSection(found.desired),
+      reported: toSection(found.reported),
+      labels: toSection(found.labels),
+      delta: parse(found.delta),
+    };
+  }
+
+  /**
+   * Patches the sections that are given, all or none, and creates a missing document. Objects are merged, null deletes
+   * a field, and all else replaces it. A condition that does not hold is CONDITION_FAILED.
+   */
+  async update(
+    device: string,
+    desired: t.JsonPatch | undefined,
+    ...options: [t.DeviceUpdateOptions?]
+  ): Promise<t.DeviceUpdate> {
+    const call = check.last(options, UPDATE_OPTIONS);
+    const { reported, labels, replace } = call;
+    const patch = desired === undefined ? undefined : check.jsonObject(desired, "desired");
+    if (!patch && !reported && !labels) check.invalid("desired", "is required, unless reported or labels is given");
+    const patches = { desired: patch, reported, labels, replace };
+    const operation = new UpdateDevice(check.text(device, "device"), patches, call);
+    const { version, revision, created } = await this.#cluster.submit(operation, call);
+    return { version, revision: BigInt(revision), created };
+  }
+
+  /** Returns whether the document existed. `ifRevision` is that of `desired`. */
+  async delete(device: string, ...options: [t.DeviceDeleteOptions?]): Promise<boolean> {
+    const call = check.last(options, DELETE_OPTIONS);
+    return this.#cluster.submit(new DeleteDevice(check.text(device, "device"), call), call);
+  }
+
+  /** Yields what has changed in a section since a point, and then each change, also when nodes fail. */
+  async *watch(device: string, ...options: [t.DeviceWatchOptions?]): AsyncGenerator<t.DeviceEvent, void> {
+    const { section, since = "", ...call } = check.last(options, WATCH_OPTIONS);
+    const key = check.key(check.text(device, "device"), "device");
+    const { session } = this.#cluster;
+    let point = since;
+    let hasState = since !== "";
+    const subject: Subject<DevicesWatchResponse__Output> = {
+      path: "/holdfast.v1.Devices/Watch",
+      silenceMs: Infinity, // the pings of the link notice a frozen node
+      request: () =>
+        encode("DevicesWatchRequest", { namespace: session.namespace, device, section, since: point, withToken: true }),
+      decode: (message) => decode("DevicesWatchResponse", message),
+      standing: () => "started",
+    };
+    for await (const response of new Watch(this.#cluster, subject, call).responses()) {
+      if (hasState && response.point === point) continue; // a resumed call has missed nothing
+      point = response.point;
+      hasState = true;
+      session.see(key, optionalToken(response.token));
+      yield { kind: response.full ? "FULL" : "PATCH", patch: parse(response.patch), point, exists: !response.missing };
+    }
+  }
+}

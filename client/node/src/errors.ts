@@ -1,0 +1,67 @@
+// The error that calls end with, and the failures of single attempts.
+import type { Error__Output } from "./generated/holdfast/v1/Error";
+
+/** The name of a protobuf enum value without the name of its enum. */
+export type Unprefixed<Name> = Name extends `${string}_${infer Rest}` ? Rest : never;
+/** Why a call has failed. types.proto describes each reason. */
+export type Reason = Unprefixed<Error__Output["reason"]>;
+/** REFUSED: no attempt has an effect. UNKNOWN: one may have. */
+export type Outcome = "REFUSED" | "UNKNOWN";
+
+/** Every failure of this package. */
+export class HoldfastError extends Error {
+  override name = "HoldfastError";
+  /** The invalid field, or the limit that was reached. */
+  field = "";
+  /** With BUSY: how long the node asks to wait. 0: it names no time. */
+  retryAfterMs = 0;
+  /** With CONDITION_FAILED: the key's revision, 0n if it does not exist. */
+  revision?: bigint;
+
+  constructor(
+    readonly reason: Reason,
+    message: string,
+    public outcome: Outcome = "REFUSED",
+  ) {
+    super(`${reason}: ${message}`);
+  }
+
+  /** For `JSON.stringify`, which takes no bigint: the revision is a string. */
+  toJSON() {
+    const { name, message, reason, outcome, field, retryAfterMs } = this;
+    return { name, message, reason, outcome, field, retryAfterMs, revision: this.revision?.toString() };
+  }
+}
+
+/** Why an attempt has failed. Unlike an Error it costs no stack trace, and many calls may share it. */
+export interface Failure {
+  readonly reason: Reason;
+  readonly outcome: Outcome;
+  readonly message: string;
+  readonly field?: string;
+  readonly retryAfterMs?: number;
+  readonly revision?: bigint;
+}
+
+export const CLOSED = refusal("STOPPED", "the client is closed: connect again");
+
+export function refusal(reason: Reason, message: string): Failure {
+  return { reason, outcome: "REFUSED", message };
+}
+
+/** A failure after which the node may have received the request. */
+export function noAnswer(reason: Reason, message: string): Failure {
+  return { reason, outcome: "UNKNOWN", message };
+}
+
+export function toError(failure: Failure, outcome = failure.outcome): HoldfastError {
+  const error = new HoldfastError(failure.reason, failure.message, outcome);
+  error.field = failure.field ?? "";
+  error.retryAfterMs = failure.retryAfterMs ?? 0;
+  error.revision = failure.revision;
+  return error;
+}
+
+export function unprefixed<Name extends string>(name: Name): Unprefixed<Name> {
+  return `${name}`.replace(/^[A-Z]+_/, "") as Unprefixed<Name>;
+}

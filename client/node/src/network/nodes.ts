@@ -1,0 +1,249 @@
+// Keeps a link to each address of each endpoint, and to each other node in the map. No call waits for the latter.
+//
+// Invariants:
+// - All usable links lead to one incarnation of one cluster.
+// - Only `maintain` connects, so an idle client does nothing.
+import { lookup } from "node:dns/promises";
+import { isIP } from "node:net";
+import { performance } from "node:perf_hooks";
+import { type Address, formatAddress, parseEndpoint } from "../endpoints";
+import { CLOSED, type Failure, refusal } from "../errors";
+import type { Welcome__Output } from "../generated/holdfast/v1/Welcome";
+import { mayPass } from "../pipeline/attempts";
+import { isForeign } from "../session/tokens";
+import type { Settings } from "../settings";
+import type { Origin } from "../wire/messages";
+import { Link, type LinkListener } from "./link";
+import { Liveness } from "./liveness";
+
+const RECONNECT_MS = 25;
+const RECONNECT_MS_MAX = { withOtherNodes: 2000, withoutNodes: 250 };
+const LOOKUP_EVERY_MS = { healthy: 30_000, failing: 1000 };
+/** A link that has lasted so long is replaced at once. */
+const STABLE_MS = 1000;
+const AVOID_MS = 3000;
+const READ_TOKEN_EVERY_MS = 1000;
+
+export interface NodesListener extends LinkListener {
+  /** The first node has answered, or the cluster was created again. Comes before `onWelcome`. */
+  onNewCluster(origin: Origin): void;
+}
+
+/** An endpoint, or an address from the map. */
+class Host {
+  peers: Peer[];
+  lookedUpAt = -Infinity;
+  /** Whether it has led to the client's cluster. */
+  hasServed = false;
+
+  /** node: the id that the map has for it. Undefined: it is an endpoint. */
+  constructor(
+    readonly address: Address,
+    readonly node?: number,
+  ) {
+    this.peers = isIP(address.host) ? [new Peer(address.host)] : [];
+  }
+}
+
+/** One IP address of a host. */
+class Peer {
+  readonly liveness = new Liveness();
+  link: Link | undefined;
+  failures = 0;
+  leftAt = -Infinity;
+  problem = "no answer yet";
+
+  constructor(readonly ip: string) {}
+}
+
+export class Nodes {
+  usable: Link[] = [];
+  private readonly endpoints: Host[];
+  /** By their addresses as the map has them. */
+  private readonly discovered = new Map<string, Host>();
+  /** All that have not ended. */
+  private readonly links = new Set<Link>();
+  private origin: Origin | undefined;
+  /** The latest final answer of an endpoint to a hello, such as UNAUTHENTICATED. */
+  private rejection: { failure: Failure; askedAt: number } | undefined;
+  private turn = Math.floor(Math.random() * 1000);
+  private tokenReadAt = 0;
+  private isClosed = false;
+
+  constructor(
+    private readonly settings: Settings,
+    private readonly sessionId: Buffer,
+    private readonly listener: NodesListener,
+  ) {
+    this.endpoints = settings.endpoints.map((endpoint) => new Host(endpoint));
+  }
+
+  linkTo(node: number): Link | undefined {
+    return this.usable.find((link) => link.node === node && link.isUsable);
+  }
+
+  /** The next in turn of the links that are accepted and have not failed lately. */
+  pickHealthy(now: number, accepts: (link: Link) => boolean): Link | undefined {
+    const candidates = this.usable.filter((link) => link.isUsable && link.avoidedUntil <= now && accepts(link));
+    return candidates.length ? candidates[this.turn++ % candidates.length] : undefined;
+  }
+
+  /** A link for a call that any node takes. It leads to the node `failed` only if there is no other. */
+  pick(now: number, failed = 0): Link | undefined {
+    const healthy = this.pickHealthy(now, (link) => link.node !== failed);
+    if (healthy) return healthy;
+    const byFailure = this.usable.filter((link) => link.isUsable).sort((a, b) => a.avoidedUntil - b.avoidedUntil);
+    return byFailure.find((link) => link.node !== failed) ?? byFailure[0];
+  }
+
+  avoid(link: Link, now: number): void {
+    link.avoidedUntil = now + AVOID_MS;
+  }
+
+  hasNewerToken(link: Link): boolean {
+    return link.authorization !== this.settings.authorization();
+  }
+
+  /** Why a call that began at this time cannot get a link, if waiting would not help. */
+  rejectionSince(began: number): Failure | undefined {
+    const applies = !this.usable.length && this.rejection && this.rejection.askedAt >= began;
+    return applies ? this.rejection?.failure : undefined;
+  }
+
+  /** Says why there is no usable link. */
+  unreachable(): Failure {
+    const problems = this.endpoints.flatMap(({ address, peers }) => {
+      const name = formatAddress(address);
+      return peers.length ? peers.map(({ problem }) => `${name}: ${problem}`) : `${name} does not resolve`;
+    });
+    return refusal("DEADLINE", `no node answers: ${problems.join("; ")}`);
+  }
+
+  /** Takes the addresses of the nodes in the map. */
+  discover(addresses: ReadonlyMap<number, string>): void {
+    for (const [text, host] of this.discovered) {
+      if (addresses.get(host.node ?? 0) === text) continue;
+      this.discovered.delete(text);
+      this.setPeers(host, []);
+    }
+    for (const [node, text] of addresses) {
+      const address = parseEndpoint(text);
+      const isKnown = this.discovered.has(text) || this.endpoints.some((host) => formatAddress(host.address) === text);
+      if (address && !isKnown) this.discovered.set(text, new Host(address, node));
+    }
+  }
+
+  /** Resolves names, connects, and replaces the streams whose API token has been replaced. */
+  maintain(now: number): void {
+    if (this.isClosed) return;
+    if (now - this.tokenReadAt >= READ_TOKEN_EVERY_MS) {
+      this.tokenReadAt = now;
+      for (const link of this.usable) if (this.hasNewerToken(link)) link.retire();
+    }
+    for (const host of this.endpoints) this.maintainHost(host, now);
+    for (const host of this.discovered.values()) {
+      if (!this.linkTo(host.node ?? 0)) this.maintainHost(host, now);
+    }
+  }
+
+  checkLiveness(elapsedMs: number): void {
+    for (const link of this.links) link.check(elapsedMs);
+  }
+
+  /** Lets the links answer what was sent, and opens no others. */
+  close(): void {
+    this.isClosed = true;
+    for (const link of this.links) link.retire();
+  }
+
+  /** Ends the links without waiting for answers. */
+  disconnect(): void {
+    for (const link of this.links) link.end(CLOSED);
+  }
+
+  private maintainHost(host: Host, now: number): void {
+    const longestPauseMs = RECONNECT_MS_MAX[this.usable.length ? "withOtherNodes" : "withoutNodes"];
+    for (const peer of host.peers) {
+      const pauseMs = peer.failures && Math.min(longestPauseMs, RECONNECT_MS * 2 ** peer.failures);
+      if (!peer.link && now - peer.leftAt >= pauseMs) this.connect(host, peer);
+    }
+    const isHealthy = host.peers.length > 0 && host.peers.every(({ link }) => link?.isUsable);
+    const isDue = now - host.lookedUpAt >= LOOKUP_EVERY_MS[isHealthy ? "healthy" : "failing"];
+    if (isDue && !isIP(host.address.host)) void this.resolve(host);
+  }
+
+  private async resolve(host: Host): Promise<void> {
+    host.lookedUpAt = Infinity; // one lookup at a time
+    const found = await lookup(host.address.host, { all: true }).catch(() => []);
+    host.lookedUpAt = performance.now();
+    if (!found.length) return; // known addresses outlast a failure of DNS
+    const ips = [...new Set(found.map(({ address }) => address))];
+    const peers = ips.map((ip) => host.peers.find((peer) => peer.ip === ip) ?? new Peer(ip));
+    this.setPeers(host, peers);
+    if (!this.listener.isClientIdle()) this.maintain(host.lookedUpAt);
+  }
+
+  private setPeers(host: Host, peers: Peer[]): void {
+    const dropped = host.peers.filter((peer) => !peers.includes(peer));
+    host.peers = peers;
+    for (const peer of dropped) peer.link?.retire();
+  }
+
+  private connect(host: Host, peer: Peer): void {
+    const { listener } = this;
+    peer.link = new Link({ ...host.address, ip: peer.ip }, this.settings, this.sessionId, peer.liveness, {
+      onWelcome: (link, welcome) => this.admit(host, link, welcome),
+      onAnswers: (link, answers) => listener.onAnswers(link, answers),
+      onRetired: (link) => {
+        this.detach(peer, link);
+        listener.onRetired(link);
+      },
+      onEnded: (link, failure) => {
+        this.detach(peer, link);
+        this.links.delete(link);
+        peer.problem = failure.message;
+        const isRejected = host.node === undefined && !link.node && !mayPass(failure.reason);
+        if (isRejected) this.rejection = { failure, askedAt: link.openedAt };
+        listener.onEnded(link, failure);
+      },
+      isClientIdle: () => listener.isClientIdle(),
+    });
+    this.links.add(peer.link);
+  }
+
+  private detach(peer: Peer, link: Link): void {
+    if (peer.link !== link) return;
+    peer.link = undefined;
+    peer.leftAt = performance.now();
+    const wasStable = this.usable.includes(link) && peer.leftAt - link.openedAt >= STABLE_MS;
+    peer.failures = wasStable ? 0 : peer.failures + 1;
+    this.usable = this.usable.filter((other) => other !== link);
+  }
+
+  private admit(host: Host, link: Link, welcome: Welcome__Output): void {
+    const origin = { clusterId: welcome.clusterId, incarnation: welcome.incarnation };
+    if (!this.origin || isForeign(origin, this.origin)) {
+      if (!this.mayChangeCluster(host, origin)) {
+        link.end(refusal("STOPPED", `it is of cluster ${origin.clusterId}, incarnation ${origin.incarnation}`));
+        return;
+      }
+      this.origin = origin;
+      for (const other of this.links) {
+        if (other.state === "draining") other.end(refusal("STOPPED", "the cluster was created again"));
+      }
+      for (const endpoint of this.endpoints) endpoint.hasServed = false;
+      this.listener.onNewCluster(origin);
+    }
+    host.hasServed = true;
+    this.rejection = undefined;
+    this.usable = [...this.usable, link];
+    this.listener.onWelcome(link, welcome);
+  }
+
+  /** Only an endpoint can tell that the cluster was created again, and only when no node of the old one answers. */
+  private mayChangeCluster(host: Host, origin: Origin): boolean {
+    if (!this.origin) return true;
+    const isSuccessor = host.hasServed || origin.clusterId === this.origin.clusterId;
+    return host.node === undefined && isSuccessor && !this.usable.length;
+  }
+}

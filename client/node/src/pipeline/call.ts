@@ -1,0 +1,126 @@
+// What the pipeline carries: operations, the calls that wait for them, and runs of calls that travel together.
+import type { Failure } from "../errors";
+import type { Exchange } from "../network/exchange";
+import type { Token } from "../wire/messages";
+import type { Binary } from "../wire/protobuf";
+import { Attempts } from "./attempts";
+import type { KeyQueue } from "./key-order";
+
+export type Level = "LINEARIZABLE" | "SESSION" | "BOUNDED" | "ANY";
+
+/** One attempt of an operation as a unary call. */
+export interface Attempt {
+  readonly namespace: string;
+  /** It may be stronger than the level of the operation. */
+  readonly level: Level;
+  /** For the level SESSION. */
+  readonly token: Buffer | undefined;
+  /** The message RequestId, if the operation takes one. */
+  readonly requestId: Buffer | undefined;
+  /** The time since the first attempt, if an earlier one may have taken effect. Otherwise 0. */
+  readonly waitedMs: number;
+}
+
+/** What a unary response says. Without a value, the operation goes on with its next request. */
+export interface Reply<Value> {
+  readonly value?: Value;
+  readonly token: Token | undefined;
+  readonly isLinearizable?: boolean;
+  readonly stampMs?: number;
+}
+
+/** What a caller asks for. It holds copies of the caller's bytes, so every attempt sends the same. */
+export interface Operation<Value = unknown> {
+  /** Whether it only reads, so that it may run beside other reads of its key. */
+  readonly isRead: boolean;
+  /** Whether its next request can have an effect. */
+  readonly isWrite: boolean;
+  /** Whether the nodes recognise a retry by session and sequence. */
+  readonly hasRequestId: boolean;
+  /** LINEARIZABLE for a write. */
+  readonly level: Level;
+  /** The key that decides its shard. Undefined: it has many shards. */
+  readonly key: Binary | undefined;
+  /** The keys at which it takes its turn, each once. */
+  readonly orderedKeys: readonly Binary[];
+  /** Undefined: it travels only as a unary call. Otherwise its value is a Result. */
+  readonly framed: Framed | undefined;
+  /** Of the method for its next unary request. */
+  readonly path: string;
+  request(attempt: Attempt): Buffer;
+  reply(response: Buffer, attempt: Attempt): Reply<Value>;
+}
+
+/** An operation as a part of a frame. */
+export interface Framed {
+  /** The number of its field in the message Operation. */
+  readonly kind: number;
+  /** Empty for a transaction, which has its own keys. */
+  readonly framedKey: Binary;
+  /** About what it adds to a frame. */
+  readonly sizeBytes: number;
+  body(level: Level): Buffer;
+}
+
+export class Call extends Attempts {
+  level: Level;
+  /** Of a write: the same in all attempts, and 0 before the first. Of a read: that of its latest attempt. */
+  sequence = 0;
+  notAfterMs = 0;
+  firstSentAt = 0;
+  claimCountAtSend = 0;
+  clockCorrections = 0;
+  /** An attempt is unanswered. */
+  isSent = false;
+  isDone = false;
+  /** It has succeeded or failed its condition, so no earlier write of its key may follow. */
+  isDecided = false;
+  /** Of the attempt that has just ended, until its run decides what follows. */
+  failure: Failure | undefined = undefined;
+  exchange: Exchange | undefined = undefined;
+  run: Run | undefined = undefined;
+  /** The keys at which it has its turn. */
+  readonly turns: KeyQueue[] = [];
+
+  constructor(
+    readonly operation: Operation,
+    began: number,
+    timeoutMs: number,
+    readonly signal: AbortSignal | undefined,
+    readonly resolve: (value: never) => void,
+    readonly reject: (error: Error) => void,
+  ) {
+    super(began, timeoutMs);
+    this.level = operation.level;
+  }
+}
+
+/** One call, or consecutive writes of one key. They share a frame, and are retried when all are answered. */
+export class Run {
+  unanswered = 0;
+  /** The node that has failed its last attempt. 0: none. */
+  failedNode = 0;
+  /** Of its shard, when it was routed. 0: not known. */
+  group = 0;
+  /** Its attempt goes to a node that the map names, which does not forward it. */
+  isDirect = false;
+
+  constructor(public calls: Call[]) {
+    for (const call of calls) call.run = this;
+  }
+
+  /** Forgets the calls that have ended. Returns whether any are left. */
+  prune(): boolean {
+    if (this.calls.some((call) => call.isDone)) this.calls = this.calls.filter((call) => !call.isDone);
+    return this.calls.length > 0;
+  }
+
+  get sizeBytes(): number {
+    let sum = 0;
+    for (const { operation } of this.calls) sum += operation.framed?.sizeBytes ?? 0;
+    return sum;
+  }
+}
+
+export const FRAME_OPERATIONS_MAX = 512;
+export const FRAME_BYTES_MAX = 2 ** 20;
