@@ -107,7 +107,8 @@ export class Exchange {
     if (this.hasEnded) return;
     this.hasEnded = true;
     this.chunks = [];
-    this.stream.close(constants.NGHTTP2_CANCEL);
+    // Servers limit the rate of resets, so a call that both sides have ended gets none.
+    if (!this.status || !this.stream.writableEnded) this.stream.close(constants.NGHTTP2_CANCEL);
     this.stream.resume(); // Node.js frees a stream only when it has been read
     this.listener.onEnd(status);
     this.carrier.onExchangeEnd(this);

@@ -18,7 +18,7 @@ import { Liveness } from "./liveness";
 
 const RECONNECT_MS = 25;
 const RECONNECT_MS_MAX = { withOtherNodes: 2000, withoutNodes: 250 };
-const LOOKUP_EVERY_MS = { healthy: 30_000, failing: 1000 };
+const LOOKUP_EVERY_MS = { healthy: 30_000, failingEndpoint: 1000, failingInMap: 10_000 };
 /** A link that has lasted so long is replaced at once. */
 const STABLE_MS = 1000;
 const AVOID_MS = 3000;
@@ -168,7 +168,8 @@ export class Nodes {
       if (!peer.link && now - peer.leftAt >= pauseMs) this.connect(host, peer);
     }
     const isHealthy = host.peers.length > 0 && host.peers.every(({ link }) => link?.isUsable);
-    const isDue = now - host.lookedUpAt >= LOOKUP_EVERY_MS[isHealthy ? "healthy" : "failing"];
+    const failing = host.node === undefined ? "failingEndpoint" : "failingInMap";
+    const isDue = now - host.lookedUpAt >= LOOKUP_EVERY_MS[isHealthy ? "healthy" : failing];
     if (isDue && !isIP(host.address.host)) void this.resolve(host);
   }
 

@@ -79,7 +79,8 @@ export class Session {
   /** Notes that the caller is about to learn something of a key, or of any key. */
   see(key: Binary | undefined, token: Token | undefined): void {
     if (token) {
-      for (const entry of token.entries) this.tokens.see(entry);
+      // A watch may have buffered it before the cluster was created again.
+      if (!this.tokens.isOfAnotherCluster(token)) for (const entry of token.entries) this.tokens.see(entry);
       return;
     }
     // Whole shards, so that the number of ranges stays small.

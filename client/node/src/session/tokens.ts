@@ -49,7 +49,7 @@ export class Tokens {
 
   /** A node has named the cluster. Everything of another cluster is dropped. */
   confirmOrigin(origin: Origin): void {
-    if (isForeign(origin, this.origin)) {
+    if (this.isOfAnotherCluster(origin)) {
       this.hasRefutedImport = !this.isOriginConfirmed; // otherwise the cluster was created again
       for (const positions of [this.seen, this.claimed, this.unproven, this.claimNumbers]) positions.clear();
       this.highestSeenGroup = 0;
@@ -58,6 +58,10 @@ export class Tokens {
     }
     this.origin = origin;
     this.isOriginConfirmed = true;
+  }
+
+  isOfAnotherCluster(origin: Origin): boolean {
+    return isForeign(origin, this.origin);
   }
 
   /** True once, after an imported token has turned out to be of another cluster. */
@@ -130,7 +134,7 @@ export class Tokens {
     try {
       const token = decodeToken(bytes);
       if (!token.clusterId || token.entries.some(isDamaged)) throw new Error("it is damaged");
-      if (isForeign(token, this.origin)) {
+      if (this.isOfAnotherCluster(token)) {
         throw new Error(`it is of cluster ${token.clusterId}, incarnation ${token.incarnation}`);
       }
       return token;
