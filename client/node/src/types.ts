@@ -51,9 +51,8 @@ export type WatchEvent =
   | { kind: "START_OVER" | "CAUGHT_UP"; key?: never; value?: never }
   | { kind: Unprefixed<Event__Output["kind"]>; key: Buffer; value?: Buffer; revision: bigint };
 
-/** A value of JSON. Numbers beyond 2^53 lose precision, as in `JSON.parse`. */
-export type Json = null | boolean | number | string | Json[] | JsonObject;
-export type JsonObject = { [name: string]: Json };
+/** As from `JSON.parse`, so numbers beyond 2^53 lose precision. */
+export type JsonObject = { [name: string]: unknown };
 /** A JSON merge patch (RFC 7396). Fields that are undefined are left out. NaN, a bigint or a Map is INVALID. */
 export type JsonPatch = object;
 /** `point` is for the option `since` of a watch. `revision` is that of its last change, or 0n. */
